@@ -1,8 +1,10 @@
-//! `cargo bench [NAME...]`: runs the benchmarks whose names contain one of the arguments, or all of them.
+//! `cargo bench [NAME...]`: runs the benchmarks whose names contain one of the arguments, or all of
+//! them.
 //!
-//! `cargo bench` enables the features of every selected package's dev-dependencies, including tokio's `test-util`,
-//! which changes the clock. This launcher has no dependencies, so nothing is compiled with those features. It builds
-//! each benchmark with a separate Cargo command that selects no dev-dependencies.
+//! `cargo bench` enables the features of every selected package's dev-dependencies, including
+//! tokio's `test-util`, which changes the clock. This launcher has no dependencies, so nothing is
+//! compiled with those features. It builds each benchmark with a separate Cargo command that
+//! selects no dev-dependencies.
 
 use std::env;
 use std::process::{Command, ExitCode};

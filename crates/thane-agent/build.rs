@@ -1,4 +1,5 @@
-//! Records the commit for `thane version`. No other product crate depends on this one, so a new commit rebuilds little.
+//! Records the commit for `thane version`. No other product crate depends on this one, so a new
+//! commit rebuilds little.
 
 use std::path::Path;
 use std::process::Command;
@@ -28,8 +29,8 @@ fn packaged_commit() -> Option<String> {
 }
 
 fn checked_out_commit() -> Option<String> {
-    // Debug builds record no commit, because every commit would rebuild the end-to-end tests. Without `.git`, Git could
-    // find an unrelated repository in a parent directory.
+    // Debug builds record no commit, because every commit would rebuild the end-to-end tests.
+    // Without `.git`, Git could find an unrelated repository in a parent directory.
     if env::var("PROFILE").ok()? == "debug" || !Path::new("../../.git").exists() {
         return None;
     }

@@ -37,7 +37,8 @@ impl Saboteur for Damage {
     }
 }
 
-/// No member may panic or spin. Guarantees are not checked, since a corrupted message may be a valid forgery.
+/// No member may panic or spin. Guarantees are not checked, since a corrupted message may be a
+/// valid forgery.
 pub(crate) fn cells(data: &[u8]) {
     drop(Notification::decode(&Bytes::copy_from_slice(data)));
     let mut fleet = Fleet::new(
@@ -73,11 +74,13 @@ pub(crate) fn cells(data: &[u8]) {
     }
 }
 
-/// The tag of a link's messages, and the offset of their list of frames, which follows a 64-bit sequence number.
+/// The tag of a link's messages, and the offset of their list of frames, which follows a 64-bit
+/// sequence number.
 const FRAMES_TAG: u8 = 21;
 const FRAMES_AT: usize = HEADER_BYTES + 10;
 
-/// Uses four bytes of input per message of a link to add a well-formed frame, which random damage rarely produces.
+/// Uses four bytes of input per message of a link to add a well-formed frame, which random damage
+/// rarely produces.
 #[derive(Debug)]
 struct Forger {
     input: Arc<[u8]>,

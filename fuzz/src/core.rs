@@ -1,5 +1,5 @@
-//! Feeds a whole node arbitrary inputs in any order. After each input, its invariants must hold and it must make
-//! progress.
+//! Feeds a whole node arbitrary inputs in any order. After each input, its invariants must hold and
+//! it must make progress.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -250,7 +250,8 @@ impl Run {
                 return;
             }
             self.now = self.now.max(due);
-            // A timer may schedule more work for the same instant, such as a gossip round for a new update.
+            // A timer may schedule more work for the same instant, such as a gossip round for a new
+            // update.
             for _ in 0..WOKEN_AT_ONCE_MAX {
                 self.tell(Input::Timeout);
                 if self.node.poll_timeout() > self.now {

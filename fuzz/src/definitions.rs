@@ -24,7 +24,7 @@ pub(crate) fn definition_hcl(data: &[u8]) {
                 .for_each(|check| makes_sense(&check.definition));
         }
         Err(problems) => {
-            assert!(problems.iter().all(|problem| problem.is_error) && !problems.is_empty())
+            assert!(problems.iter().all(|problem| problem.is_error) && !problems.is_empty());
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Member identities: their decoders, and a node that requires them and receives damaged hellos and announcements.
+//! Member identities: their decoders, and a node that requires them and receives damaged hellos and
+//! announcements.
 
 use std::net::SocketAddr;
 
@@ -18,7 +19,8 @@ fn operator_key() -> SigningKey {
     SigningKey::from_seed(&[1; 32]).expect("any seed is a key")
 }
 
-/// Reads the input as a hello, a spot check, a datagram, a join token, an identity and the body of a token's record.
+/// Reads the input as a hello, a spot check, a datagram, a join token, an identity and the body of
+/// a token's record.
 pub(crate) fn formats(data: &[u8]) {
     if let Ok(hello) = Hello::decode(&Bytes::copy_from_slice(data)) {
         let frame = hello.frame();

@@ -1,5 +1,6 @@
-//! Three store replicas that receive corrupted messages, and must still converge. A corrupted key or value keeps the ID
-//! of the original write, so the store cannot detect it; packet checksums guard against that.
+//! Three store replicas that receive corrupted messages, and must still converge. A corrupted key
+//! or value keeps the ID of the original write, so the store cannot detect it; packet checksums
+//! guard against that.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

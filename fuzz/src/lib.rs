@@ -1,9 +1,10 @@
 //! Fuzz targets: one function for each parser of external input, and one for the core as a whole.
 //!
-//! Each target accepts arbitrary bytes, and panics if a property is violated. A decoder must terminate, and if there is
-//! a matching encoder, the decoded value must round-trip. `cargo xtask fuzz` runs the targets under libFuzzer, which
-//! searches for inputs that reach new code. The tests run them on `corpus/`, whose inputs were found that way or
-//! recorded from real agents.
+//! Each target accepts arbitrary bytes, and panics if a property is violated. A decoder must
+//! terminate, and if there is a matching encoder, the decoded value must round-trip.
+//! `cargo xtask fuzz` runs the targets under libFuzzer, which searches for inputs that reach new
+//! code. The tests run them on `corpus/`, whose inputs were found that way or recorded from real
+//! agents.
 //!
 //! A failing input is saved in `corpus/NAME/`, where it becomes a regression test.
 

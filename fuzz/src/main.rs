@@ -1,4 +1,5 @@
-//! The binary that libFuzzer drives. `THANE_FUZZ_TARGET` selects the target. `cargo xtask fuzz` builds and runs it.
+//! The binary that libFuzzer drives. `THANE_FUZZ_TARGET` selects the target. `cargo xtask fuzz`
+//! builds and runs it.
 
 #![cfg_attr(fuzzing, no_main)]
 

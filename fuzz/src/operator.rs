@@ -1,5 +1,5 @@
-//! Operator records: their decoders, and three members that receive corrupted messages. The members must end with
-//! exactly the records that the operator has signed.
+//! Operator records: their decoders, and three members that receive corrupted messages. The members
+//! must end with exactly the records that the operator has signed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

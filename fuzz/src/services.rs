@@ -1,5 +1,5 @@
-//! Three service catalogs that receive corrupted messages. They must converge to each owner's records,
-//! because owners refute false claims.
+//! Three service catalogs that receive corrupted messages. They must converge to each owner's
+//! records, because owners refute false claims.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -14,7 +14,8 @@ use crate::cursor::Cursor;
 
 /// Maximum number of commands per run.
 const STEPS_MAX: usize = 48;
-/// The type byte and length of a packet's checksum header. Without the header, corruption is not caught up front.
+/// The type byte and length of a packet's checksum header. Without the header, corruption is not
+/// caught up front.
 const CHECKSUM: (u8, usize) = (12, 5);
 const NAMES: [&str; 4] = ["a", "b", "c c", ""];
 const SETTINGS: [(&str, &str); 6] = [

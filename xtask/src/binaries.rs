@@ -45,8 +45,8 @@ impl TestBinary {
         command
     }
 
-    /// The module prefix of the tests in this source file (`a::b::` or empty), or `None` if the file is not in the
-    /// binary.
+    /// The module prefix of the tests in this source file (`a::b::` or empty), or `None` if the
+    /// file is not in the binary.
     pub(crate) fn module_of(&self, file: &Path) -> Option<String> {
         if file == self.root {
             return Some(String::new());

@@ -14,7 +14,8 @@ use std::{
     time::Instant,
 };
 
-/// The environment variable that lists the clients that could not be installed. Their tests are skipped.
+/// The environment variable that lists the clients that could not be installed. Their tests are
+/// skipped.
 pub const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
 
 /// Our test binary for the `serf-rpc` crate. It has a separate lock file.
@@ -35,13 +36,15 @@ pub enum Source {
     Python(&'static [&'static str]),
     /// One of our test binaries, which uses the client's crate.
     Crate(&'static str),
-    /// conda-forge packages, separated by spaces. A client's package contains a binary with the client's name.
+    /// conda-forge packages, separated by spaces. A client's package contains a binary with the
+    /// client's name.
     Conda(&'static str),
     /// A Debian package that provides this binary.
     Debian(&'static str),
     /// A binary with the client's name, which is part of this Debian package.
     InDebian(&'static str),
-    /// The contents of `/usr` in these Debian packages. They are only unpacked, because installing them would change the host's resolver.
+    /// The contents of `/usr` in these Debian packages. They are only unpacked, because installing
+    /// them would change the host's resolver.
     Unpacked(&'static [&'static str]),
 }
 
@@ -276,7 +279,8 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(passed && without.is_empty()))
 }
 
-/// Returns a third-party binary that Thane is compared with. If it cannot be installed, prints the reason and returns `None`.
+/// Returns a third-party binary that Thane is compared with. If it cannot be installed, prints the
+/// reason and returns `None`.
 pub fn program(name: &str) -> Result<Option<PathBuf>> {
     let client = CLIENTS
         .iter()
@@ -288,7 +292,8 @@ pub fn program(name: &str) -> Result<Option<PathBuf>> {
         .then(|| folder.join("bin").join(name)))
 }
 
-/// Installs a development tool like a client, and returns its directory. If that fails, prints the reason and returns `None`.
+/// Installs a development tool like a client, and returns its directory. If that fails, prints the
+/// reason and returns `None`.
 pub fn tool(name: &'static str, source: Source) -> Result<Option<PathBuf>> {
     let tool = Client {
         name,
@@ -308,7 +313,8 @@ pub fn missing() -> Vec<Missing> {
         .collect()
 }
 
-/// Installs the clients that are not installed yet. Returns the tests of those that failed, and prints the reason.
+/// Installs the clients that are not installed yet. Returns the tests of those that failed, and
+/// prints the reason.
 fn install_some(clients: &[Client]) -> Result<Vec<Missing>> {
     let mut missing = Vec::new();
     for client in clients {
@@ -427,14 +433,16 @@ fn install_conda(package: &str, folder: &Path) -> Result<bool> {
     Ok(is_installed)
 }
 
-/// Installs a Debian package, and links its binary to the location that conda-forge packages use, where the tests look.
+/// Installs a Debian package, and links its binary to the location that conda-forge packages use,
+/// where the tests look.
 fn install_debian(package: &str, program: &str, folder: &Path) -> Result<bool> {
     if find_debian(program).is_none() && serf::install(package)? {
         serf::stop_service(package)?;
     }
     let Some(path) = find_debian(program) else {
         println!(
-            "    the package `{package}` could not be installed; try `apt-get install {package}` as root"
+            "    the package `{package}` could not be installed; try `apt-get install {package}` \
+             as root"
         );
         return Ok(false);
     };

@@ -1,9 +1,9 @@
-//! `cargo xtask compat`: reports how many recorded Serf cases are replayed, and which topics of Serf's behavior have
-//! tests.
+//! `cargo xtask compat`: reports how many recorded Serf cases are replayed, and which topics of
+//! Serf's behavior have tests.
 //!
-//! The report has two sources. Each test that replays a recording prints a summary line (see [`recordings`]). The files
-//! in `xtask/compat` map each topic to the tests that cover it, or to the passage of `COMPATIBILITY.md` that documents
-//! a difference (see [`topics`]).
+//! The report has two sources. Each test that replays a recording prints a summary line (see
+//! [`recordings`]). The files in `xtask/compat` map each topic to the tests that cover it, or to
+//! the passage of `COMPATIBILITY.md` that documents a difference (see [`topics`]).
 
 mod names;
 mod recordings;
@@ -55,7 +55,8 @@ pub(crate) fn check_topics(binaries: &[TestBinary]) -> Result<Vec<String>> {
     Ok(topics::check(is_test_of(binaries))?.1)
 }
 
-/// Like [`check_topics`], but looks for the tests in the source, so that nothing has to be compiled.
+/// Like [`check_topics`], but looks for the tests in the source, so that nothing has to be
+/// compiled.
 pub(crate) fn check_topics_in_source() -> Result<Vec<String>> {
     Ok(topics::check(names::is_in_source)?.1)
 }

@@ -1,7 +1,8 @@
 //! `cargo xtask fuzz`: runs libFuzzer on every target, with the stable toolchain.
 //!
-//! The coverage instrumentation is an ordinary LLVM pass, so `-Cpasses` enables it without a nightly compiler. The
-//! instrumented build uses a separate target directory. Two targets run at a time, to suit two cores.
+//! The coverage instrumentation is an ordinary LLVM pass, so `-Cpasses` enables it without a
+//! nightly compiler. The instrumented build uses a separate target directory. Two targets run at a
+//! time, to suit two cores.
 
 mod run;
 
@@ -140,7 +141,8 @@ fn build() -> Result<PathBuf> {
         .lines()
         .find_map(|line| line.strip_prefix("host: "))
         .context("the output of `rustc -vV` has no host line")?;
-    // An explicit target keeps the flags away from build scripts, which would fail to link with them.
+    // An explicit target keeps the flags away from build scripts, which would fail to link with
+    // them.
     let arguments = [
         "build",
         "--package=thane-fuzz",
@@ -217,8 +219,8 @@ fn run_all(program: &Path, targets: &[Target], seconds: u32) -> Result<Vec<Findi
         .collect()
 }
 
-/// Replaces the checked-in corpus with a minimal set of inputs that has the same coverage, including that of earlier
-/// local runs.
+/// Replaces the checked-in corpus with a minimal set of inputs that has the same coverage,
+/// including that of earlier local runs.
 fn minimise(program: &Path, target: &Target) -> Result<()> {
     let job = job(program, target, 0)?;
     let fresh = job.kept.with_extension("minimised");
@@ -240,7 +242,8 @@ fn tell(findings: &[Findings]) {
         .collect();
     if failed.is_empty() {
         println!(
-            "\nno failures; inputs that reached new code are in {FOLDER}/corpus, and --keep adds them to {CORPUS}"
+            "\nno failures; inputs that reached new code are in {FOLDER}/corpus, and --keep adds \
+             them to {CORPUS}"
         );
         return;
     }

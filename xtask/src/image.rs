@@ -1,6 +1,7 @@
 //! `cargo xtask image`: builds the container image, even on a machine without access to a registry.
 //!
-//! The `Dockerfile` accepts any base image. If none can be pulled, this task builds one from Debian packages.
+//! The `Dockerfile` accepts any base image. If none can be pulled, this task builds one from Debian
+//! packages.
 
 use crate::{
     Outcome,
@@ -50,7 +51,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     println!("==> building the image {TAG}");
     build(TAG, &base, &program)?;
     println!(
-        "\nBuilt {TAG}. Start a three-member cluster with `docker compose up`; see docs/operations/docker.md."
+        "\nBuilt {TAG}. Start a three-member cluster with `docker compose up`; see \
+         docs/operations/docker.md."
     );
     Ok(Outcome::Held)
 }
@@ -59,7 +61,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 pub(crate) fn engine() -> Result<(), String> {
     if process::find("docker").is_none() {
         return Err(
-            "`docker` is not installed; install Docker Engine, on Debian with `apt-get install docker.io`"
+            "`docker` is not installed; install Docker Engine, on Debian with `apt-get install \
+             docker.io`"
                 .to_owned(),
         );
     }
@@ -67,7 +70,8 @@ pub(crate) fn engine() -> Result<(), String> {
         output_of(Command::new("docker").args(["version", "--format={{.Server.Version}}"]));
     version.map(drop).map_err(|failure| {
         format!(
-            "the Docker daemon is not responding; start it, or run this as a user with access to it: {failure:#}"
+            "the Docker daemon is not responding; start it, or run this as a user with access to \
+             it: {failure:#}"
         )
     })
 }
@@ -94,19 +98,25 @@ pub(crate) fn build(tag: &str, base: &str, program: &Path) -> Result<()> {
     let built = output_of(&mut docker);
     fs::remove_dir_all(&context).with_context(|| format!("cannot remove {}", context.display()))?;
     built?;
-    let version = output_of(Command::new("docker").args(["run", "--rm", "--network=none", tag, "version"]))
-        .with_context(|| {
+    let version = output_of(Command::new("docker").args([
+        "run",
+        "--rm",
+        "--network=none",
+        tag,
+        "version",
+    ]))
+    .with_context(|| {
         format!(
-            "the binary does not run on {base}; use --base to choose an image that is at least as new as this \
-             machine's system"
+            "the binary does not run on {base}; use --base to choose an image that is at least as \
+             new as this machine's system"
         )
     })?;
     println!("    {}", version.lines().next().unwrap_or_default());
     Ok(())
 }
 
-/// Returns the name of a base image built from this machine's Debian release, so that local binaries run in it. The
-/// image is created on first use, and kept.
+/// Returns the name of a base image built from this machine's Debian release, so that local
+/// binaries run in it. The image is created on first use, and kept.
 ///
 /// # Errors
 /// Says what is missing and how to fix it.

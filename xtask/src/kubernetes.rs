@@ -1,7 +1,7 @@
 //! `cargo xtask kubernetes`: tests the Helm chart on a real one-node cluster.
 //!
-//! `support/kubernetes.sh` starts the cluster in private namespaces, and runs this task again inside them, where it can
-//! reach the pods directly.
+//! `support/kubernetes.sh` starts the cluster in private namespaces, and runs this task again
+//! inside them, where it can reach the pods directly.
 
 mod installation;
 mod scenarios;

@@ -1,4 +1,5 @@
-//! The code that `xtask` and `xtask-lab` share: option parsing, child processes, and installing third-party software.
+//! The code that `xtask` and `xtask-lab` share: option parsing, child processes, and installing
+//! third-party software.
 
 #![allow(
     clippy::print_stdout,
@@ -24,7 +25,8 @@ use std::{
     process::ExitCode,
 };
 
-/// The exit status for [`Outcome::Unavailable`]. Automake and Meson use the same number for a skipped test.
+/// The exit status for [`Outcome::Unavailable`]. Automake and Meson use the same number for a
+/// skipped test.
 pub const UNAVAILABLE: u8 = 77;
 
 /// The result of a task that ran to completion.

@@ -1,7 +1,8 @@
 //! Development tasks: `cargo xtask TASK`.
 //!
-//! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for a build. The tasks that
-//! link against Thane are in the package `xtask-lab`, which is built when one of them is requested.
+//! This binary compiles in seconds, so that the first checks of `cargo xtask test` do not wait for
+//! a build. The tasks that link against Thane are in the package `xtask-lab`, which is built when
+//! one of them is requested.
 
 #![allow(
     clippy::print_stdout,
@@ -272,7 +273,8 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
     }
 }
 
-/// Replaces this process with `xtask-lab`, which is optimized so that the load generator is not the bottleneck.
+/// Replaces this process with `xtask-lab`, which is optimized so that the load generator is not the
+/// bottleneck.
 fn exec_lab() -> Result<Outcome> {
     let mut lab = process::cargo();
     lab.args(["run", "--package=xtask-lab", process::OPTIMIZED]);

@@ -28,7 +28,8 @@ pub const PYTHON_TOOLS: &[&str] = &[
     "flit-core==4.2.0",
 ];
 
-/// The oldest supported Go. It is also the last that ships a compiled standard library, which saves 30 s of CPU time.
+/// The oldest supported Go. It is also the last that ships a compiled standard library, which saves
+/// 30 s of CPU time.
 const GO: &str = "go-nocgo=1.19.9";
 
 /// The environment variable that gives the tests their agent binary.
@@ -114,7 +115,8 @@ pub fn find_go() -> Result<Option<PathBuf>> {
     Ok(Some(root.trim().into()))
 }
 
-/// The tests import the installed package: its source is under `src`, which is not on Python's path.
+/// The tests import the installed package: its source is under `src`, which is not on Python's
+/// path.
 fn python_steps(tools: &Path, scratch: &Path, program: &Path) -> Vec<Command> {
     let step = |executable: &Path, arguments: &str, imports: &Path| {
         let mut command = Command::new(executable);

@@ -1,4 +1,5 @@
-//! `cargo xtask platforms`: checks the oldest supported Rust, other operating systems and other architectures.
+//! `cargo xtask platforms`: checks the oldest supported Rust, other operating systems and other
+//! architectures.
 
 mod emulated;
 mod host;
@@ -66,7 +67,8 @@ fn windows() -> Result<()> {
     process::run(cross("check", "x86_64-pc-windows-msvc")?.arg("--package=thane-order"))
 }
 
-/// A Cargo command that checks the Rust code for another system. It skips the C code, which needs that system's SDK.
+/// A Cargo command that checks the Rust code for another system. It skips the C code, which needs
+/// that system's SDK.
 fn cross(subcommand: &str, triple: &str) -> Result<Command> {
     let stub = root().join("xtask/support/stub-cc");
     let mut cargo = Toolchain::for_target(triple)?.cargo(subcommand)?;

@@ -24,7 +24,8 @@ pub const OPTIMIZED: &str = "--config=.cargo/optimized.toml";
 
 /// Builds the agent with a Cargo profile other than `dev`, and returns the path of the binary.
 ///
-/// Selecting only the agent's package keeps test-only features out of the build, which `cargo xtask tidy` checks.
+/// Selecting only the agent's package keeps test-only features out of the build, which
+/// `cargo xtask tidy` checks.
 pub fn build_agent(profile: &str) -> Result<PathBuf> {
     println!("==> building the agent with the `{profile}` profile");
     if !succeeds(cargo().args([
@@ -104,7 +105,8 @@ pub fn find(program: &str) -> Option<PathBuf> {
         .find(|candidate| candidate.is_file())
 }
 
-/// A command whose process is killed when this process exits for any reason, if the system supports that.
+/// A command whose process is killed when this process exits for any reason, if the system supports
+/// that.
 ///
 /// The kernel treats the spawning thread as the parent, so spawn it from the main thread.
 pub fn tied_to_us(program: &Path) -> Command {

@@ -1,4 +1,5 @@
-//! `cargo xtask release`: builds every artifact of a release, and tests each one as a user would install it.
+//! `cargo xtask release`: builds every artifact of a release, and tests each one as a user would
+//! install it.
 //!
 //! It publishes nothing.
 

@@ -10,7 +10,8 @@ use std::{
 /// The Debian package that provides the `serf` binary.
 const PACKAGE: &str = "serf";
 
-/// Finds `serf`, installing the Debian package if necessary. On failure, prints the reason and returns `None`.
+/// Finds `serf`, installing the Debian package if necessary. On failure, prints the reason and
+/// returns `None`.
 pub fn find_or_install() -> Result<Option<PathBuf>> {
     if let Some(path) = process::find("serf") {
         println!("    found {}", path.display());
@@ -28,7 +29,8 @@ pub fn find_or_install() -> Result<Option<PathBuf>> {
     };
     if found.is_none() {
         println!(
-            "    the package `{PACKAGE}` could not be installed; try `apt-get install {PACKAGE}` as root"
+            "    the package `{PACKAGE}` could not be installed; try `apt-get install {PACKAGE}` \
+             as root"
         );
     } else {
         // The service would occupy the port that the tests use.
@@ -67,8 +69,8 @@ fn apt_get(arguments: &[&str]) -> Result<bool> {
     process::succeeds(&mut command)
 }
 
-/// An `env` command that runs as root, either directly or through passwordless `sudo`. If neither is available, it runs
-/// as the current user, and commands that need root report their own errors.
+/// An `env` command that runs as root, either directly or through passwordless `sudo`. If neither
+/// is available, it runs as the current user, and commands that need root report their own errors.
 pub fn as_root() -> Result<Command> {
     if is_root()? || process::find("sudo").is_none() {
         return Ok(Command::new("env"));

@@ -1,5 +1,5 @@
-//! Runs the walkthrough in docs/operations/docker.md with real containers. Three members start, and one is stopped,
-//! declared failed and restarted. It is then re-created at a new address.
+//! Runs the walkthrough in docs/operations/docker.md with real containers. Three members start, and
+//! one is stopped, declared failed and restarted. It is then re-created at a new address.
 
 use crate::{
     Outcome,
@@ -55,7 +55,8 @@ pub(crate) fn built_by_tests() -> PathBuf {
     target_folder().join("debug/thane")
 }
 
-/// Finds Compose and the base image, which is created if necessary. The error says what this machine is missing.
+/// Finds Compose and the base image, which is created if necessary. The error says what this
+/// machine is missing.
 fn prepare() -> Result<(Compose, String), String> {
     image::engine()?;
     let compose =
@@ -81,7 +82,8 @@ fn tell(compose: &Compose, base: &str, program: &Path) -> Result<()> {
     told
 }
 
-/// The services of `compose.yaml` as a separate project, which is removed on drop without affecting other containers.
+/// The services of `compose.yaml` as a separate project, which is removed on drop without affecting
+/// other containers.
 #[derive(Debug)]
 struct Compose {
     program: &'static [&'static str],
@@ -131,7 +133,8 @@ impl Compose {
         _ = output_of(Command::new("docker").args(["rmi", &self.image()]));
     }
 
-    /// Finds a service's container through Docker, because older versions of Compose take a second to do it.
+    /// Finds a service's container through Docker, because older versions of Compose take a second
+    /// to do it.
     fn container(&self, service: &str) -> Result<String> {
         let mut docker = Command::new("docker");
         docker.args(["ps", "--all", "--quiet"]);
@@ -157,8 +160,8 @@ impl Compose {
         )
     }
 
-    /// Waits until `thane members` on each of these services shows a line with these words, the first of which is the
-    /// member's name. Returns the member's address.
+    /// Waits until `thane members` on each of these services shows a line with these words, the
+    /// first of which is the member's name. Returns the member's address.
     fn wait_for(&self, line: &[&str], at: &[&str]) -> Result<String> {
         let started = Instant::now();
         let mut address = String::new();

@@ -1,12 +1,14 @@
-//! `cargo xtask test`: the quick tier, or with `--all` everything that must pass before a change is merged.
+//! `cargo xtask test`: the quick tier, or with `--all` everything that must pass before a change is
+//! merged.
 //!
-//! The checks that need no build run first. After the build, each test runs in a separate process, and three kinds of
-//! work proceed concurrently:
+//! The checks that need no build run first. After the build, each test runs in a separate process,
+//! and three kinds of work proceed concurrently:
 //!
 //! * Real-time tests, which mostly wait for timers. Several run per core, at normal priority.
-//! * Deterministic tests, which only need CPU time. They run at low priority, so that they never delay the first kind.
-//! * Cargo commands, one at a time because they lock the target directory: doc tests, clippy and rustdoc. All but the
-//!   doc tests run at low priority.
+//! * Deterministic tests, which only need CPU time. They run at low priority, so that they never
+//!   delay the first kind.
+//! * Cargo commands, one at a time because they lock the target directory: doc tests, clippy and
+//!   rustdoc. All but the doc tests run at low priority.
 
 mod job;
 mod plan;
@@ -33,7 +35,8 @@ use std::{env, ffi::OsStr, iter, num::NonZeroUsize, path::PathBuf, process::Comm
 /// Makes the tests that need Serf return early.
 const WITHOUT_PEERS: &str = "THANE_WITHOUT_PEERS";
 
-/// Tells the test that runs an example not to start Cargo, which would wait for the lock on the target directory.
+/// Tells the test that runs an example not to start Cargo, which would wait for the lock on the
+/// target directory.
 const EXAMPLES_BUILT: &str = "THANE_EXAMPLES_BUILT";
 
 /// The Cargo commands that `--all` adds, by name.
@@ -99,7 +102,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     };
     let list_only = arguments.flag("--list");
     let cores = thread::available_parallelism().map_or(2, NonZeroUsize::get);
-    // With `--all`, compiling takes longer than these tests anyway, so fewer of them compete for the CPU.
+    // With `--all`, compiling takes longer than these tests anyway, so fewer of them compete for
+    // the CPU.
     let jobs = arguments.value(
         "--jobs",
         (cores * if tier == Tier::All { 2 } else { 3 }).min(16),
@@ -204,7 +208,8 @@ fn build_and_test(options: &Options, runner: &Runner) {
     });
 }
 
-/// Installs the clients and creates the containers' base image. A failure here only means that their tests are skipped.
+/// Installs the clients and creates the containers' base image. A failure here only means that
+/// their tests are skipped.
 fn install(options: &Options, runner: &Runner) {
     if options.tier == Tier::Quick {
         return;
@@ -250,7 +255,8 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
     if options.tier == Tier::Quick || !options.selects(CHAOS) {
         return None;
     }
-    // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those of the tests.
+    // `cargo xtask chaos` would build optimized dependencies. Selecting the workspace reuses those
+    // of the tests.
     let mut build = cargo_job(
         "build of xtask-lab",
         Kind::Check,
@@ -268,7 +274,8 @@ fn chaos_job(options: &Options, runner: &Runner) -> Option<Job> {
     })
 }
 
-/// The jobs that need third-party software: the container scenario, the Python and Go packages, and the client tests.
+/// The jobs that need third-party software: the container scenario, the Python and Go packages, and
+/// the client tests.
 fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>) -> Vec<Job> {
     let mut jobs = Vec::new();
     if options.tier == Tier::All && options.selects(CONTAINERS) {

@@ -17,7 +17,8 @@ use std::{
 /// Files longer than this get a note, since they may need splitting. This is not an error.
 const LONG_FILE_LINES: usize = 900;
 
-/// Directories to skip, because they hold no source. Hidden directories are handled in [`files_below`].
+/// Directories to skip, because they hold no source. Hidden directories are handled in
+/// [`files_below`].
 const SKIPPED_FOLDERS: [&str; 1] = ["target"];
 
 /// One text file of the repository.
@@ -42,7 +43,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(Outcome::held_if(complaints.is_empty()))
 }
 
-/// Returns all problems, each as a line with its location and fix. Long files are only printed as notes.
+/// Returns all problems, each as a line with its location and fix. Long files are only printed as
+/// notes.
 pub(crate) fn check() -> Result<Vec<String>> {
     let mut sources = Vec::new();
     files_below(Path::new("."), &mut sources)?;

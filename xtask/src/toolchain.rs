@@ -83,7 +83,8 @@ impl Toolchain {
             root()
                 .join(target_folder())
                 .join(if self.bin.is_some() { OLDEST_NAME } else { "" });
-        // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that uses a procedural macro.
+        // In a shared directory, each change of `RUSTC_BOOTSTRAP` would rebuild everything that
+        // uses a procedural macro.
         if self.builds_std {
             directory.join("build-std")
         } else {
@@ -157,7 +158,8 @@ impl Architecture {
         self.qemu == env::consts::ARCH
     }
 
-    /// Builds a static agent, and returns its path. It uses glibc, whose allocator is much faster than musl's.
+    /// Builds a static agent, and returns its path. It uses glibc, whose allocator is much faster
+    /// than musl's.
     pub(crate) fn build(self, profile: &str) -> Result<PathBuf> {
         let Self {
             triple,
@@ -191,7 +193,8 @@ impl Architecture {
                 &format!("/usr/{gcc}/lib/libc.a"),
                 &format!("libc6-dev-{debian}-cross"),
             )?;
-            // GNU ld needs many minutes for an ARMv7 debug build, so use the LLD that comes with Rust.
+            // GNU ld needs many minutes for an ARMv7 debug build, so use the LLD that comes with
+            // Rust.
             let libraries = output_of(Command::new("rustc").arg("--print=target-libdir"))?;
             cargo
                 .arg(format!("-Clinker={gcc}-gcc"))

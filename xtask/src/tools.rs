@@ -16,7 +16,8 @@ pub(crate) fn debian(file: &str, package: &str) -> Result<PathBuf> {
         .with_context(|| format!("`{file}` is missing; install the Debian package `{package}`"))
 }
 
-/// Installs conda-forge packages into the target directory, and returns the directory of their binaries.
+/// Installs conda-forge packages into the target directory, and returns the directory of their
+/// binaries.
 pub(crate) fn conda(name: &'static str, packages: &'static str) -> Result<PathBuf> {
     let prefix = tool(name, Source::Conda(packages))?.with_context(|| {
         format!("cannot install {name}; this requires `micromamba` and access to conda-forge")

@@ -1,7 +1,8 @@
-//! foca, with an identity that holds the same data as a member in the other libraries: name, address and tags.
+//! foca, with an identity that holds the same data as a member in the other libraries: name,
+//! address and tags.
 //!
-//! foca has no encryption and no streams. A peer's state is merged with `Foca::apply_many`, as its documentation
-//! recommends.
+//! foca has no encryption and no streams. A peer's state is merged with `Foca::apply_many`, as its
+//! documentation recommends.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -1,7 +1,8 @@
-//! Compares Thane's core with other Rust membership libraries. Each runs the same workload through its documented API.
+//! Compares Thane's core with other Rust membership libraries. Each runs the same workload through
+//! its documented API.
 //!
-//! Members have the same names, addresses and tags in every library. Wire formats differ, and so does the number of
-//! members per packet.
+//! Members have the same names, addresses and tags in every library. Wire formats differ, and so
+//! does the number of members per packet.
 
 mod crowd;
 mod foca;
@@ -26,7 +27,8 @@ const ROUNDS: usize = 5;
 /// A library under test. A method returns `None` if the library does not support that benchmark.
 trait Peer {
     fn name(&self) -> &'static str;
-    /// Times the processing of packets full of updates about known members. Also returns the number of packets.
+    /// Times the processing of packets full of updates about known members. Also returns the number
+    /// of packets.
     fn apply_packets(&mut self) -> Option<(Duration, usize)>;
     /// Times encoding, encrypting, decrypting and decoding one packet of [`SEALED`] announcements.
     fn seal_and_open(&mut self) -> Option<Duration>;

@@ -1,7 +1,7 @@
 //! memberlist (`memberlist-core`), with an in-memory network.
 //!
-//! It runs in tokio tasks with a paused clock, which advances only when all tasks are idle. A short sleep therefore
-//! ends once all received data has been processed.
+//! It runs in tokio tasks with a paused clock, which advances only when all tasks are idle. A short
+//! sleep therefore ends once all received data has been processed.
 
 use std::borrow::Cow;
 use std::io;

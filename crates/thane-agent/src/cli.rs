@@ -1,7 +1,7 @@
 //! The table of all commands, and the selection of one from the arguments.
 //!
-//! [`Invocation::of`] implements the rules of the CLI package that Serf uses. The submodules are the commands that
-//! describe the table, or that need both the command line and the daemon.
+//! [`Invocation::of`] implements the rules of the CLI package that Serf uses. The submodules are
+//! the commands that describe the table, or that need both the command line and the daemon.
 
 mod completion;
 mod help;
@@ -259,7 +259,8 @@ const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these fla
 
 /// Runs the command given by `raw_arguments`, which excludes the name of the binary.
 pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
-    // Commands, flags, names and tags are strings, so invalid UTF-8 becomes U+FFFD. Payloads keep their raw bytes.
+    // Commands, flags, names and tags are strings, so invalid UTF-8 becomes U+FFFD. Payloads keep
+    // their raw bytes.
     let arguments: Vec<String> = raw_arguments
         .iter()
         .map(|argument| argument.to_string_lossy().into_owned())
@@ -284,7 +285,8 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     if !HANDLE_SIGTERM.contains(&name) {
         thane_cli::interrupt::exit_on_sigterm_as_process_1();
     }
-    // `cargo install --git` ignores .cargo/config.toml. Seed the generator now, instead of stalling the first TLS handshake.
+    // `cargo install --git` ignores .cargo/config.toml. Seed the generator now, instead of stalling
+    // the first TLS handshake.
     if name == "agent" && option_env!("AWS_LC_SYS_NO_JITTER_ENTROPY").is_none() {
         _ = std::thread::Builder::new().spawn(|| aws_lc_rs::rand::fill(&mut [0]));
     }
@@ -322,11 +324,12 @@ fn usage(width: Width) -> String {
     )
 }
 
-/// The requested action, determined before the command's own flags are parsed. The arguments of commands that Serf does
-/// not have are not inspected here.
+/// The requested action, determined before the command's own flags are parsed. The arguments of
+/// commands that Serf does not have are not inspected here.
 #[derive(Debug, PartialEq, Eq)]
 struct Invocation<'a> {
-    /// `-v` or `--version` appears anywhere, even as another flag's value. It takes precedence over everything else.
+    /// `-v` or `--version` appears anywhere, even as another flag's value. It takes precedence over
+    /// everything else.
     wants_version: bool,
     /// `-h`, `-help` or `--help` appears anywhere before a `--`.
     wants_help: bool,
@@ -357,7 +360,7 @@ impl<'a> Invocation<'a> {
                 "--" => is_over = true,
                 help if asks_for_help(help) => found.wants_help = true,
                 flag if flag.starts_with('-') => {
-                    found.has_misplaced_flags |= found.command.is_none()
+                    found.has_misplaced_flags |= found.command.is_none();
                 }
                 name if found.command.is_none() && !name.is_empty() => {
                     found.command = Some(name);

@@ -1,4 +1,5 @@
-//! The parsers for files, arguments and packets, exposed as plain functions for the fuzzer and its tests.
+//! The parsers for files, arguments and packets, exposed as plain functions for the fuzzer and its
+//! tests.
 //!
 //! This interface is not stable.
 
@@ -62,7 +63,8 @@ pub fn discovery_answers(packet: &[u8]) -> Vec<Vec<u8>> {
     mdns::readers::answers(packet)
 }
 
-/// Parses a string as each kind of value that an operator may enter: a duration, an address, a key and an event list.
+/// Parses a string as each kind of value that an operator may enter: a duration, an address, a key
+/// and an event list.
 pub fn small_texts(text: &str) {
     drop(parse_duration(text));
     drop(hostport::split(text));

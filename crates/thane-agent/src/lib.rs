@@ -1,7 +1,8 @@
-//! The `thane` binary: the agent and the commands that control it, with Serf's names, flags, output and exit codes.
+//! The `thane` binary: the agent and the commands that control it, with Serf's names, flags, output
+//! and exit codes.
 //!
-//! This crate is not meant to be used as a library; use the `thane` crate for that. Its public items exist for `main`
-//! and for fuzzing the decoders.
+//! This crate is not meant to be used as a library; use the `thane` crate for that. Its public
+//! items exist for `main` and for fuzzing the decoders.
 
 mod cli;
 pub mod decoders;

@@ -70,8 +70,8 @@ fn a_force_leave_reports_whether_the_agent_knows_the_name() {
     assert_eq!((told.exit_code, told.stdout.as_str()), (Some(0), ""));
     assert_eq!(
         told.stderr,
-        "The agent has no member named \"alhpa\"; 'thane members' lists the names. If the agent knew that member before a \
-                 restart, it has stopped looking for it.\n"
+        "The agent has no member named \"alhpa\"; 'thane members' lists the names. If the agent \
+         knew that member before a restart, it has stopped looking for it.\n"
     );
     for (name, known) in [("alpha", true), ("alhpa", false)] {
         let answer = ask(&address, &["force-leave", "-format=json", name]);
@@ -147,7 +147,8 @@ fn a_join_reports_how_many_addresses_were_not_reached() {
         (told.exit_code, told.stderr.as_str()),
         (
             Some(0),
-            "Could not reach 1 of the 3 addresses. Run 'thane join' with each address separately to see why.\n"
+            "Could not reach 1 of the 3 addresses. Run 'thane join' with each address separately \
+             to see why.\n"
         )
     );
     // A name may resolve to several nodes.
@@ -174,7 +175,8 @@ fn members_are_sorted_and_a_bar_in_a_tag_stays_where_it_is() {
     let answer = ask(&address, &["members"]);
     assert_eq!(
         answer.stdout,
-        "a         10.0.0.20:7946  alive  \nnameless  <nil>:7946      alive  \nodd       10.0.0.1:7946   alive  p=x|y,q= sp\n"
+        "a         10.0.0.20:7946  alive  \nnameless  <nil>:7946      alive  \nodd       \
+         10.0.0.1:7946   alive  p=x|y,q= sp\n"
     );
 }
 
@@ -261,7 +263,8 @@ fn a_closed_connection_is_reported() {
     );
 }
 
-/// Two of three members respond to a query. The third does not, so the query runs for an hour unless `over` is set.
+/// Two of three members respond to a query. The third does not, so the query runs for an hour
+/// unless `over` is set.
 fn two_answers(over: bool) -> String {
     agent("", move |seq, request| {
         let mut reply = Reply::new(seq, "", None);

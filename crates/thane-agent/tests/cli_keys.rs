@@ -82,7 +82,8 @@ impl Pair {
     }
 }
 
-/// Converts to lowercase, because Serf 0.10.2 and Thane start some member messages with a lowercase letter.
+/// Converts to lowercase, because Serf 0.10.2 and Thane start some member messages with a lowercase
+/// letter.
 fn small(lines: Vec<String>) -> Vec<String> {
     lines.into_iter().map(|line| line.to_lowercase()).collect()
 }
@@ -95,7 +96,9 @@ fn keys_are_managed_as_recorded() {
     assert_eq!(answer.exit_code, Some(1), "{answer:?}");
     assert_eq!(
         answer.stdout,
-        "==> Changing primary key on all members...\nfailed:  beta  requested key is not in the keyring\n\n\
+        "==> Changing primary key on all members...\n\
+         failed:  beta  requested key is not in the keyring\n\
+         \n\
          Error changing primary key: 1/2 nodes reported failure\n"
     );
     let states = state_goldens();

@@ -101,7 +101,8 @@ impl Cluster {
     /// Replaces the recorded ports in `text` with this cluster's ports.
     fn here(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        // Use placeholders as an intermediate step, because one of our ports may equal a recorded port.
+        // Use placeholders as an intermediate step, because one of our ports may equal a recorded
+        // port.
         for recorded in self.ports.keys() {
             text = text.replace(
                 &format!("127.0.0.1:{recorded}"),
@@ -206,7 +207,8 @@ fn check(cluster: &Cluster, golden: &Golden) {
     );
     if name.contains("json") && name.starts_with("members") {
         assert_eq!(sorted_members(found), sorted_members(&recorded), "{name}");
-        // Check indentation and key order by comparing the lines, regardless of the order of the members.
+        // Check indentation and key order by comparing the lines, regardless of the order of the
+        // members.
         let lines = |text: &str| {
             let mut lines: Vec<String> = text
                 .lines()
@@ -310,7 +312,8 @@ fn interrupted_queries_fail(cluster: &Cluster, states: &BTreeMap<String, Golden>
             cluster.signal(1, "STOP");
         }
         let end: Vec<String> = end.into_iter().map(String::from).collect();
-        // A reachability test takes three seconds, and on a busy machine it may finish before it is interrupted.
+        // A reachability test takes three seconds, and on a busy machine it may finish before it is
+        // interrupted.
         wait_for("an interrupt in time", || {
             let address = cluster.here("127.0.0.1:7373");
             let mut command = program();
@@ -348,7 +351,8 @@ fn interrupted_queries_fail(cluster: &Cluster, states: &BTreeMap<String, Golden>
     });
 }
 
-/// SF-398 and SF-509: a query ends once all eligible members have responded, or once there are enough responses.
+/// SF-398 and SF-509: a query ends once all eligible members have responded, or once there are
+/// enough responses.
 fn a_query_ends_with_enough_answers(cluster: &Cluster) {
     let total = |answer: &Answer| answer.stdout.lines().last().map(str::to_owned);
     for (flags, exit_code, responses) in [
@@ -409,7 +413,8 @@ fn a_query_ends_with_enough_answers(cluster: &Cluster) {
 
 /// Replays the commands that were recorded with an interrupt or with unusual tags.
 fn odd_calls_end_as_recorded(cluster: &Cluster, states: &BTreeMap<String, Golden>) {
-    // Differences from Serf: the warning goes to standard error, the agent responds, and a `|` in a tag is an ordinary character.
+    // Differences from Serf: the warning goes to standard error, the agent responds, and a `|` in a
+    // tag is an ordinary character.
     let golden = &states["members_role_json"];
     let answer = cluster.ask(golden);
     let recorded = cluster.here(&golden.stdout);
@@ -481,7 +486,8 @@ fn a_cluster_that_dies_is_told_as_recorded(
     cluster: &mut Cluster,
     states: &BTreeMap<String, Golden>,
 ) {
-    // First only suspend them. The remaining member needs about 12 s to declare them failed, so they are still listed as alive.
+    // First only suspend them. The remaining member needs about 12 s to declare them failed, so
+    // they are still listed as alive.
     for member in [1, 2] {
         cluster.signal(member, "STOP");
     }
@@ -560,7 +566,7 @@ fn a_cluster_answers_as_recorded() {
     odd_calls_end_as_recorded(&cluster, &states);
     a_cluster_that_dies_is_told_as_recorded(&mut cluster, &states);
     tell_compat("with a cluster", live.len(), 0);
-    // The listed differences: the `-role` warning, an invalid expression, a `|` in a tag, and a query that ends before
-    // it can be interrupted.
+    // The listed differences: the `-role` warning, an invalid expression, a `|` in a tag, and a
+    // query that ends before it can be interrupted.
     tell_compat("while members fail and leave", 16, 4);
 }

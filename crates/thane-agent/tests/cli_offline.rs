@@ -1,4 +1,5 @@
-//! Commands that need no agent. Each recorded Serf command must produce the same output and exit code.
+//! Commands that need no agent. Each recorded Serf command must produce the same output and exit
+//! code.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -13,7 +14,8 @@ use support::{check_stderr, check_stream, goldens, tell_compat, thane};
 /// The address at which the recorded commands expected an agent.
 const RECORDED_ADDRESS: &str = "127.0.0.1:7373";
 
-/// Returns an address that refuses connections while the socket is held: nothing listens on it, and no other process can bind it.
+/// Returns an address that refuses connections while the socket is held: nothing listens on it, and
+/// no other process can bind it.
 fn closed_address() -> (Socket, String) {
     let held = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     held.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())

@@ -1,5 +1,5 @@
-//! Runs the command line against the recorded bytes of Serf's agent. It must send the same requests and print the same
-//! output as Serf's CLI.
+//! Runs the command line against the recorded bytes of Serf's agent. It must send the same requests
+//! and print the same output as Serf's CLI.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -72,8 +72,9 @@ fn plain(request: &Request) -> Request {
     request
 }
 
-/// A mock agent that expects the recorded requests in order, and sends the recorded responses. It also accepts Thane's
-/// additional requests: for the agent's type, the members' keys, and the member list.
+/// A mock agent that expects the recorded requests in order, and sends the recorded responses. It
+/// also accepts Thane's additional requests: for the agent's type, the members' keys, and the
+/// member list.
 fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
     let exchanges = Arc::clone(exchanges);
     agent("", move |seq, request| {
@@ -96,7 +97,8 @@ fn recorded_agent(exchanges: &Arc<Mutex<VecDeque<Exchange>>>) -> String {
     })
 }
 
-/// Follows the log and the events until all recorded output has appeared, and then interrupts the command.
+/// Follows the log and the events until all recorded output has appeared, and then interrupts the
+/// command.
 fn interrupted(golden: &Golden, env: &BTreeMap<String, String>) -> Answer {
     let mut command = program();
     command
@@ -156,8 +158,8 @@ fn serfs_recorded_responses_produce_serfs_output() {
             _ => assert_eq!(answer.stdout, golden.stdout, "{name}"),
         }
         check_stderr(&answer, &golden);
-        // Thane's monitor simply disconnects when interrupted, whereas Serf's stops both streams first. The effect on
-        // the agent is the same.
+        // Thane's monitor simply disconnects when interrupted, whereas Serf's stops both streams
+        // first. The effect on the agent is the same.
         let unasked = left
             .lock()
             .unwrap()

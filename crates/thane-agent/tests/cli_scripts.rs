@@ -1,4 +1,5 @@
-//! The scripting contract of Thane's own commands: standard output carries only data, and data may look like flags.
+//! The scripting contract of Thane's own commands: standard output carries only data, and data may
+//! look like flags.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -17,8 +18,8 @@ use thane_wire::rpc::{Message, Published, Request, ResponseBody, TopicPart, Writ
 /// The writes that an agent received, as `TOPIC or KEY: PAYLOAD or VALUE`.
 type Log = Arc<Mutex<Vec<String>>>;
 
-/// A mock agent that accepts every publish and put. `reply` is called with the first item of each request, and may
-/// reject the request or close the connection.
+/// A mock agent that accepts every publish and put. `reply` is called with the first item of each
+/// request, and may reject the request or close the connection.
 fn taking(reply: impl Fn(&str) -> Option<Reply> + Send + Sync + 'static) -> (String, Log) {
     let log = Log::default();
     let reply = Arc::new(reply);
@@ -101,7 +102,8 @@ fn errors_are_not_printed_as_data() {
         );
         assert!(!answer.stderr.is_empty(), "{line}");
     }
-    // With `-format=json`, errors go to standard output. Serf's commands also print errors there, as Serf does.
+    // With `-format=json`, errors go to standard output. Serf's commands also print errors there,
+    // as Serf does.
     let json = thane(&["kv", "get", "-format=json", "k"], &nowhere);
     assert!(
         json.stdout.starts_with(r#"{"error":"Error connecting"#) && json.stderr.is_empty(),
@@ -237,7 +239,8 @@ fn feed(address: &str, lines: &[u8]) -> Answer {
 fn lines_wait_for_an_agent_that_is_restarted() {
     let tries = AtomicUsize::new(0);
     let (address, log) = taking(move |_first| match tries.fetch_add(1, Ordering::Relaxed) {
-        // The agent stops before it responds, and after the restart it does not know its topics yet.
+        // The agent stops before it responds, and after the restart it does not know its topics
+        // yet.
         0 => Some(Reply {
             hangs_up: true,
             ..Reply::default()
@@ -298,7 +301,8 @@ fn lines_that_were_not_sent_are_named() {
     );
 }
 
-/// Agents of the previous release accept only short cursors. Both releases must be able to resume from the same file.
+/// Agents of the previous release accept only short cursors. Both releases must be able to resume
+/// from the same file.
 #[test]
 fn a_cursor_file_serves_at_agents_of_both_versions() {
     let folder = std::env::temp_dir().join(format!("thane-cursor-{}", std::process::id()));

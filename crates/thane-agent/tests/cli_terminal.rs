@@ -55,7 +55,8 @@ fn members_fit_the_terminal_and_a_pipe_gets_every_byte() {
     let (exit_code, text) = shown(&address, 56, &[("NO_COLOR", "1")], &["members"]);
     assert_eq!(
         text,
-        "alpha  10.0.0.1:7946  alive   dc=east,evil=\\x1b[2J,\n                              role=web,version=12\n\
+        "alpha  10.0.0.1:7946  alive   dc=east,evil=\\x1b[2J,\n                              \
+         role=web,version=12\n\
          beta   10.0.0.2:7946  failed\n"
     );
     assert_eq!(exit_code, Some(0));
@@ -79,7 +80,8 @@ fn members_fit_the_terminal_and_a_pipe_gets_every_byte() {
     let piped = ask(&address, &["members"]);
     assert_eq!(
         piped.stdout,
-        "alpha  10.0.0.1:7946  alive   dc=east,evil=\x1b[2J,role=web,version=12\nbeta   10.0.0.2:7946  failed\n"
+        "alpha  10.0.0.1:7946  alive   dc=east,evil=\x1b[2J,role=web,version=12\nbeta   \
+         10.0.0.2:7946  failed\n"
     );
 }
 

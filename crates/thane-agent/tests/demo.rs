@@ -57,7 +57,8 @@ fn each_step_of_the_demo_runs_and_is_printed() {
     );
 }
 
-/// On the smallest common terminal size, no line overflows and the table stays visible until the end.
+/// On the smallest common terminal size, no line overflows and the table stays visible until the
+/// end.
 #[cfg(unix)]
 #[test]
 fn the_demo_fits_on_a_small_terminal() {
@@ -93,7 +94,8 @@ fn the_demo_fits_on_a_small_terminal() {
     );
 }
 
-/// Returns the visible text of a frame, without escape sequences, including a partial sequence at the end.
+/// Returns the visible text of a frame, without escape sequences, including a partial sequence at
+/// the end.
 #[cfg(unix)]
 fn plain(frame: &str) -> String {
     let mut parts = frame.split('\u{1b}');

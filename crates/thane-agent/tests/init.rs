@@ -110,7 +110,8 @@ impl Drop for Directory {
     }
 }
 
-/// Runs a script on the operator's machine of `hosts.sh`, and returns its output. Returns `None` without namespaces.
+/// Runs a script on the operator's machine of `hosts.sh`, and returns its output. Returns `None`
+/// without namespaces.
 fn on_hosts(name: &str, script: &str) -> Option<String> {
     let Some(machine) = OwnHost::possible() else {
         eprintln!("skipped: this machine cannot create namespaces");
@@ -145,7 +146,8 @@ fn on_hosts(name: &str, script: &str) -> Option<String> {
         .stdin(Stdio::null())
         .stdout(log.try_clone().unwrap())
         .stderr(log);
-    // Every wait in the script has a deadline. The hosts and their agents belong to the shell's process group.
+    // Every wait in the script has a deadline. The hosts and their agents belong to the shell's
+    // process group.
     let mut shell = shell.spawn().unwrap();
     let status = shell.wait().unwrap();
     _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);

@@ -1,4 +1,5 @@
-//! Runs each example in `docs/reference/json.md`, and checks that the actual output has the documented shape.
+//! Runs each example in `docs/reference/json.md`, and checks that the actual output has the
+//! documented shape.
 //!
 //! With `THANE_BLESS=1`, the examples are regenerated from the actual output.
 
@@ -101,8 +102,8 @@ fn ask(arguments: &[String]) -> Answer {
     answer
 }
 
-/// Returns the first log line that a monitor prints, and the user event that is sent next. Events from earlier commands
-/// may appear in between.
+/// Returns the first log line that a monitor prints, and the user event that is sent next. Events
+/// from earlier commands may appear in between.
 fn monitored(arguments: &[String]) -> String {
     let mut command = program();
     command
@@ -168,7 +169,8 @@ fn documents(text: &str) -> Vec<Value> {
 /// Maximum number of retries if not all members respond.
 const ASKED_AGAIN_MAX: usize = 4;
 
-/// Returns the command's output if it has the documented shape, or if the examples are being regenerated.
+/// Returns the command's output if it has the documented shape, or if the examples are being
+/// regenerated.
 fn try_example(command: &[String], shown: &[Value]) -> Result<String, String> {
     let line = command.join(" ");
     let printed = if command[0] == "monitor" {

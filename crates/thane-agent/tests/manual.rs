@@ -1,4 +1,5 @@
-//! Runs the manual's shell examples as written. Each page gets its own shell and address, and uses the built binary.
+//! Runs the manual's shell examples as written. Each page gets its own shell and address, and uses
+//! the built binary.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
@@ -44,7 +45,8 @@ const ELSEWHERE: [&str; 16] = [
 
 /// The shell setup for the examples.
 ///
-/// A reader would stop a foreground agent with Ctrl-C, so here such an agent must start and then leave.
+/// A reader would stop a foreground agent with Ctrl-C, so here such an agent must start and then
+/// leave.
 const SHELL: &str = r#"
 set -e
 agents=0
@@ -184,7 +186,8 @@ impl Drop for Session {
     }
 }
 
-/// Automates the steps that need a person at a terminal: stopping foreground commands, and waiting long enough.
+/// Automates the steps that need a person at a terminal: stopping foreground commands, and waiting
+/// long enough.
 fn as_script(blocks: &[String]) -> String {
     let mut script = SHELL.to_owned();
     let mut agents = Vec::new();
@@ -354,7 +357,8 @@ fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() 
     }
 }
 
-/// Two agents as systemd services. The page's commands act on the first, and the second follows with the same settings.
+/// Two agents as systemd services. The page's commands act on the first, and the second follows
+/// with the same settings.
 const TWO_SERVICES: &str = r#"
 start() {
     thane agent -node=web-1 -bind="$HOST" -data-dir=data-1 -config-dir=etc/thane.d &
@@ -469,7 +473,8 @@ fn a_lock_is_held_over_http_as_printed() {
         .split("\n## ")
         .find(|section| section.starts_with("Use locks over HTTP"))
         .unwrap();
-    let voter = "thane agent -node=a -bind=127.0.0.1 -order-voters=a -data-dir=data -http-addr=127.0.0.1:8500 &\n\
+    let voter = "thane agent -node=a -bind=127.0.0.1 -order-voters=a -data-dir=data \
+                 -http-addr=127.0.0.1:8500 &\n\
                  until curl 127.0.0.1:8500/v1/thane/locks; do command sleep 0.1; done";
     session.run(&as_script(
         &[vec![session.here(voter)], examples(&session, section)].concat(),

@@ -1,4 +1,5 @@
-//! `thane agent -record` and `thane sim replay`: records a cluster in which one member is killed, and explains the failure afterward.
+//! `thane agent -record` and `thane sim replay`: records a cluster in which one member is killed,
+//! and explains the failure afterward.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -205,7 +206,8 @@ fn a_replay_explains_why_a_member_was_declared_failed() {
         "{late}"
     );
 
-    // A printed time is valid input. Its line is included whether the time is used as the upper or the lower bound.
+    // A printed time is valid input. Its line is included whether the time is used as the upper or
+    // the lower bound.
     let printed = run(&["sim", "replay", "-member=n3", path]).stdout;
     let line = printed
         .lines()
@@ -362,7 +364,8 @@ fn replay_and_recording_errors_are_reported() {
     );
 }
 
-/// Written by the first version that supported recording. This version makes different decisions from the user event onward.
+/// Written by the first version that supported recording. This version makes different decisions
+/// from the user event onward.
 const FIRST: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../thane-core/tests/data/encrypted-first-format.thanerec"
@@ -392,7 +395,8 @@ fn a_recording_without_outcomes_shows_only_its_inputs() {
     );
 }
 
-/// The recorded node ran with different settings than the recording states, so the replay's decisions diverge.
+/// The recorded node ran with different settings than the recording states, so the replay's
+/// decisions diverge.
 #[test]
 fn a_diverging_replay_shows_the_recorded_outcomes() {
     let first = fs::read(FIRST).unwrap();

@@ -96,7 +96,8 @@ fn files_reports_and_several_seeds() {
     let page = folder.file("report.html");
     std::fs::write(
         &setup,
-        "nodes = 6\nduration = \"30s\"\nfaults = [\"crash 1 at 2s\"]\n[settings]\nsuspicion_mult = 3\n",
+        "nodes = 6\nduration = \"30s\"\nfaults = [\"crash 1 at 2s\"]\n[settings]\nsuspicion_mult = \
+         3\n",
     )
     .unwrap();
     let answer = sim(&[

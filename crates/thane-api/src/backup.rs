@@ -1,7 +1,8 @@
 //! The backup file: its contents, and how they are written and read.
 //!
-//! The outer [`archive`] has the layout of a Consul snapshot, so `thane backup` and `consul snapshot` produce the same kind of file. It holds
-//! a [`Manifest`] and a sequence of [`records`]. `docs/reference/backup-format.md` describes both.
+//! The outer [`archive`] has the layout of a Consul snapshot, so `thane backup` and
+//! `consul snapshot` produce the same kind of file. It holds a [`Manifest`] and a sequence of
+//! [`records`]. `docs/reference/backup-format.md` describes both.
 
 mod archive;
 mod records;
@@ -28,7 +29,8 @@ const FORMAT: u64 = 4;
 pub const BYTES_MAX: u64 = 4 << 30;
 /// The store has this key while a restore is incomplete.
 pub const RESTORE_MARKER: &str = ".thane/restore-in-progress";
-/// Added to the format in Consul's `Version` field, so that a Consul server rejects the file instead of loading it.
+/// Added to the format in Consul's `Version` field, so that a Consul server rejects the file
+/// instead of loading it.
 const CONSUL_VERSION_OFFSET: u64 = 1000;
 
 /// The replicated data of a cluster. A section is missing if the cluster did not have that feature.
@@ -49,7 +51,8 @@ pub struct Backup {
     pub histories: Histories,
 }
 
-/// For each section that comes from a store, the writes that its replica had seen. Formats before 4 have none.
+/// For each section that comes from a store, the writes that its replica had seen. Formats before 4
+/// have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Histories {
     pub store: Option<Bytes>,
@@ -68,7 +71,8 @@ pub struct Manifest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cell: Option<String>,
     pub release: String,
-    /// Whether the backup was taken without contacting the voters, in which case it may be missing acknowledged writes.
+    /// Whether the backup was taken without contacting the voters, in which case it may be missing
+    /// acknowledged writes.
     pub stale: bool,
 }
 
@@ -148,7 +152,8 @@ impl Backup {
                 .sum::<u64>();
         if size > BYTES_MAX {
             return Err(Error::overloaded(format!(
-                "the cluster holds {} MiB, and the maximum for a backup is {} MiB; reduce the history that topics keep",
+                "the cluster holds {} MiB, and the maximum for a backup is {} MiB; reduce the \
+                 history that topics keep",
                 size >> 20,
                 BYTES_MAX >> 20
             )));
@@ -179,7 +184,8 @@ impl Backup {
     }
 }
 
-/// Passes each record of a file to `take`. The records can be trusted only if this succeeds, because the checksums come last.
+/// Passes each record of a file to `take`. The records can be trusted only if this succeeds,
+/// because the checksums come last.
 fn read_records(
     file: impl BufRead,
     take: impl FnMut(Record) -> io::Result<()>,
@@ -203,10 +209,12 @@ fn manifest(meta: &[u8]) -> Result<Manifest, Error> {
         Some(Manifest {
             format, release, ..
         }) => Err(Error::invalid(format!(
-            "the backup has format {format}, and this release reads formats up to {FORMAT}; use Thane {release:?} or later"
+            "the backup has format {format}, and this release reads formats up to {FORMAT}; use \
+             Thane {release:?} or later"
         ))),
         None => Err(Error::invalid(
-            "this is a snapshot of a Consul server, which Thane cannot load; copy the keys with 'consul kv export' and 'thane kv import'",
+            "this is a snapshot of a Consul server, which Thane cannot load; copy the keys with \
+             'consul kv export' and 'thane kv import'",
         )),
     }
 }

@@ -1,6 +1,8 @@
-//! A client for the agent's RPC. It uses one connection, with one request at a time and any number of streams.
+//! A client for the agent's RPC. It uses one connection, with one request at a time and any number
+//! of streams.
 //!
-//! The client is blocking, because all its users (the commands, the demos and the tests) wait for the response anyway.
+//! The client is blocking, because all its users (the commands, the demos and the tests) wait for
+//! the response anyway.
 
 mod cells;
 mod dial;
@@ -33,14 +35,16 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time to wait for a response that the agent can give immediately.
 ///
-/// Differs from Serf, whose client waits forever, so that a hung agent hangs every script that queries it.
+/// Differs from Serf, whose client waits forever, so that a hung agent hangs every script that
+/// queries it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout multiplier for requests that make the agent wait for disks, voters or slow members. The agent's own
-/// timeouts are shorter.
+/// The timeout multiplier for requests that make the agent wait for disks, voters or slow members.
+/// The agent's own timeouts are shorter.
 const LONG_ANSWER: u32 = 6;
 
-/// Maximum number of records buffered while waiting for a response. The agent has the same limit for each stream.
+/// Maximum number of records buffered while waiting for a response. The agent has the same limit
+/// for each stream.
 const PENDING_RECORDS_MAX: usize = 1024;
 
 /// An error while connecting.
@@ -102,7 +106,8 @@ pub struct Client {
     seq: u64,
     /// Records that arrived while we were waiting for a response, oldest first.
     pending: VecDeque<Record>,
-    /// The timeout for responses that the agent can give immediately: [`ANSWER_TIMEOUT`], or less in tests.
+    /// The timeout for responses that the agent can give immediately: [`ANSWER_TIMEOUT`], or less
+    /// in tests.
     answer_timeout: Duration,
     /// The cell that executes the commands, or `None` for the agent itself.
     cell: Option<String>,
@@ -110,7 +115,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the agent at `address` (`host:port` or `unix:///path`). An empty `token` skips authentication.
+    /// Connects to the agent at `address` (`host:port` or `unix:///path`). An empty `token` skips
+    /// authentication.
     ///
     /// # Errors
     /// If the connection fails, the peer is not an agent, or the agent rejects the token.
@@ -146,7 +152,8 @@ impl Client {
         Ok(client)
     }
 
-    /// Whether the connection is still open. Between requests, the only data that can arrive is records.
+    /// Whether the connection is still open. Between requests, the only data that can arrive is
+    /// records.
     pub fn is_open(&self) -> bool {
         let looks = self
             .stream
@@ -179,7 +186,8 @@ impl Client {
             .map(drop)
     }
 
-    /// Authenticates as an administrator with the operator key. Returns whether the agent has accepted that.
+    /// Authenticates as an administrator with the operator key. Returns whether the agent has
+    /// accepted that.
     pub fn log_in_with(&mut self, key: &OperatorKey) -> bool {
         let challenge = &self.login_offer.challenge;
         !challenge.is_empty() && self.authenticate(key.login(challenge)).is_ok()
@@ -306,13 +314,15 @@ impl Client {
         version.is_some_and(|version| version.starts_with("thane-"))
     }
 
-    /// Starts a query. [`Client::next_record`] yields its acknowledgments and responses, followed by a final record.
+    /// Starts a query. [`Client::next_record`] yields its acknowledgments and responses, followed
+    /// by a final record.
     pub fn query(&mut self, query: &Query) -> Result<(), RpcError> {
         self.ask(&Request::Query(query.clone()), TimeoutClass::Short)
             .map(drop)
     }
 
-    /// Sends a command about keys. Returns the members' report, with the agent's error if there is one.
+    /// Sends a command about keys. Returns the members' report, with the agent's error if there is
+    /// one.
     pub fn keys(
         &mut self,
         action: KeyAction<'_>,
@@ -370,7 +380,8 @@ impl Client {
         self.decoder.stale_age()
     }
 
-    /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`] yields them.
+    /// Starts a stream of the events that match `filter` (`*` for all). [`Client::next_record`]
+    /// yields them.
     pub fn stream(&mut self, filter: &str) -> Result<(), RpcError> {
         self.ask(
             &Request::Stream {
@@ -382,8 +393,8 @@ impl Client {
         .map(drop)
     }
 
-    /// Like [`Client::stream`], but delivers each event as soon as the agent learns of it. Serf's agent does not
-    /// support this.
+    /// Like [`Client::stream`], but delivers each event as soon as the agent learns of it. Serf's
+    /// agent does not support this.
     pub fn stream_at_once(&mut self, filter: &str) -> Result<(), RpcError> {
         self.ask(
             &Request::Stream {
@@ -473,8 +484,8 @@ impl Client {
             return self.exchange_with_cell(&command, &request);
         }
         self.decoder.expect(self.seq, command);
-        // An agent that rejects a client sends the reason and closes the connection. Prefer that reason to the write
-        // error.
+        // An agent that rejects a client sends the reason and closes the connection. Prefer that
+        // reason to the write error.
         let sent = self.stream.write_all(&request);
         match self.answer(timeout) {
             Err(RpcError::Closed) => sent
@@ -498,7 +509,8 @@ impl Client {
                     return Ok(response);
                 }
                 Some(Incoming::Record { record, .. }) => {
-                    // When full, drop the newest records, as the agent does for a client that does not read.
+                    // When full, drop the newest records, as the agent does for a client that does
+                    // not read.
                     if self.pending.len() < PENDING_RECORDS_MAX {
                         self.pending.push_back(record);
                     }
@@ -563,7 +575,8 @@ impl RpcError {
         }
     }
 
-    /// Whether the agent may have executed the request: either it reported that, or its response never arrived.
+    /// Whether the agent may have executed the request: either it reported that, or its response
+    /// never arrived.
     pub fn is_in_doubt(&self) -> bool {
         if let Self::Agent(error) = self {
             error.kind() == ErrorKind::InDoubt

@@ -1,10 +1,12 @@
-//! Consul's cloud auto-join (`provider=aws ...`), expressed as a command that prints the same addresses.
+//! Consul's cloud auto-join (`provider=aws ...`), expressed as a command that prints the same
+//! addresses.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 
-/// The arguments that hold credentials. A command line is visible to every local user, so they are never copied.
+/// The arguments that hold credentials. A command line is visible to every local user, so they are
+/// never copied.
 const CREDENTIALS: [&str; 8] = [
     "access_key_id",
     "api_token",
@@ -21,7 +23,8 @@ const CREDENTIALS: [&str; 8] = [
 pub struct Equivalent {
     /// The shell command.
     pub command: String,
-    /// The names of the credentials that the seed had, and that the command must get in another way.
+    /// The names of the credentials that the seed had, and that the command must get in another
+    /// way.
     pub omitted: Vec<&'static str>,
 }
 
@@ -61,7 +64,8 @@ pub fn equivalent(seed: &str) -> Result<Equivalent, NoEquivalent> {
         "k8s" => kubernetes(&mut arguments)?,
         other => return Err(NoEquivalent::Provider(other.to_owned())),
     };
-    // Reject unknown arguments. If one were ignored, the command could select the machines of another cluster.
+    // Reject unknown arguments. If one were ignored, the command could select the machines of
+    // another cluster.
     if let Some((name, _value)) = arguments.0.pop_first() {
         return Err(NoEquivalent::Argument(name));
     }
@@ -281,18 +285,20 @@ mod tests {
         for (seed, command) in [
             (
                 "provider=aws region=eu-west-1 tag_key=role tag_value=consul",
-                "aws ec2 describe-instances --region eu-west-1 --filters Name=tag:role,Values=consul \
-                 Name=instance-state-name,Values=running --query \"Reservations[].Instances[].PrivateIpAddress\" \
-                 --output text",
+                "aws ec2 describe-instances --region eu-west-1 --filters \
+                 Name=tag:role,Values=consul Name=instance-state-name,Values=running --query \
+                 \"Reservations[].Instances[].PrivateIpAddress\" --output text",
             ),
             (
                 "provider=gce project_name=shop zone_pattern=us-west1-.* tag_value=consul",
                 "gcloud compute instances list --project shop --filter \"tags.items=consul AND \
-                 zone~'(us-west1-.*)\\$' AND status=RUNNING\" --format \"value(networkInterfaces[0].networkIP)\"",
+                 zone~'(us-west1-.*)\\$' AND status=RUNNING\" --format \
+                 \"value(networkInterfaces[0].networkIP)\"",
             ),
             (
                 "provider=azure tag_name=role tag_value=consul subscription_id=s-1",
-                "az network nic list --query \"[?tags.\\\"role\\\"=='consul'].ipConfigurations[].privateIPAddress\" \
+                "az network nic list --query \
+                 \"[?tags.\\\"role\\\"=='consul'].ipConfigurations[].privateIPAddress\" \
                  --subscription s-1 --output tsv",
             ),
             (
@@ -302,8 +308,9 @@ mod tests {
             ),
             (
                 "provider=k8s label_selector=\"app=consul,component=server\"",
-                "kubectl get pods --namespace default --selector app=consul,component=server --field-selector \
-                 status.phase=Running --output \"jsonpath={.items[*].status.podIP}\"",
+                "kubectl get pods --namespace default --selector app=consul,component=server \
+                 --field-selector status.phase=Running --output \
+                 \"jsonpath={.items[*].status.podIP}\"",
             ),
         ] {
             assert_eq!(equivalent(seed).unwrap().command, command, "{seed}");

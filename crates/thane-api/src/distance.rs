@@ -2,13 +2,14 @@
 
 use thane::Coordinate;
 
-/// Returns the round-trip time between two coordinates in milliseconds, or `None` if their dimensions differ.
+/// Returns the round-trip time between two coordinates in milliseconds, or `None` if their
+/// dimensions differ.
 pub fn round_trip_ms(a: &Coordinate, b: &Coordinate) -> Option<f64> {
     round_trip_nanos(a, b).map(|nanos| nanos as f64 / 1e6)
 }
 
-/// Returns the distance between two coordinates, or `None` if their dimensions differ. (Serf: `coordinate.go`,
-/// `DistanceTo`.)
+/// Returns the distance between two coordinates, or `None` if their dimensions differ. (Serf:
+/// `coordinate.go`, `DistanceTo`.)
 fn round_trip_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
     if a.vec.len() != b.vec.len() {
         return None;

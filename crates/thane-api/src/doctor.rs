@@ -1,5 +1,6 @@
-//! Diagnoses operational problems in an agent or its cluster, based on what agents report. The caller (a command or an
-//! HTTP handler) builds [`View`]s from the agents' responses, and a [`Report`] from the views.
+//! Diagnoses operational problems in an agent or its cluster, based on what agents report. The
+//! caller (a command or an HTTP handler) builds [`View`]s from the agents' responses, and a
+//! [`Report`] from the views.
 
 mod acl;
 mod cells;
@@ -52,8 +53,9 @@ pub struct SilentPeer {
 }
 
 impl<'a> Report<'a> {
-    /// Evaluates an agent's view. `troubled` explains its [troubled members](View::troubled_members), `voters` are the
-    /// voters that it knows, and `peers` are other views to compare with it.
+    /// Evaluates an agent's view. `troubled` explains its [troubled
+    /// members](View::troubled_members), `voters` are the voters that it knows, and `peers` are
+    /// other views to compare with it.
     pub fn of(
         own: &'a View,
         troubled: &[Explanation],

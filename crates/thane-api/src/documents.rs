@@ -1,5 +1,5 @@
-//! The JSON forms of requests and results, which HTTP and `-format=json` share. Clients rely on their keys and on the
-//! order of those keys.
+//! The JSON forms of requests and results, which HTTP and `-format=json` share. Clients rely on
+//! their keys and on the order of those keys.
 
 pub mod agent;
 pub mod backup;

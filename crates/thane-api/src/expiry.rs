@@ -12,7 +12,8 @@ const NOTICE_MAX: Duration = DAY.saturating_mul(14);
 /// Tokens with a shorter TTL are meant to expire.
 const TOKEN_TTL_MIN: Duration = DAY.saturating_mul(7);
 
-/// Whether the end is near or has passed. Automatic renewal usually happens after two thirds of the period.
+/// Whether the end is near or has passed. Automatic renewal usually happens after two thirds of the
+/// period.
 pub fn is_due(validity: &Range<SystemTime>, now: SystemTime) -> bool {
     let period = validity
         .end

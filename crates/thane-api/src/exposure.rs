@@ -1,5 +1,5 @@
-//! Settings and files that leave an agent open to others, or that do not work as the operator intends. The agent logs them at startup, and `doctor`
-//! reports them until they are fixed.
+//! Settings and files that leave an agent open to others, or that do not work as the operator
+//! intends. The agent logs them at startup, and `doctor` reports them until they are fixed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -88,8 +88,12 @@ impl Surface {
             .filter(|addr| self.has_handlers && !is_loopback(addr.ip()));
         let handlers = gossip.map(|addr| Exposure {
             kind: Exposure::HANDLERS_OPEN,
-            what: format!("this agent has event handlers but no gossip key, so any host that reaches {addr} can run them"),
-            remedy: "Generate a key with 'thane keygen', and set it as encrypt_key on all agents.".to_owned(),
+            what: format!(
+                "this agent has event handlers but no gossip key, so any host that \
+                           reaches {addr} can run them"
+            ),
+            remedy: "Generate a key with 'thane keygen', and set it as encrypt_key on all agents."
+                .to_owned(),
         });
         let files = self
             .secret_files
@@ -113,9 +117,12 @@ impl Surface {
         let http = http.map(|addr| Exposure {
             kind: Exposure::HTTP_OPEN,
             what: format!(
-                "HTTP listens on {addr} without a token, so any host that reaches it controls this agent, and can read the gossip keys"
+                "HTTP listens on {addr} without a token, so any host that reaches it controls this \
+                 agent, and can read the gossip keys"
             ),
-            remedy: "Set rpc_auth or turn on ACLs, or listen on loopback. Then remove http_trusted_network.".to_owned(),
+            remedy: "Set rpc_auth or turn on ACLs, or listen on loopback. Then remove \
+                     http_trusted_network."
+                .to_owned(),
         });
         let consul = self.lost_protections.iter().map(|what| Exposure {
             kind: Exposure::CONSUL_IGNORED,
@@ -138,15 +145,18 @@ impl Surface {
             (
                 Exposure::RPC_PLAINTEXT,
                 format!(
-                    "the RPC listens on the non-loopback address {addr} without TLS, so its credentials and data cross the network in plain text"
+                    "the RPC listens on the non-loopback address {addr} without TLS, so its \
+                     credentials and data cross the network in plain text"
                 ),
-                "Listen on loopback or on a Unix socket, and give remote clients HTTPS or a tunnel.",
+                "Listen on loopback or on a Unix socket, and give remote clients HTTPS or a \
+                 tunnel.",
             )
         } else {
             (
                 Exposure::RPC_OPEN,
                 format!(
-                    "the RPC listens on {addr} without a token, so any host that reaches it controls this agent, and can read the gossip keys"
+                    "the RPC listens on {addr} without a token, so any host that reaches it \
+                     controls this agent, and can read the gossip keys"
                 ),
                 "Set rpc_auth, or listen on loopback or on a Unix socket.",
             )

@@ -1,4 +1,5 @@
-//! What agents and their clients share: the RPC client, JSON documents, diagnoses, and the formats of backups and policies.
+//! What agents and their clients share: the RPC client, JSON documents, diagnoses, and the formats
+//! of backups and policies.
 //!
 //! This crate is internal to the `thane` binary, and has no stable interface.
 

@@ -1,8 +1,8 @@
-//! Locations ("places" in the code): groups of nearby members, defined by tags or else derived from network
-//! coordinates.
+//! Locations ("places" in the code): groups of nearby members, defined by tags or else derived from
+//! network coordinates.
 //!
-//! The map in the web UI shows locations, and `thane doctor` uses them to detect that a whole site has
-//! failed.
+//! The map in the web UI shows locations, and `thane doctor` uses them to detect that a whole site
+//! has failed.
 
 mod group;
 mod plane;
@@ -19,8 +19,8 @@ use thane::{Coordinate, LastAnswer, Member};
 
 /// Maximum relative error of a usable coordinate.
 const ERROR_MAX: f64 = 0.6;
-/// Round-trip times count as unchanged if they differ by at most this many milliseconds, or this fraction of the old
-/// value. Coordinates always drift a little.
+/// Round-trip times count as unchanged if they differ by at most this many milliseconds, or this
+/// fraction of the old value. Coordinates always drift a little.
 const SAME_MS: f64 = 2.0;
 const SAME_SHARE: f64 = 0.25;
 
@@ -31,7 +31,8 @@ pub struct Place {
     /// The position on a flat map, in milliseconds of round-trip time.
     x: f64,
     y: f64,
-    /// The round-trip time to each location in milliseconds, or `None` if it has not been measured yet.
+    /// The round-trip time to each location in milliseconds, or `None` if it has not been measured
+    /// yet.
     trips: Vec<Option<f64>>,
     /// The typical round-trip time between its members.
     inside_ms: Option<f64>,
@@ -48,8 +49,8 @@ pub struct Spot {
     pub ms: Option<f64>,
 }
 
-/// The locations in a cluster. Their indexes are stable, and so are their positions as long as round-trip times stay
-/// about the same.
+/// The locations in a cluster. Their indexes are stable, and so are their positions as long as
+/// round-trip times stay about the same.
 #[derive(Debug, Default)]
 pub struct Places {
     list: Vec<Place>,
@@ -150,7 +151,8 @@ impl Places {
         std::mem::take(&mut self.moved)
     }
 
-    /// Assigns each group the index of the location with its name. A new group gets the first unused index.
+    /// Assigns each group the index of the location with its name. A new group gets the first
+    /// unused index.
     fn number(&self, groups: &[Group]) -> Vec<usize> {
         let known = |group: &Group| self.list.iter().position(|place| place.name == group.name);
         let mut numbers: Vec<_> = groups.iter().map(known).collect();
@@ -188,7 +190,8 @@ impl Places {
             middles[*number] = group.middle(coordinates);
             inside[*number] = group.inside_ms(coordinates).map(rounded);
         }
-        // Between the local member and another single-member location, use the measured round-trip time.
+        // Between the local member and another single-member location, use the measured round-trip
+        // time.
         let alone = |number: usize| {
             let group = numbers
                 .iter()

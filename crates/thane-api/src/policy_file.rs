@@ -8,7 +8,8 @@ use thane_config::document::{self, Entry, Format, Tree, Value, nearest, place};
 const PREFIX: &str = "_prefix";
 /// Consul's rules for its service mesh. Ignoring them grants nothing.
 const IGNORED_RULES: [&str; 4] = ["mesh", "peering", "identity", "identity_prefix"];
-/// Consul Enterprise's blocks, which limit the rules in them to some admin partitions or namespaces.
+/// Consul Enterprise's blocks, which limit the rules in them to some admin partitions or
+/// namespaces.
 const TENANCIES: [&str; 2] = ["partition", "namespace"];
 /// The only partition and the only namespace that Thane has.
 const DEFAULT_TENANCY: &str = "default";
@@ -101,7 +102,8 @@ fn escaped(name: &str) -> String {
     text
 }
 
-/// Returns a warning for a rule that was almost certainly meant to cover a prefix. Before Consul 1.4, every rule did.
+/// Returns a warning for a rule that was almost certainly meant to cover a prefix. Before Consul
+/// 1.4, every rule did.
 fn meant_as_prefix(kind: Kind, scope: Scope, name: &str) -> Option<String> {
     let problem = match scope {
         _ if name.ends_with('*') => "'*' is not a wildcard",
@@ -127,7 +129,8 @@ type Note = (usize, String);
 struct Reader {
     /// The rules of the current block.
     rules: Vec<Rule>,
-    /// How loosely the current block matches the default partition and namespace. 0 is an exact match.
+    /// How loosely the current block matches the default partition and namespace. 0 is an exact
+    /// match.
     distance: usize,
     /// The rules of the blocks that have been read, each with the distance of its block.
     nested: Vec<(usize, Rule)>,
@@ -234,8 +237,9 @@ impl Reader {
         self.distance -= distance;
     }
 
-    /// Combines the rules of all blocks. A block that matches by prefix grants only what no closer block has a rule
-    /// for. A denial applies from any block, so that the result errs on the side of less access.
+    /// Combines the rules of all blocks. A block that matches by prefix grants only what no closer
+    /// block has a rule for. A denial applies from any block, so that the result errs on the side
+    /// of less access.
     fn effective_rules(&self) -> Rules {
         let all = || {
             self.rules

@@ -6,13 +6,14 @@ use thane_wire::rpc::{OrderVoter, VoterState};
 /// The problem of a voter whose vote belongs to a disk that it no longer has.
 pub const NEW_DISK: &str = "it started with an empty data directory and has no vote yet";
 
-/// Whether this is a leader that the agent cannot reach, and knows only from the followers' reports. Only the leader knows any lag.
+/// Whether this is a leader that the agent cannot reach, and knows only from the followers'
+/// reports. Only the leader knows any lag.
 pub fn is_unreached_leader(voter: &OrderVoter) -> bool {
     voter.state == VoterState::Leads && voter.behind < 0
 }
 
-/// Picks one disk for each name. While a voter's disk is being replaced, Raft lists the name once for each disk, and the
-/// voter is only as reliable as a lost disk that still has a vote.
+/// Picks one disk for each name. While a voter's disk is being replaced, Raft lists the name once
+/// for each disk, and the voter is only as reliable as a lost disk that still has a vote.
 pub fn distinct_voters(disks: &[Voter]) -> impl Iterator<Item = &Voter> {
     let weight = |disk: &&Voter| (disk.has_vote, disk.is_reached != disk.has_vote);
     disks
@@ -58,7 +59,8 @@ impl Outlook {
                 Some(VoterState::Leads) if has_problem => continue,
                 Some(VoterState::Leads | VoterState::Follows) => {
                     there += 1_usize;
-                    // A follower that cannot reach another voter helps this leader, but may be of no use in an election.
+                    // A follower that cannot reach another voter helps this leader, but may be of
+                    // no use in an election.
                     cut += usize::from(has_problem);
                 }
                 _ => {}

@@ -32,9 +32,12 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "acl [flags] COMMAND", "Manage access policies and tokens",
-        "A policy is a set of rules in Consul's rule language, and a token grants a client the rules of its policies.\n\
-         Changes are signed with an operator key, and reach every agent that lists it in operator_public_keys.",
+        "acl [flags] COMMAND",
+        "Manage access policies and tokens",
+        "A policy is a set of rules in Consul's rule language, and a token grants a client the \
+         rules of its policies.\n\
+         Changes are signed with an operator key, and reach every agent that lists it in \
+         operator_public_keys.",
     ))
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
@@ -46,8 +49,10 @@ pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 
 fn list_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "acl list [flags]", "List policies and tokens",
-        "Lists the policies and tokens that the agent has. Secrets are stored nowhere, so they are never shown.",
+        "acl list [flags]",
+        "List policies and tokens",
+        "Lists the policies and tokens that the agent has. Secrets are stored nowhere, so they are \
+         never shown.",
     )))
     .example("thane acl list")
 }

@@ -45,8 +45,10 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "backup [flags] COMMAND", "Save, inspect and restore backups of a cluster",
-        "A backup is one file with a cluster's consistent keys, its store, its topics, its external services, its prepared queries, and its policies and tokens.",
+        "backup [flags] COMMAND",
+        "Save, inspect and restore backups of a cluster",
+        "A backup is one file with a cluster's consistent keys, its store, its topics, its \
+         external services, its prepared queries, and its policies and tokens.",
     )))
     .example("thane backup save nightly.backup")
 }
@@ -64,14 +66,25 @@ fn file_name(parsed: &Parsed) -> Result<&str, Failure> {
 
 fn save_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "backup save [flags] FILE|-", "Write a backup to a file",
-        "Saves the consistent keys at a single revision, the store, the topics with their history, and the external\n\
-         services. The cluster keeps running. FILE is replaced only after the new backup has been verified, and only its\n\
+        "backup save [flags] FILE|-",
+        "Write a backup to a file",
+        "Saves the consistent keys at a single revision, the store, the topics with their history, \
+         and the external\n\
+         services. The cluster keeps running. FILE is replaced only after the new backup has been \
+         verified, and only its\n\
          owner can read it. With -, the backup goes to standard output.",
     )))
     .mixed()
-    .bool("stale", false, "Save the data that this agent has, even if it is cut off or the voters have no quorum.")
-    .bool("force", false, "Replace FILE even if the new backup seems to be of an empty or different cluster.")
+    .bool(
+        "stale",
+        false,
+        "Save the data that this agent has, even if it is cut off or the voters have no quorum.",
+    )
+    .bool(
+        "force",
+        false,
+        "Replace FILE even if the new backup seems to be of an empty or different cluster.",
+    )
     .example("thane backup save nightly.backup")
 }
 
@@ -103,7 +116,8 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     {
         refuse_on_terminal(
             &format!("the new backup for '{name}' {reason}"),
-            "Check that the agent has joined the right cluster. To save its data anyway, name another file or add -force.",
+            "Check that the agent has joined the right cluster. To save its data anyway, name \
+             another file or add -force.",
         )?;
         let previous = format!("{name}.previous");
         std::fs::copy(name, &previous)
@@ -140,8 +154,10 @@ fn download(
 
 fn inspect_flags() -> FlagSet {
     with_format(FlagSet::new(
-        "backup inspect [flags] FILE|-", "Verify a backup and summarize its contents",
-        "Verifies the checksums of a backup, and shows what it contains. It needs no agent, and exits with status 1 if the\n\
+        "backup inspect [flags] FILE|-",
+        "Verify a backup and summarize its contents",
+        "Verifies the checksums of a backup, and shows what it contains. It needs no agent, and \
+         exits with status 1 if the\n\
          file is damaged.",
     ))
     .mixed()
@@ -174,14 +190,25 @@ fn verify(name: &str, file: impl BufRead) -> Result<Summary, Failure> {
 
 fn restore_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "backup restore [flags] FILE|-", "Load a backup into a running cluster",
-        "Returns the consistent keys, the store and the external services to their state in a backup. Later changes are lost.\n\
-         Locks that are held stay with their holders, and fencing tokens keep increasing. Missing topics are created, and\n\
+        "backup restore [flags] FILE|-",
+        "Load a backup into a running cluster",
+        "Returns the consistent keys, the store and the external services to their state in a \
+         backup. Later changes are lost.\n\
+         Locks that are held stay with their holders, and fencing tokens keep increasing. Missing \
+         topics are created, and\n\
          their messages are published again. A damaged file is rejected before anything changes.",
     )))
     .mixed()
-    .list("only", "Restore only this section: consistent, store, topics, catalog, queries or operator. Can be repeated.")
-    .int("above", 0, "Continue revisions and fencing tokens above this number.")
+    .list(
+        "only",
+        "Restore only this section: consistent, store, topics, catalog, queries or \
+                   operator. Can be repeated.",
+    )
+    .int(
+        "above",
+        0,
+        "Continue revisions and fencing tokens above this number.",
+    )
     .example("thane backup restore nightly.backup")
     .example("thane backup restore -only=consistent nightly.backup")
 }

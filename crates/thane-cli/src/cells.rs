@@ -23,12 +23,18 @@ pub const COMMANDS: &[Command] = &[Command {
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "cells [flags]", "List the cells of the fleet, or remove one",
-        "Lists the cells of the fleet, with their live and failed members, last contact and round-trip time. Every cell \
-         is queried. A cell that does not respond is shown as unreachable, and after an hour as silent. Its member \
-         counts are then the last that it reported, accurate to about an eighth.",
+        "cells [flags]",
+        "List the cells of the fleet, or remove one",
+        "Lists the cells of the fleet, with their live and failed members, last contact and \
+         round-trip time. Every cell is queried. A cell that does not respond is shown as \
+         unreachable, and after an hour as silent. Its member counts are then the last that it \
+         reported, accurate to about an eighth.",
     )))
-    .bool("cached", false, "Show what this agent already knows, without querying the cells.")
+    .bool(
+        "cached",
+        false,
+        "Show what this agent already knows, without querying the cells.",
+    )
     .example("thane cells")
 }
 
@@ -69,9 +75,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn remove_flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "cells remove [flags] NAME", "Remove a cell that is permanently gone",
-        "Removes a cell from the directory of the whole fleet, so that commands to all cells and key changes no longer \
-         wait for it. A cell that still responds is not removed. A cell whose members have all left removes itself.",
+        "cells remove [flags] NAME",
+        "Remove a cell that is permanently gone",
+        "Removes a cell from the directory of the whole fleet, so that commands to all cells and \
+         key changes no longer wait for it. A cell that still responds is not removed. A cell \
+         whose members have all left removes itself.",
     ))
     .mixed()
     .example("thane cells remove us-2")

@@ -14,8 +14,10 @@ const OUTPUT: usize = 4;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "checks [flags] [SERVICE]", "List health checks and their failures",
-        "Lists the health checks of all members, with their output. Failing checks come first. For checks on other\n\
+        "checks [flags] [SERVICE]",
+        "List health checks and their failures",
+        "Lists the health checks of all members, with their output. Failing checks come first. For \
+         checks on other\n\
          agents, the output dates from the last change of status.",
     )))
     .mixed()

@@ -20,8 +20,8 @@ const ADDRESS_VARIABLE: &str = "THANE_RPC_ADDR";
 /// The environment variable with the agent's token, which keeps the token out of the process list.
 const TOKEN_VARIABLE: &str = "THANE_TOKEN";
 
-/// Reads the first of these environment variables that is not empty. Callers list Serf's name first, so that a script
-/// that sets it is not affected by the shell that starts it.
+/// Reads the first of these environment variables that is not empty. Callers list Serf's name
+/// first, so that a script that sets it is not affected by the shell that starts it.
 pub(super) fn from_environment(names: &[&str]) -> Option<String> {
     names
         .iter()
@@ -38,11 +38,13 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
             &address,
             "RPC address of the agent. Can also be set with $THANE_RPC_ADDR or $SERF_RPC_ADDR.",
         )
-        // The default is filled in later, so that the help does not reveal a token from the environment.
+        // The default is filled in later, so that the help does not reveal a token from the
+        // environment.
         .string(
             "rpc-auth",
             "",
-            "ACL token, or the agent's rpc_auth. Can also be set with $THANE_TOKEN or $SERF_RPC_AUTH.",
+            "ACL token, or the agent's rpc_auth. Can also be set with $THANE_TOKEN or \
+             $SERF_RPC_AUTH.",
         )
 }
 
@@ -51,7 +53,8 @@ pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     try_connect(parsed).map_err(|error| unconnected(parsed.string("rpc-addr"), &error))
 }
 
-/// Like [`connect`], for a command that a user who can read the agent's data directory may run without a token.
+/// Like [`connect`], for a command that a user who can read the agent's data directory may run
+/// without a token.
 pub(super) fn connect_as_host(parsed: &Parsed) -> Result<Client, Failure> {
     let mut client = connect(parsed)?;
     if token(parsed).is_empty() && cell(parsed).is_none() {
@@ -66,8 +69,8 @@ pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
         .in_cell(cell(parsed).map(str::to_owned)))
 }
 
-/// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset variable in a script
-/// does not select the local cell.
+/// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset
+/// variable in a script does not select the local cell.
 pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
     parsed
         .optional_string("cell")
@@ -96,7 +99,8 @@ pub fn token(parsed: &Parsed) -> String {
     }
 }
 
-/// Sends a command to the agent selected by the flags. `what` describes the action for error messages.
+/// Sends a command to the agent selected by the flags. `what` describes the action for error
+/// messages.
 pub(super) fn call<C: RpcCommand>(
     parsed: &Parsed,
     what: &str,
@@ -108,14 +112,15 @@ pub(super) fn call<C: RpcCommand>(
     Ok(answer)
 }
 
-/// Warns if the last response came from a stale replica. A command that reads many pages warns only once.
+/// Warns if the last response came from a stale replica. A command that reads many pages warns only
+/// once.
 pub(super) fn warn_if_stale(client: &Client) {
     static WARNING: Once = Once::new();
     if let Some(age) = client.stale_age() {
         WARNING.call_once(|| {
             complain(&format!(
-                "Warning: this result may be stale, because the agent has been cut off from other members for {} s. \
-                 Run 'thane doctor' to see why.\n",
+                "Warning: this result may be stale, because the agent has been cut off from other \
+                 members for {} s. Run 'thane doctor' to see why.\n",
                 age.as_secs()
             ));
         });
@@ -131,35 +136,38 @@ pub fn failed(what: &str, error: &RpcError) -> Failure {
 fn hint(address: &str, error: &ConnectError) -> String {
     match error {
         ConnectError::Dial(_) => format!(
-            "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints at startup. To use a \
-             different address, set -rpc-addr, {ADDRESS_VARIABLE} or SERF_RPC_ADDR."
+            "Check that an agent is running and that '{address}' is the 'RPC addr' that it prints \
+             at startup. To use a different address, set -rpc-addr, {ADDRESS_VARIABLE} or \
+             SERF_RPC_ADDR."
         ),
         ConnectError::Refused(error) if error.kind() == ErrorKind::Unavailable => {
             format!(
-                "The agent at '{address}' is starting. If this error persists, check that it can reach its cluster."
+                "The agent at '{address}' is starting. If this error persists, check that it can \
+                 reach its cluster."
             )
         }
         ConnectError::Refused(error) if error.message() == UNKNOWN_TOKEN => {
-            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid tokens. With the operator \
-             key, 'thane acl token rotate admin' creates a new administrator's token."
+            "The token is unknown, has expired or was revoked. 'thane acl list' shows the valid \
+             tokens. With the operator key, 'thane acl token rotate admin' creates a new \
+             administrator's token."
                 .to_owned()
         }
         ConnectError::Refused(_) => format!(
-            "The agent at '{address}' denied access. Set -rpc-auth, {TOKEN_VARIABLE} or SERF_RPC_AUTH to its 'rpc_auth' \
-             token, or leave them empty if it has none."
+            "The agent at '{address}' denied access. Set -rpc-auth, {TOKEN_VARIABLE} or \
+             SERF_RPC_AUTH to its 'rpc_auth' token, or leave them empty if it has none."
         ),
         ConnectError::Lost(RpcError::Silent(_)) => format!(
-            "'{address}' accepts connections but does not respond: the agent is stalled, or this is not an agent. To \
-             use a different address, set -rpc-addr."
+            "'{address}' accepts connections but does not respond: the agent is stalled, or this \
+             is not an agent. To use a different address, set -rpc-addr."
         ),
         ConnectError::Lost(RpcError::Closed) => format!(
-            "'{address}' closed the connection: the agent has too many RPC clients or is stopping, or this is not an agent. \
-             Check the agent's log, or set -rpc-addr."
+            "'{address}' closed the connection: the agent has too many RPC clients or is stopping, \
+             or this is not an agent. Check the agent's log, or set -rpc-addr."
         ),
         ConnectError::Lost(_) => {
             format!(
-                "The server at '{address}' does not speak the agent's RPC protocol. To use a different address, set \
-                 -rpc-addr."
+                "The server at '{address}' does not speak the agent's RPC protocol. To use a \
+                 different address, set -rpc-addr."
             )
         }
     }

@@ -17,20 +17,35 @@ use super::explain::width;
 use super::fan_out::with_cells;
 use super::progress::Progress;
 
-/// Maximum time to wait for voters that have never had a leader. Operators run this command as soon as the last one starts.
+/// Maximum time to wait for voters that have never had a leader. Operators run this command as soon
+/// as the last one starts.
 const FIRST_ELECTION_MAX: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
-        "doctor [flags]", "Diagnose problems with an agent or its cluster",
-        "Checks an agent and its cluster for common problems: failed or stuck members, ports blocked in one direction,\n\
-         undecodable packets, mismatched keys, duplicate names, stalled hosts, growing queues, and more. Each finding\n\
-         includes a remedy. An agent knows only its own view of the cluster; use -member to get another member's.\n\n\
-         Exits with status 0 if there are no errors or warnings, and 1 if there are any or the agent cannot be queried.",
+        "doctor [flags]",
+        "Diagnose problems with an agent or its cluster",
+        "Checks an agent and its cluster for common problems: failed or stuck members, ports \
+         blocked in one direction,\n\
+         undecodable packets, mismatched keys, duplicate names, stalled hosts, growing queues, and \
+         more. Each finding\n\
+         includes a remedy. An agent knows only its own view of the cluster; use -member to get \
+         another member's.\n\
+         \n\
+         Exits with status 0 if there are no errors or warnings, and 1 if there are any or the \
+         agent cannot be queried.",
     ))))
-    .string("member", "", "Show the findings of this member instead. The agent fetches them, so the member never sees your token.")
-    .list("peer-rpc", "RPC address of another agent in the cluster, whose view to compare. May be repeated.")
+    .string(
+        "member",
+        "",
+        "Show the findings of this member instead. The agent fetches them, so the member never \
+         sees your token.",
+    )
+    .list(
+        "peer-rpc",
+        "RPC address of another agent in the cluster, whose view to compare. May be repeated.",
+    )
     .example("thane doctor")
     .example("thane doctor -member=web-3")
     .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")
@@ -108,7 +123,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// Returns the style for the severity that starts a finding. A finding's other lines are indented, so they never match.
+/// Returns the style for the severity that starts a finding. A finding's other lines are indented,
+/// so they never match.
 fn severity_colour(line: &str) -> Option<(usize, Style)> {
     let colours = [
         (Severity::Error, Style::Bad),

@@ -33,7 +33,8 @@ impl Format {
         }
     }
 
-    /// Whether to print errors as JSON, which requires that the command has `-format` and that it is set to `json`.
+    /// Whether to print errors as JSON, which requires that the command has `-format` and that it
+    /// is set to `json`.
     pub(super) fn wants_json(parsed: &Parsed) -> bool {
         parsed.optional_string("format") == Some("json")
     }

@@ -11,11 +11,17 @@ use super::fan_out::{self, with_cells};
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
-        "event [flags] NAME [PAYLOAD]", "Send a user event to every member",
-        "Sends a user event to every member of the cluster. Members that are briefly down receive it when they return. \
-         Flags must come before the name: the argument after the name is the payload, even if it looks like a flag.",
+        "event [flags] NAME [PAYLOAD]",
+        "Send a user event to every member",
+        "Sends a user event to every member of the cluster. Members that are briefly down receive \
+         it when they return. Flags must come before the name: the argument after the name is the \
+         payload, even if it looks like a flag.",
     ))))
-    .bool("coalesce", true, "Allow members to deliver only the newest of several events with this name.")
+    .bool(
+        "coalesce",
+        true,
+        "Allow members to deliver only the newest of several events with this name.",
+    )
     .example("thane event deploy v1.2.3")
     .example("thane event -coalesce=false deploy v1.2.3")
 }

@@ -25,10 +25,14 @@ const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "explain [flags] NAME", "Explain a member's current status",
-        "Explains a member's current state. Shows its recent state changes (up to eight), which members accused it and\n\
-         how the accusations arrived, the results of this agent's probes, this agent's health score at the time, and\n\
-         what to check next. Agents can see a member differently; use -rpc-addr to query another agent.",
+        "explain [flags] NAME",
+        "Explain a member's current status",
+        "Explains a member's current state. Shows its recent state changes (up to eight), which \
+         members accused it and\n\
+         how the accusations arrived, the results of this agent's probes, this agent's health \
+         score at the time, and\n\
+         what to check next. Agents can see a member differently; use -rpc-addr to query another \
+         agent.",
     )))
     .example("thane explain web-3")
     .example("thane explain -rpc-addr=10.0.0.2:7373 web-3")
@@ -146,7 +150,8 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     lines.join("\n")
 }
 
-/// Returns the record's sentence, adding this node's health score unless it is 0 or already mentioned.
+/// Returns the record's sentence, adding this node's health score unless it is 0 or already
+/// mentioned.
 pub fn sentence(record: &EvidenceRecord) -> String {
     let text = &record.text;
     match record.health {

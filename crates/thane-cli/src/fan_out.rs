@@ -1,4 +1,5 @@
-//! `-cell` and `-all-cells`, which run commands in other cells. The usual output is prefixed with the cell's name.
+//! `-cell` and `-all-cells`, which run commands in other cells. The usual output is prefixed with
+//! the cell's name.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,10 +17,11 @@ use super::connection::{call, cell, connect, failed};
 use super::encoding::{Format, as_json};
 use super::progress::Progress;
 
-/// Maximum number of cells in which a multi-request command runs concurrently. Each uses one of the agent's 256
-/// connections.
+/// Maximum number of cells in which a multi-request command runs concurrently. Each uses one of the
+/// agent's 256 connections.
 const PARALLEL_MAX: usize = 64;
-/// Results that arrive within this time are printed together, ordered by cell. Later results are printed as they arrive.
+/// Results that arrive within this time are printed together, ordered by cell. Later results are
+/// printed as they arrive.
 const FIRST_BATCH: Duration = Duration::from_millis(500);
 
 pub(super) fn with_cell(flags: FlagSet) -> FlagSet {
@@ -92,7 +94,8 @@ pub(super) fn each(
     report.finish(parsed, output)
 }
 
-/// Groups the cells' results as they arrive, until all senders are gone. Each batch is ordered by cell.
+/// Groups the cells' results as they arrive, until all senders are gone. Each batch is ordered by
+/// cell.
 fn batches<T>(results: &mpsc::Receiver<(String, T)>) -> impl Iterator<Item = BTreeMap<String, T>> {
     let first_ends = Instant::now() + FIRST_BATCH;
     std::iter::from_fn(move || {
@@ -126,7 +129,8 @@ pub(super) fn fan_out(
     report?.finish(parsed, output)
 }
 
-/// Sends one request to the cells concurrently, and passes their responses to `take` as they arrive.
+/// Sends one request to the cells concurrently, and passes their responses to `take` as they
+/// arrive.
 pub(super) fn gather(
     parsed: &Parsed,
     what: &str,

@@ -12,11 +12,17 @@ use super::progress::Progress;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "force-leave [flags] NAME", "Mark a failed member as left",
-        "Marks a failed member as left, so that other members stop trying to reconnect to it. A member that is still \
-         alive refutes this and stays in the cluster. An unknown name causes a warning, not an error.",
+        "force-leave [flags] NAME",
+        "Mark a failed member as left",
+        "Marks a failed member as left, so that other members stop trying to reconnect to it. A \
+         member that is still alive refutes this and stays in the cluster. An unknown name causes \
+         a warning, not an error.",
     )))
-    .bool("prune", false, "Also remove the member from the member list immediately.")
+    .bool(
+        "prune",
+        false,
+        "Also remove the member from the member list immediately.",
+    )
     .example("thane force-leave -prune web-3")
 }
 
@@ -40,8 +46,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         // Serf prints nothing here, so keep standard output empty.
         Format::Text if known == Some(false) => {
             complain(&format!(
-                "The agent has no member named {}; 'thane members' lists the names. If the agent knew that member before a \
-                 restart, it has stopped looking for it.\n",
+                "The agent has no member named {}; 'thane members' lists the names. If the agent \
+                 knew that member before a restart, it has stopped looking for it.\n",
                 go_quote(name)
             ));
             Ok(())
@@ -55,8 +61,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// Whether the agent knows a member with this name. Returns `None` if the request fails, and leaves it to the command
-/// itself to report the error.
+/// Whether the agent knows a member with this name. Returns `None` if the request fails, and leaves
+/// it to the command itself to report the error.
 fn is_known(client: &mut Client, name: &str) -> Option<bool> {
     let members = client.members().ok()?;
     Some(members.iter().any(|member| member.name == name))

@@ -19,17 +19,38 @@ use super::signed_change::is_on_terminal;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "keys [flags]", "Manage the encryption keys of all members",
-        "Manages the encryption keys of all members. To rotate the key, install the new key, use it, and then remove \
-         the old key. Wait for each step to succeed on all members before you start the next.\n\n\
-         To avoid cutting members off, -use rejects a key that a live member does not have, and -remove rejects a key \
-         that a live member still encrypts with. On a terminal, both are also rejected while members are down. A script gets a warning instead.",
+        "keys [flags]",
+        "Manage the encryption keys of all members",
+        "Manages the encryption keys of all members. To rotate the key, install the new key, use \
+         it, and then remove the old key. Wait for each step to succeed on all members before you \
+         start the next.\n\
+         \n\
+         To avoid cutting members off, -use rejects a key that a live member does not have, and \
+         -remove rejects a key that a live member still encrypts with. On a terminal, both are \
+         also rejected while members are down. A script gets a warning instead.",
     )))
-    .string("install", "", "Add this base64 key to the keyring, without encrypting with it yet.")
-    .string("use", "", "Encrypt with this key, which must be installed on all members.")
+    .string(
+        "install",
+        "",
+        "Add this base64 key to the keyring, without encrypting with it yet.",
+    )
+    .string(
+        "use",
+        "",
+        "Encrypt with this key, which must be installed on all members.",
+    )
     .string("remove", "", "Remove this key, which must not be in use.")
-    .bool("list", false, "List the keys, and how many members have each.")
-    .bool("force", false, "Use or remove the key even if members have failed or recently left, which may lock them out.")
+    .bool(
+        "list",
+        false,
+        "List the keys, and how many members have each.",
+    )
+    .bool(
+        "force",
+        false,
+        "Use or remove the key even if members have failed or recently left, which may lock them \
+         out.",
+    )
     .example("thane keys -install \"$(thane keygen | tee new.key)\"")
     .example("thane keys -use \"$(cat new.key)\"")
     .example("thane keys -list")
@@ -119,7 +140,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
         _ => perform(&mut client, action),
     };
-    // Thane 0.1.1 refuses by itself, and only an agent that has refused is known to support the command that forces a change.
+    // Thane 0.1.1 refuses by itself, and only an agent that has refused is known to support the
+    // command that forces a change.
     if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) =
         (action, &result)
         && error.code() == Some(ErrorCode::MembersAbsent)
@@ -181,16 +203,16 @@ impl From<Error> for Rejection {
     }
 }
 
-const WOULD_LOCK_OUT: &str = "Install the key on all members first. 'thane keys -list' shows how many have it, and 'thane reachability' shows \
-     which ones respond.";
-const WOULD_DEAFEN: &str = "Install and use a different key on all members first. 'thane keys -list' shows how many have each key, and 'thane \
-     reachability' shows which members respond.";
+const WOULD_LOCK_OUT: &str = "Install the key on all members first. 'thane keys -list' shows how many have it, and 'thane \
+     reachability' shows which ones respond.";
+const WOULD_DEAFEN: &str = "Install and use a different key on all members first. 'thane keys -list' shows how many have \
+     each key, and 'thane reachability' shows which members respond.";
 
 /// Maximum number of failed members named in one note.
 const ABSENT_SHOWN: usize = 8;
 
-/// Returns the failed members that may come back, and that missed the change. This is best effort: errors are ignored,
-/// and the time is limited.
+/// Returns the failed members that may come back, and that missed the change. This is best effort:
+/// errors are ignored, and the time is limited.
 fn absent_members(client: &mut Client, words: &Words) -> Vec<String> {
     if words.absent.is_empty() {
         return Vec::new();
@@ -249,8 +271,8 @@ fn failed_in_all_cells(client: &mut Client) -> Vec<String> {
 fn absent_note(absent: &[String], words: &Words) -> String {
     let shown = some_of(absent, ABSENT_SHOWN);
     format!(
-        "Skipped failed members: {shown}. {}: before you start those agents, put the cluster's primary key first \
-         in their keyring files.\n",
+        "Skipped failed members: {shown}. {}: before you start those agents, put the cluster's \
+         primary key first in their keyring files.\n",
         words.absent
     )
 }
@@ -280,10 +302,10 @@ fn perform(client: &mut Client, action: KeyAction<'_>) -> Reported {
     }
 }
 
-/// Returns the reason why the key must not be removed, if any: some live members did not respond, or no other key is
-/// installed on all of them. Such members may be encrypting with this key, or with one that others cannot decrypt.
-/// Serf's key lists do not show primary keys, so we cannot detect a member that uses this key even though all members
-/// have another.
+/// Returns the reason why the key must not be removed, if any: some live members did not respond,
+/// or no other key is installed on all of them. Such members may be encrypting with this key, or
+/// with one that others cannot decrypt. Serf's key lists do not show primary keys, so we cannot
+/// detect a member that uses this key even though all members have another.
 fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     let KeyReply {
         nodes, responses, ..
@@ -291,7 +313,8 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
     if responses < nodes {
         let silent = nodes - responses;
         return Some(format!(
-            "{silent} of {nodes} live members did not respond and may still encrypt with the key; nothing was changed"
+            "{silent} of {nodes} live members did not respond and may still encrypt with the key; \
+             nothing was changed"
         ));
     }
     let keys = report.keys.as_ref()?;
@@ -302,15 +325,16 @@ fn would_deafen(report: &KeyReply, key: &str) -> Option<String> {
         .any(|(other, count)| other != key && *count >= nodes);
     (is_there && !has_successor).then(|| {
         format!(
-            "no other key is known to be on all {nodes} live members, so some may still encrypt with this key; nothing \
-             was changed"
+            "no other key is known to be on all {nodes} live members, so some may still encrypt \
+             with this key; nothing was changed"
         )
     })
 }
 
-/// Returns the reason why the key must not become the primary key, if any: some live members do not have it, or did not
-/// respond. Serf's agents would make the change anyway, and cut those members off. If all members responded and none
-/// has the key, the request is harmless because they reject it.
+/// Returns the reason why the key must not become the primary key, if any: some live members do not
+/// have it, or did not respond. Serf's agents would make the change anyway, and cut those members
+/// off. If all members responded and none has the key, the request is harmless because they reject
+/// it.
 fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
     let KeyReply {
         nodes, responses, ..

@@ -49,8 +49,10 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "identity [flags] COMMAND", "Create join tokens, and list or revoke the members' identities",
-        "With -identity, each agent has its own key, which it makes from a join token. Members authenticate each other\n\
+        "identity [flags] COMMAND",
+        "Create join tokens, and list or revoke the members' identities",
+        "With -identity, each agent has its own key, which it makes from a join token. Members \
+         authenticate each other\n\
          with these keys, so one of them can be revoked without changing any other key.",
     ))
     .example("thane identity token -operator-key=operator.key -role=member 'web-*' > web.token")
@@ -63,17 +65,23 @@ pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 
 fn token_flags() -> FlagSet {
     with_key_file(FlagSet::new(
-        "identity token [flags] NAME|PREFIX*", "Create a join token",
-        "Prints a secret token for an agent's -join-token-file, and its ID on standard error. It needs no agent. Until the\n\
+        "identity token [flags] NAME|PREFIX*",
+        "Create a join token",
+        "Prints a secret token for an agent's -join-token-file, and its ID on standard error. It \
+         needs no agent. Until the\n\
          token is closed, anyone who has it can join under the names that it covers.",
     ))
     .string(
         "role",
         "",
-        "Required. 'member' has no access to consistent keys and locks, 'locks' has, and 'voter' may also be a voter and \
-         change the voters.",
+        "Required. 'member' has no access to consistent keys and locks, 'locks' has, and 'voter' \
+         may also be a voter and change the voters.",
     )
-    .bool("short-lived", false, "Let agents forget the token's members after a day's absence, as for an autoscaling group.")
+    .bool(
+        "short-lived",
+        false,
+        "Let agents forget the token's members after a day's absence, as for an autoscaling group.",
+    )
     .example("thane identity token -operator-key=operator.key -role=member 'web-*' > web.token")
     .example("thane identity token -operator-key=operator.key -role=voter db-1 > db-1.token")
 }
@@ -110,11 +118,18 @@ fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn short_lived_flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "identity short-lived [flags] ID", "Let agents forget the absent members of a join token",
-        "Declares that the machines of a join token are discarded after use, as in an autoscaling group. Agents forget\n\
-         such a member after a day's absence. It can still return, unless the token has been closed by then.",
+        "identity short-lived [flags] ID",
+        "Let agents forget the absent members of a join token",
+        "Declares that the machines of a join token are discarded after use, as in an autoscaling \
+         group. Agents forget\n\
+         such a member after a day's absence. It can still return, unless the token has been \
+         closed by then.",
     ))
-    .bool("off", false, "Remember the token's members again from now on.")
+    .bool(
+        "off",
+        false,
+        "Remember the token's members again from now on.",
+    )
     .example("thane identity short-lived -operator-key=operator.key ID")
 }
 
@@ -134,8 +149,10 @@ fn short_lived(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn list_flags() -> FlagSet {
     with_cells(with_format(with_connection(FlagSet::new(
-        "identity list [flags]", "List the members' identities, join tokens and revocations",
-        "Lists the role, key and join token of each member, the tokens that have been used or closed, and the revoked\n\
+        "identity list [flags]",
+        "List the members' identities, join tokens and revocations",
+        "Lists the role, key and join token of each member, the tokens that have been used or \
+         closed, and the revoked\n\
          members. The table of members abbreviates keys and tokens; -format=json does not.",
     ))))
     .example("thane identity list")

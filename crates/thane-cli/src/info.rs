@@ -13,7 +13,8 @@ pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "info [flags]",
         "Show an agent's counters and settings",
-        "Shows an agent's settings and statistics: its name, tags, event handlers, member counts, clocks and queues.",
+        "Shows an agent's settings and statistics: its name, tags, event handlers, member counts, \
+         clocks and queues.",
     ))))
 }
 

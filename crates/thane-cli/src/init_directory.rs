@@ -1,4 +1,5 @@
-//! Keeps a directory from `thane init` in step with its cluster, so that the cluster can be rebuilt from it.
+//! Keeps a directory from `thane init` in step with its cluster, so that the cluster can be rebuilt
+//! from it.
 
 use std::fs::{self, File};
 use std::ops::Range;
@@ -26,7 +27,8 @@ const TOKEN_LINE: &str = "export THANE_TOKEN=";
 /// Returns the text of [`ENV_FILE`].
 pub fn render_env(secret: &str, key_path: &Path) -> String {
     format!(
-        "# The administrator's credentials. Load them into a shell with the command '.', and keep them off the cluster's hosts.\n\
+        "# The administrator's credentials. Load them into a shell with the command '.', and keep \
+         them off the cluster's hosts.\n\
          {TOKEN_LINE}{secret}\n\
          export THANE_OPERATOR_KEY={}\n\
          # This variable would take precedence over THANE_TOKEN.\n\
@@ -95,8 +97,8 @@ impl InitDirectory {
         Ok(())
     }
 
-    /// Gives the hosts' files the administrator's token, and the current version of the tokens that they already have. Later
-    /// records take precedence.
+    /// Gives the hosts' files the administrator's token, and the current version of the tokens that
+    /// they already have. Later records take precedence.
     pub(crate) fn update_tokens(&self, records: &[Record]) {
         let is_token =
             |record: &&Record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind());
@@ -128,7 +130,8 @@ impl InitDirectory {
         });
     }
 
-    /// Replaces the voters, and the seeds if they are the voters' names. `closing` closes the token of a former voter.
+    /// Replaces the voters, and the seeds if they are the voters' names. `closing` closes the token
+    /// of a former voter.
     pub(crate) fn update_voters(&self, voters: &[String], closing: Option<&Record>) {
         let voters = Value::from(voters).to_string();
         self.edit(|text| {

@@ -9,8 +9,8 @@ use signal_hook::consts::SIGTERM;
 use thane_term::exit::Exit;
 use thane_term::output::Output;
 
-/// Makes SIGTERM end process 1 of a container, as it ends any other process. The kernel discards the signals that
-/// process 1 does not handle.
+/// Makes SIGTERM end process 1 of a container, as it ends any other process. The kernel discards
+/// the signals that process 1 does not handle.
 pub fn exit_on_sigterm_as_process_1() {
     if process::id() == 1 {
         // This fails only for a signal that cannot be handled.
@@ -22,7 +22,8 @@ pub fn exit_on_sigterm_as_process_1() {
     }
 }
 
-/// Makes an interrupt print `last_words` on standard output and exit with `exit`. Takes effect before this returns.
+/// Makes an interrupt print `last_words` on standard output and exit with `exit`. Takes effect
+/// before this returns.
 pub(super) fn when_interrupted(exit: Exit, last_words: Option<&'static str>) {
     listen(move || {
         if let Some(words) = last_words {
@@ -34,7 +35,8 @@ pub(super) fn when_interrupted(exit: Exit, last_words: Option<&'static str>) {
     });
 }
 
-/// Makes the first interrupt set the returned flag, so that the command can stop cleanly. A second interrupt exits.
+/// Makes the first interrupt set the returned flag, so that the command can stop cleanly. A second
+/// interrupt exits.
 pub fn note_interrupts() -> &'static AtomicBool {
     static NOTED: OnceLock<&'static AtomicBool> = OnceLock::new();
     NOTED.get_or_init(|| {
@@ -51,7 +53,8 @@ pub fn note_interrupts() -> &'static AtomicBool {
 /// Calls `then` on each interrupt. Takes effect before this returns.
 fn listen(then: impl Fn() + Send + 'static) {
     let (listening, is_listening) = mpsc::channel();
-    // If the runtime or the handler cannot be set up, the default action remains and the signal kills the process.
+    // If the runtime or the handler cannot be set up, the default action remains and the signal
+    // kills the process.
     thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
             .enable_io()
@@ -78,6 +81,7 @@ fn listen(then: impl Fn() + Send + 'static) {
             then();
         }
     });
-    // Nothing is ever sent: this returns when the sender is dropped, whether or not the setup succeeded.
+    // Nothing is ever sent: this returns when the sender is dropped, whether or not the setup
+    // succeeded.
     let _gone: Result<(), mpsc::RecvError> = is_listening.recv();
 }

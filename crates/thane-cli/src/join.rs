@@ -12,19 +12,24 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 
-/// Maximum time to wait for a member to reach the agent, and the polling interval. Reaching the agent normally takes
-/// one round of gossip.
+/// Maximum time to wait for a member to reach the agent, and the polling interval. Reaching the
+/// agent normally takes one round of gossip.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 const REACH_POLL: Duration = Duration::from_millis(20);
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "join [flags] ADDRESS...", "Make an agent join a cluster",
-        "Makes the agent join a cluster through one or more of its members. An address is 'host', 'host:port' or \
-         'name/host:port', and the port defaults to the agent's own. The command succeeds if at least one address \
-         responds.",
+        "join [flags] ADDRESS...",
+        "Make an agent join a cluster",
+        "Makes the agent join a cluster through one or more of its members. An address is 'host', \
+         'host:port' or 'name/host:port', and the port defaults to the agent's own. The command \
+         succeeds if at least one address responds.",
     )))
-    .bool("replay", false, "Also deliver user events that were sent before the join.")
+    .bool(
+        "replay",
+        false,
+        "Also deliver user events that were sent before the join.",
+    )
     .example("thane join 10.0.0.7 10.0.0.8:7946")
 }
 
@@ -48,11 +53,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Format::Json => as_json(&Joined { asked, contacted })?,
     };
     output.line(&text)?;
-    // This is a lower bound: a host name may resolve to several nodes, and each counts as contacted.
+    // This is a lower bound: a host name may resolve to several nodes, and each counts as
+    // contacted.
     let missed = asked.saturating_sub(usize::try_from(contacted).unwrap_or(0));
     if missed > 0 && matches!(format, Format::Text) {
         complain(&format!(
-            "Could not reach {missed} of the {asked} addresses. Run 'thane join' with each address separately to see why.\n"
+            "Could not reach {missed} of the {asked} addresses. Run 'thane join' with each address \
+             separately to see why.\n"
         ));
     }
     if let Some(addr) = unreached_addr(&mut client) {
@@ -65,8 +72,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the agent's advertised address if no member reaches it in time. Serf and earlier releases never report such
-/// an address.
+/// Returns the agent's advertised address if no member reaches it in time. Serf and earlier
+/// releases never report such an address.
 fn unreached_addr(client: &mut Client) -> Option<String> {
     let _progress = Progress::start("waiting for a member to reach this agent");
     let started = Instant::now();

@@ -13,9 +13,10 @@ const KEY_BYTES: usize = 32;
 
 pub fn flags() -> FlagSet {
     with_format(FlagSet::new(
-        "keygen", "Generate an encryption key",
-        "Generates a random key for 'thane agent -encrypt', which encrypts the traffic between agents. All agents in a \
-         cluster need the same key.",
+        "keygen",
+        "Generate an encryption key",
+        "Generates a random key for 'thane agent -encrypt', which encrypts the traffic between \
+         agents. All agents in a cluster need the same key.",
     ))
     .example("thane keygen >cluster.key")
     .example("thane agent -encrypt=$(cat cluster.key)")

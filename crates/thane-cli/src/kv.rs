@@ -76,10 +76,11 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_space(with_connection(FlagSet::new(
-        "kv [flags] [COMMAND]", "Read and write the key-value store",
-        "Reads and writes keys. The agent's kv setting selects the key space: the store, which every member can write even \
-         during a partition, or the consistent keys, which the voters replicate. The default is the store. Without a \
-         command, shows the status.",
+        "kv [flags] [COMMAND]",
+        "Read and write the key-value store",
+        "Reads and writes keys. The agent's kv setting selects the key space: the store, which \
+         every member can write even during a partition, or the consistent keys, which the voters \
+         replicate. The default is the store. Without a command, shows the status.",
     )))))
     .example("thane kv put config/color blue")
 }
@@ -97,8 +98,8 @@ fn with_space(flags: FlagSet) -> FlagSet {
     with_spaces(flags).bool("shared", false, "Use the small store that all cells share.")
 }
 
-/// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The caller must be allowed to read the keys
-/// that start with `prefix`.
+/// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The
+/// caller must be allowed to read the keys that start with `prefix`.
 pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace>, RpcError> {
     // Every page of an export names the key space, even a page without keys.
     let mut probe = |space: KeySpace| {
@@ -148,8 +149,9 @@ fn with_part(flags: FlagSet) -> FlagSet {
 fn get_flags() -> FlagSet {
     with_stale(with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv get [flags] KEY", "Print the value of a key",
-        "Prints the value of a key, and nothing else. A set is printed as one element per line, and a map as one \
-         FIELD=VALUE per line. If the key does not exist, prints a message on standard error and exits with status 1.",
+        "Prints the value of a key, and nothing else. A set is printed as one element per line, \
+         and a map as one FIELD=VALUE per line. If the key does not exist, prints a message on \
+         standard error and exits with status 1.",
     ))))))
     .mixed()
     .string("field", "", "Treat the key as a map, and print only this field.")
@@ -208,19 +210,24 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn put_flags() -> FlagSet {
     with_part(with_cells(with_space(with_connection(FlagSet::new(
-        "kv put [flags] KEY [VALUE|-] [flags]", "Set the value of a key",
-        "Sets the value of a key on all members. If the value is -, it is read verbatim from standard input. The \
-         argument after the key is the value, even if it looks like a flag.",
+        "kv put [flags] KEY [VALUE|-] [flags]",
+        "Set the value of a key",
+        "Sets the value of a key on all members. If the value is -, it is read verbatim from \
+         standard input. The argument after the key is the value, even if it looks like a flag.",
     )))))
     .with_payload()
     .string(
         "cas",
         "",
-        "Write only if the key still has this version, as shown by 'get -format=json'; 0 means that the key must not \
-         exist. In the store, only this agent checks the version, so other members can still write concurrently.",
+        "Write only if the key still has this version, as shown by 'get -format=json'; 0 means \
+         that the key must not exist. In the store, only this agent checks the version, so other \
+         members can still write concurrently.",
     )
     .string("file", "", "Read the value from this file.")
-    .duration("ttl", "Expire the value after this duration. The minimum is 1ms.")
+    .duration(
+        "ttl",
+        "Expire the value after this duration. The minimum is 1ms.",
+    )
     .example("thane kv put config/color blue")
     .example("thane kv put -ttl=30s leases/backup web-1")
     .example("thane kv put -element=web-1 hosts")
@@ -269,7 +276,8 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
                 .filter(|file| Path::new(file).is_file())
             {
                 complain(&format!(
-                    "Warning: the value is the text '{value}'. To store the file's contents, put -file={file} before the key.\n"
+                    "Warning: the value is the text '{value}'. To store the file's contents, put \
+                     -file={file} before the key.\n"
                 ));
             }
             parsed.arg_bytes(1).to_vec()
@@ -314,7 +322,8 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     write(parsed, edit).map(drop)
 }
 
-/// Selects the action for the whole key, a field or an element, and returns it with the name of the field or element.
+/// Selects the action for the whole key, a field or an element, and returns it with the name of the
+/// field or element.
 fn part<'a>(
     field: &'a str,
     element: &'a str,
@@ -351,8 +360,10 @@ fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(Keys, Option<i64>), Failure>
 
 fn count_flags() -> FlagSet {
     with_cells(with_space(with_connection(FlagSet::new(
-        "kv count [flags] KEY", "Add to a counter",
-        "Adds to a counter and prints its new value. Concurrent additions from different members are never lost.",
+        "kv count [flags] KEY",
+        "Add to a counter",
+        "Adds to a counter and prints its new value. Concurrent additions from different members \
+         are never lost.",
     ))))
     .mixed()
     .int("by", 1, "Amount to add, which may be negative.")
@@ -371,12 +382,22 @@ fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn delete_flags() -> FlagSet {
     with_part(with_cells(with_space(with_connection(FlagSet::new(
-        "kv delete [flags] KEY", "Delete a key, or one of its fields or elements",
-        "Deletes a key, or one of its fields or elements, on all members. Deleting a key that does not exist is not an error.",
+        "kv delete [flags] KEY",
+        "Delete a key, or one of its fields or elements",
+        "Deletes a key, or one of its fields or elements, on all members. Deleting a key that does \
+         not exist is not an error.",
     )))))
     .mixed()
-    .bool("recurse", false, "Delete all keys that start with KEY. Consistent keys are deleted atomically.")
-    .bool("force", false, "Allow -recurse with an empty KEY, which deletes every key.")
+    .bool(
+        "recurse",
+        false,
+        "Delete all keys that start with KEY. Consistent keys are deleted atomically.",
+    )
+    .bool(
+        "force",
+        false,
+        "Allow -recurse with an empty KEY, which deletes every key.",
+    )
     .example("thane kv delete config/color")
     .example("thane kv delete -recurse config/")
     .example("thane kv delete hosts -element=web-1")
@@ -472,7 +493,8 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads all keys with this prefix, page by page. If there are none, reports any in the other key space.
+/// Reads all keys with this prefix, page by page. If there are none, reports any in the other key
+/// space.
 fn for_each_page(
     keys: &mut Keys,
     prefix: &str,
@@ -499,13 +521,23 @@ fn for_each_page(
 
 fn watch_flags() -> FlagSet {
     with_stale(with_space(with_connection(FlagSet::new(
-        "kv watch [flags] [PREFIX]", "Print keys, then follow their changes",
-        "Prints all keys, or the keys with a prefix, and then each change to them until it is interrupted. If a key \
-         changes rapidly, intermediate values may be skipped. A watch on consistent keys fails if the agent loses the leader.",
+        "kv watch [flags] [PREFIX]",
+        "Print keys, then follow their changes",
+        "Prints all keys, or the keys with a prefix, and then each change to them until it is \
+         interrupted. If a key changes rapidly, intermediate values may be skipped. A watch on \
+         consistent keys fails if the agent loses the leader.",
     ))))
     .mixed()
-    .bool("only-changes", false, "Print only changes, not the existing keys.")
-    .string("format", "text", "Output format: text, or json (one document per line).")
+    .bool(
+        "only-changes",
+        false,
+        "Print only changes, not the existing keys.",
+    )
+    .string(
+        "format",
+        "text",
+        "Output format: text, or json (one document per line).",
+    )
     .example("thane kv watch config/")
 }
 
@@ -560,7 +592,8 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
         (KeyUpdate::Complete, Format::Text) => Ok(None),
         (KeyUpdate::Again, Format::Text) => {
             complain(
-                "The watch fell too far behind. All current keys follow; any key that is not listed has been deleted.\n",
+                "The watch fell too far behind. All current keys follow; any key that is not \
+                 listed has been deleted.\n",
             );
             Ok(None)
         }
@@ -573,7 +606,8 @@ fn status_flags() -> FlagSet {
     with_format(with_cells(with_space(with_connection(FlagSet::new(
         "kv status [flags]",
         "Show the key space's size and replication state",
-        "Shows the size of the agent's copy of the keys, and whether it is in sync with the other members.",
+        "Shows the size of the agent's copy of the keys, and whether it is in sync with the other \
+         members.",
     )))))
 }
 

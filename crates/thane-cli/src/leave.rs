@@ -10,9 +10,11 @@ use super::progress::Progress;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "leave [flags]", "Make an agent leave its cluster and stop",
-        "Makes the agent at -rpc-addr leave the cluster gracefully and exit. Other members mark it as left, not failed. \
-         This command does not take a member's name; to remove a failed member, use 'thane force-leave'.",
+        "leave [flags]",
+        "Make an agent leave its cluster and stop",
+        "Makes the agent at -rpc-addr leave the cluster gracefully and exit. Other members mark it \
+         as left, not failed. This command does not take a member's name; to remove a failed \
+         member, use 'thane force-leave'.",
     )))
     .example("thane leave -rpc-addr=10.0.0.7:7373")
 }
@@ -23,11 +25,12 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let asked = parsed.string("rpc-addr");
         return Err(Failure::with_hint(
             format!(
-                "No member has left: 'thane leave' takes no name, and would stop the agent at {asked}, not '{name}'"
+                "No member has left: 'thane leave' takes no name, and would stop the agent at \
+                 {asked}, not '{name}'"
             ),
             format!(
-                "If the member is running, use its agent: thane leave -rpc-addr=HOST:7373. If it has failed, run: thane \
-                 force-leave {name}."
+                "If the member is running, use its agent: thane leave -rpc-addr=HOST:7373. If it \
+                 has failed, run: thane force-leave {name}."
             ),
         ));
     }

@@ -1,14 +1,17 @@
-//! The commands that talk to an agent, and how any command parses its arguments and directs its output.
+//! The commands that talk to an agent, and how any command parses its arguments and directs its
+//! output.
 //!
-//! This crate is internal to the `thane` binary, and has no stable interface. It must not depend on `thane-daemon`.
+//! This crate is internal to the `thane` binary, and has no stable interface. It must not depend on
+//! `thane-daemon`.
 //!
-//! Commands that Serf also has parse their arguments and print their results as Serf does. Error messages go to
-//! standard output, because that is where Serf's users capture them. Only the command list, `-h` output, flag parser
-//! errors and hints go to standard error.
+//! Commands that Serf also has parse their arguments and print their results as Serf does. Error
+//! messages go to standard output, because that is where Serf's users capture them. Only the
+//! command list, `-h` output, flag parser errors and hints go to standard error.
 //!
-//! [All other commands](Command::is_serfs) print only data on standard output, so that `$(thane kv get ...)` never
-//! mistakes an error for a value. They parse all their arguments themselves, since an argument may be data too: `-h`
-//! requests help only in a position where a flag is allowed.
+//! [All other commands](Command::is_serfs) print only data on standard output, so that
+//! `$(thane kv get ...)` never mistakes an error for a value. They parse all their arguments
+//! themselves, since an argument may be data too: `-h` requests help only in a position where a
+//! flag is allowed.
 
 #![allow(
     missing_docs,
@@ -92,7 +95,8 @@ pub enum Run {
     Lenient(fn(&Parsed, &mut Output) -> Result<(), Failure>),
     /// The command receives its arguments unparsed, and prints everything itself.
     Raw(fn(&[String]) -> Exit),
-    /// The first argument selects a subcommand. Without one, the command itself runs like [`Run::Parsed`].
+    /// The first argument selects a subcommand. Without one, the command itself runs like
+    /// [`Run::Parsed`].
     Group(
         fn(&Parsed, &mut Output) -> Result<(), Failure>,
         &'static [Command],
@@ -146,8 +150,8 @@ impl Command {
         }
     }
 
-    /// Returns the subcommand that `arguments` selects, and its index. Its name is the first argument that is neither a
-    /// flag nor a flag's value.
+    /// Returns the subcommand that `arguments` selects, and its index. Its name is the first
+    /// argument that is neither a flag nor a flag's value.
     pub fn subcommand(&self, arguments: &[String]) -> Option<(usize, &'static Command)> {
         let subcommands = self.subcommands();
         if subcommands.is_empty() {
@@ -189,7 +193,8 @@ impl Command {
         )
     }
 
-    /// Returns the help, wrapped for the stream that [`Self::fail`] writes to and without the final newline.
+    /// Returns the help, wrapped for the stream that [`Self::fail`] writes to and without the final
+    /// newline.
     fn help_after_error(&self) -> String {
         let width = if self.is_serfs() {
             Width::of_stdout()
@@ -199,7 +204,8 @@ impl Command {
         self.help(width).trim_end().to_owned()
     }
 
-    /// Runs the command. `arguments` and `raw_arguments` are the same arguments, as strings and as raw bytes.
+    /// Runs the command. `arguments` and `raw_arguments` are the same arguments, as strings and as
+    /// raw bytes.
     pub fn run(&self, arguments: &[String], raw_arguments: &[OsString]) -> Exit {
         let flags = if self.is_serfs() {
             (self.flags)()
@@ -240,7 +246,8 @@ impl Command {
         }
         if let Some(payload) = parsed.doubtful_payload() {
             complain(&format!(
-                "'{}' is treated as data because it follows '{}'. Put flags before that argument, or after the data.\n",
+                "'{}' is treated as data because it follows '{}'. Put flags before that argument, \
+                 or after the data.\n",
                 for_terminal(payload),
                 for_terminal(&parsed.args()[0])
             ));
@@ -304,7 +311,8 @@ impl Command {
         Exit::Failure
     }
 
-    /// Formats a failure for `-format=json`. Returns `None` if the failure does not belong on standard output.
+    /// Formats a failure for `-format=json`. Returns `None` if the failure does not belong on
+    /// standard output.
     fn failure_as_json(&self, failure: &Failure) -> Option<String> {
         let usage = (self.flags)();
         let help = format!("Run 'thane {} -h' for usage.", usage.command());
@@ -358,7 +366,8 @@ pub fn print_version() -> Exit {
     }
 }
 
-/// Formats the error for an unknown command, suggesting the entry of `commands` that is closest to `word`.
+/// Formats the error for an unknown command, suggesting the entry of `commands` that is closest to
+/// `word`.
 pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
     if let Some(advice) = consul::command_advice(name) {
         return format!("Unknown command '{name}', which is Consul's. {advice}\n");

@@ -1,6 +1,7 @@
 //! `thane lock`: runs a command while it holds a cluster-wide lock.
 //!
-//! The main thread only waits for [`Event`]s and timers. Requests run on other threads, so an agent that hangs delays neither a signal nor a deadline.
+//! The main thread only waits for [`Event`]s and timers. Requests run on other threads, so an agent
+//! that hangs delays neither a signal nor a deadline.
 
 mod claim;
 mod job;
@@ -44,20 +45,40 @@ const WITHDRAW_MAX: Duration = Duration::from_secs(1);
 
 pub fn flags() -> FlagSet {
     with_cell(with_connection(FlagSet::new(
-        "lock [flags] NAME [--] COMMAND [ARGUMENT...]", "Run a command while holding a cluster-wide lock",
-        "Runs a command while holding the named lock, so that only one such command runs in the cluster at a time. Waiters\n\
-         get the lock in order of arrival. Locks require a majority of the voters (-voters).\n\n\
-         The command receives the lock's name in THANE_LOCK, and a fencing token in THANE_FENCE that is higher for each later\n\
-         holder. Storage that rejects lower tokens is safe even from a holder that was paused while its lock expired.\n\n\
-         Signals are forwarded to the command. The lock is released once the command and all processes that it started have\n\
-         exited. If the lock is lost, they get SIGTERM, and SIGKILL a quarter of the lease later.\n\n\
-         Exit code: the command's, or 128 plus the number of the signal that ended it. 75: the lock was not free within\n\
-         -wait. 126 and 127: the command cannot be run, or does not exist. 1: the voters could not decide.",
+        "lock [flags] NAME [--] COMMAND [ARGUMENT...]",
+        "Run a command while holding a cluster-wide lock",
+        "Runs a command while holding the named lock, so that only one such command runs in the \
+         cluster at a time. Waiters\n\
+         get the lock in order of arrival. Locks require a majority of the voters (-voters).\n\
+         \n\
+         The command receives the lock's name in THANE_LOCK, and a fencing token in THANE_FENCE \
+         that is higher for each later\n\
+         holder. Storage that rejects lower tokens is safe even from a holder that was paused \
+         while its lock expired.\n\
+         \n\
+         Signals are forwarded to the command. The lock is released once the command and all \
+         processes that it started have\n\
+         exited. If the lock is lost, they get SIGTERM, and SIGKILL a quarter of the lease later.\n\
+         \n\
+         Exit code: the command's, or 128 plus the number of the signal that ended it. 75: the \
+         lock was not free within\n\
+         -wait. 126 and 127: the command cannot be run, or does not exist. 1: the voters could not \
+         decide.",
     )))
     .with_command()
-    .duration("wait", "Maximum time to wait for the lock; 0 waits indefinitely.")
-    .duration("lease", "Time after the last renewal at which the lock passes to the next waiter; 15s by default.")
-    .bool("ignore-background", false, "Release the lock when the command exits, and leave its background processes running.")
+    .duration(
+        "wait",
+        "Maximum time to wait for the lock; 0 waits indefinitely.",
+    )
+    .duration(
+        "lease",
+        "Time after the last renewal at which the lock passes to the next waiter; 15s by default.",
+    )
+    .bool(
+        "ignore-background",
+        false,
+        "Release the lock when the command exits, and leave its background processes running.",
+    )
     .example("thane lock backup ./backup.sh")
     .example("thane lock -wait=30s deploy -- make deploy")
 }
@@ -161,7 +182,8 @@ struct Lock<'a> {
 }
 
 impl Lock<'_> {
-    /// Waits for the lock, and returns its fencing token. On a timeout or a signal, the process exits.
+    /// Waits for the lock, and returns its fencing token. On a timeout or a signal, the process
+    /// exits.
     fn acquire(&mut self, parsed: &Parsed) -> Result<u64, Failure> {
         let name = for_terminal(self.name);
         let mut is_outage_reported = false;
@@ -203,7 +225,8 @@ impl Lock<'_> {
             Outcome::Failed(error) => failed("taking the lock", &error),
             Outcome::Undecided => Failure::with_hint(
                 format!("Error taking the lock: the request was not decided within {wait}."),
-                "Run 'thane voters status' to check that the agent responds and the voters have a quorum.",
+                "Run 'thane voters status' to check that the agent responds and the voters have a \
+                 quorum.",
             ),
         };
         self.end_session(WITHDRAW_MAX);
@@ -243,7 +266,8 @@ impl Lock<'_> {
         }
     }
 
-    /// Sends the requests that are due, and waits for an event until `until`. Responses go to the claim.
+    /// Sends the requests that are due, and waits for an event until `until`. Responses go to the
+    /// claim.
     fn next_event(&mut self, until: Option<Instant>) -> Option<Event> {
         while let Some(request) = self.claim.poll_request(lease_time()) {
             self.requests.send(request);
@@ -272,8 +296,8 @@ impl Lock<'_> {
         }
     }
 
-    /// Ends the session, which releases the lock or leaves its queue. Retries while the agent restarts, and returns whether
-    /// it succeeded in time.
+    /// Ends the session, which releases the lock or leaves its queue. Retries while the agent
+    /// restarts, and returns whether it succeeded in time.
     fn end_session(&mut self, timeout: Duration) -> bool {
         let Some(session) = self.claim.session() else {
             return true;
@@ -301,8 +325,8 @@ impl Lock<'_> {
     }
 }
 
-/// Prints to standard error without blocking. The caller has to stop the job in time even if standard error is a full
-/// pipe or a paused terminal.
+/// Prints to standard error without blocking. The caller has to stop the job in time even if
+/// standard error is a full pipe or a paused terminal.
 fn report(text: &str) {
     const WAIT_MAX: Duration = Duration::from_millis(50);
     let text = text.to_owned();

@@ -19,15 +19,25 @@ const ROLE_WARNING: &str = "Deprecation warning: 'Role' has been replaced with '
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
-        "members [flags]", "List the members of the cluster",
-        "Lists the members of the cluster as the agent sees them, with their name, address, status and tags. The status \
-         is alive, leaving, left or failed. An unreachable member is still alive, and is named in a note on standard \
-         error. A filter is a regular expression that must match the whole value; put alternatives in parentheses.",
+        "members [flags]",
+        "List the members of the cluster",
+        "Lists the members of the cluster as the agent sees them, with their name, address, status \
+         and tags. The status is alive, leaving, left or failed. An unreachable member is still \
+         alive, and is named in a note on standard error. A filter is a regular expression that \
+         must match the whole value; put alternatives in parentheses.",
     ))))
-    .bool("detailed", false, "Also show each member's protocol versions.")
+    .bool(
+        "detailed",
+        false,
+        "Also show each member's protocol versions.",
+    )
     .string("name", "", "List only members whose name matches.")
     .string("status", "", "List only members whose status matches.")
-    .string("role", "", "List only members whose 'role' tag matches. Equivalent to -tag role=REGEXP.")
+    .string(
+        "role",
+        "",
+        "List only members whose 'role' tag matches. Equivalent to -tag role=REGEXP.",
+    )
     .list("tag", "List only members whose tag matches, as key=regexp.")
     .example("thane members -status=alive -tag role=web")
     .example("thane members -status='(left|failed)'")
@@ -63,7 +73,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let members = &list.members;
     match Format::of(parsed)? {
         Format::Text if parsed.bool("detailed") => {
-            output.table(&detailed_rows(members), TAGS, colour)?
+            output.table(&detailed_rows(members), TAGS, colour)?;
         }
         Format::Text => output.table(
             &members.iter().map(columns).collect::<Vec<_>>(),

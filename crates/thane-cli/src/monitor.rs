@@ -15,13 +15,28 @@ use super::interrupt::when_interrupted;
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "monitor [flags]", "Follow an agent's log and events",
-        "Prints an agent's recent log lines, then streams new lines and all events until it is interrupted or the agent \
-         stops. The level can be more verbose than the agent's own log level.",
+        "monitor [flags]",
+        "Follow an agent's log and events",
+        "Prints an agent's recent log lines, then streams new lines and all events until it is \
+         interrupted or the agent stops. The level can be more verbose than the agent's own log \
+         level.",
     ))
-    .string("log-level", "INFO", "Minimum log level: trace, debug, info, warn or err.")
-    .string("filter", "*", "Events to print, separated by commas, as for handlers. '*' excludes member-suspect, member-unreachable and member-reachable.")
-    .string("format", "text", "Output format: text, or json (one document per line).")
+    .string(
+        "log-level",
+        "INFO",
+        "Minimum log level: trace, debug, info, warn or err.",
+    )
+    .string(
+        "filter",
+        "*",
+        "Events to print, separated by commas, as for handlers. '*' excludes member-suspect, \
+         member-unreachable and member-reachable.",
+    )
+    .string(
+        "format",
+        "text",
+        "Output format: text, or json (one document per line).",
+    )
     .example("thane monitor -log-level=debug")
     .example("thane monitor -log-level=err -filter=member-unreachable,member-reachable")
     .example("thane monitor -log-level=err -format=json | jq 'select(.event == \"member-failed\")'")
@@ -41,18 +56,20 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         match (record, format) {
             (None, _) => {}
             (Some(record), Format::Json) => {
-                output.line(&as_json_line(&EventDocument::of(&record))?)?
+                output.line(&as_json_line(&EventDocument::of(&record))?)?;
             }
             (Some(Record::Log(line)), Format::Text) => output.line(&line)?,
             (Some(record), Format::Text) => output.line(&event_info(&record))?,
         }
     }
     Err(Failure::new(
-        "\nRemote side ended the monitor! This usually means that the\nremote side has exited or crashed.",
+        "\nRemote side ended the monitor! This usually means that the\nremote side has exited or \
+         crashed.",
     ))
 }
 
-/// Formats an event as Serf does, with each field in Go syntax. Serf prints the fields in random order; we sort them.
+/// Formats an event as Serf does, with each field in Go syntax. Serf prints the fields in random
+/// order; we sort them.
 fn event_info(record: &Record) -> String {
     let payload = |bytes: Option<&[u8]>| {
         bytes.map_or_else(|| "<nil>".to_owned(), |bytes| go_bytes("byte", bytes))
@@ -164,7 +181,8 @@ mod tests {
         };
         assert_eq!(
             user(Some(b"hi"), 1),
-            "Event Info:\n\tCoalesce: false\n\tEvent: \"user\"\n\tLTime: 1\n\tName: \"de\\\"ploy\"\n\tPayload: []byte{0x68, 0x69}"
+            "Event Info:\n\tCoalesce: false\n\tEvent: \"user\"\n\tLTime: 1\n\tName: \
+             \"de\\\"ploy\"\n\tPayload: []byte{0x68, 0x69}"
         );
         assert!(user(None, 128).ends_with("LTime: 0x80\n\tName: \"de\\\"ploy\"\n\tPayload: <nil>"));
 
@@ -183,10 +201,11 @@ mod tests {
         };
         assert_eq!(
             event_info(&Record::Members(event)),
-            "Event Info:\n\tEvent: \"member-update\"\n\tMembers: []interface {}{map[interface {}]interface {}{\
-             \"Addr\":[]uint8{0x7f, 0x0, 0x0, 0x1}, \"DelegateCur\":5, \"DelegateMax\":5, \"DelegateMin\":2, \
-             \"Name\":\"alpha\", \"Port\":0x1f0a, \"ProtocolCur\":2, \"ProtocolMax\":5, \"ProtocolMin\":1, \
-             \"Status\":\"alive\", \"Tags\":map[interface {}]interface {}{\"k\":\"v\"}}}"
+            "Event Info:\n\tEvent: \"member-update\"\n\tMembers: []interface {}{map[interface \
+             {}]interface {}{\"Addr\":[]uint8{0x7f, 0x0, 0x0, 0x1}, \"DelegateCur\":5, \
+             \"DelegateMax\":5, \"DelegateMin\":2, \"Name\":\"alpha\", \"Port\":0x1f0a, \
+             \"ProtocolCur\":2, \"ProtocolMax\":5, \"ProtocolMin\":1, \"Status\":\"alive\", \
+             \"Tags\":map[interface {}]interface {}{\"k\":\"v\"}}}"
         );
     }
 }

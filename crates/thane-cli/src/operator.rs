@@ -34,8 +34,10 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "operator [flags] COMMAND", "Manage the key that signs policies and tokens",
-        "An operator key signs the changes that 'thane acl' and 'thane identity' make. Agents have only its public key, so\n\
+        "operator [flags] COMMAND",
+        "Manage the key that signs policies and tokens",
+        "An operator key signs the changes that 'thane acl' and 'thane identity' make. Agents have \
+         only its public key, so\n\
          no member can forge a token or undo a revocation.",
     ))
     .example("thane operator keygen operator.key")
@@ -47,8 +49,10 @@ pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
 
 fn keygen_flags() -> FlagSet {
     FlagSet::new(
-        "operator keygen FILE", "Generate an operator key",
-        "Writes a new private key to FILE, which only its owner can read, and prints the public key for the agents'\n\
+        "operator keygen FILE",
+        "Generate an operator key",
+        "Writes a new private key to FILE, which only its owner can read, and prints the public \
+         key for the agents'\n\
          operator_public_keys. It never overwrites a file, and needs no agent.",
     )
     .example("thane operator keygen operator.key")
@@ -83,13 +87,25 @@ fn create_private(path: &str, text: &str) -> io::Result<()> {
 
 fn resign_flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "operator resign [flags]", "Sign all policies and tokens with a new operator key",
-        "Signs every policy, token, join token and revocation that is in effect with this key, and lists them with their\n\
-         previous signer. To replace an operator key, add the new public key to all agents, run this command, and then\n\
-         remove the old public key. If the old key was stolen, review the list with -dry-run, and then use -reviewed.",
+        "operator resign [flags]",
+        "Sign all policies and tokens with a new operator key",
+        "Signs every policy, token, join token and revocation that is in effect with this key, and \
+         lists them with their\n\
+         previous signer. To replace an operator key, add the new public key to all agents, run \
+         this command, and then\n\
+         remove the old public key. If the old key was stolen, review the list with -dry-run, and \
+         then use -reviewed.",
     ))
-    .bool("dry-run", false, "List the records without changing anything.")
-    .string("reviewed", "", "The digest that -dry-run printed. Nothing is signed if any record has changed since.")
+    .bool(
+        "dry-run",
+        false,
+        "List the records without changing anything.",
+    )
+    .string(
+        "reviewed",
+        "",
+        "The digest that -dry-run printed. Nothing is signed if any record has changed since.",
+    )
     .example("thane operator resign -operator-key=new.key")
 }
 
@@ -110,7 +126,8 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         of_others.partition(|record| known.is_in_effect(record));
     if !void.is_empty() {
         warn(&format!(
-            "skipping {} records whose key is no longer trusted; to keep them, add that key to operator_public_keys again",
+            "skipping {} records whose key is no longer trusted; to keep them, add that key to \
+             operator_public_keys again",
             void.len()
         ));
     }
@@ -121,7 +138,8 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.is_set("reviewed") && parsed.string("reviewed") != digest {
         return Err(Failure::with_hint(
             "Nothing was signed, because the records differ from those that you reviewed.",
-            "Repeat the command with -dry-run and without -reviewed, and review the records and their contents again.",
+            "Repeat the command with -dry-run and without -reviewed, and review the records and \
+             their contents again.",
         ));
     }
     let mut rows: Vec<_> = in_effect

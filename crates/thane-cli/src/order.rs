@@ -1,4 +1,5 @@
-//! `thane order`: the older name of `thane voters`. Scripts parse its output, which therefore stays as it is.
+//! `thane order`: the older name of `thane voters`. Scripts parse its output, which therefore stays
+//! as it is.
 
 use std::io;
 

@@ -14,7 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Moves to the start of the line and erases it.
 const ERASE: &[u8] = b"\r\x1b[K";
 
-/// A progress line on standard error, which is erased on drop. It is shown only on a terminal that can erase lines.
+/// A progress line on standard error, which is erased on drop. It is shown only on a terminal that
+/// can erase lines.
 pub struct Progress {
     shared: Option<Arc<Shared>>,
 }

@@ -15,14 +15,21 @@ use super::fan_out::with_cells;
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
-        "publish [flags] TOPIC [PAYLOAD|-] [flags]", "Publish a message to a topic",
-        "Publishes a message to all subscribers of a topic. The argument after the topic is the payload, even if it \
-         looks like a flag.\n\n\
-         If the payload is -, each line of standard input is published as a message. If the agent restarts in the \
-         meantime, the command waits up to a minute for it. On failure, it reports which lines were not sent.",
+        "publish [flags] TOPIC [PAYLOAD|-] [flags]",
+        "Publish a message to a topic",
+        "Publishes a message to all subscribers of a topic. The argument after the topic is the \
+         payload, even if it looks like a flag.\n\
+         \n\
+         If the payload is -, each line of standard input is published as a message. If the agent \
+         restarts in the meantime, the command waits up to a minute for it. On failure, it reports \
+         which lines were not sent.",
     ))))
     .with_payload()
-    .string("key", "", "Ordering key. In a topic with shard=key, messages with the same key are totally ordered.")
+    .string(
+        "key",
+        "",
+        "Ordering key. In a topic with shard=key, messages with the same key are totally ordered.",
+    )
     .example("thane publish deploys 'v2 is out'")
     .example("tail -f access.log | thane publish requests -")
 }
@@ -98,16 +105,17 @@ impl Doubt {
         let Self { member, by, .. } = self;
         if !by.is_empty() {
             complain(&format!(
-                "Rejected by {}: the key of {member} is not trusted there. If {member} was reinstalled, run \"thane \
-                 topics trust '{member}'\" on each of those members. They will then also accept the messages that it \
-                 has already published.\n",
+                "Rejected by {}: the key of {member} is not trusted there. If {member} was \
+                 reinstalled, run \"thane topics trust '{member}'\" on each of those members. They \
+                 will then also accept the messages that it has already published.\n",
                 by.join(", ")
             ));
         }
     }
 }
 
-/// Builds the failure for a single request. Without a response, we cannot know whether the message was published.
+/// Builds the failure for a single request. Without a response, we cannot know whether the message
+/// was published.
 fn refused(error: &RpcError) -> Failure {
     let failure = failed("publishing", error);
     match error {

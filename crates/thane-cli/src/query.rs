@@ -18,21 +18,51 @@ use super::tags::tag_map;
 
 pub fn flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
-        "query [flags] NAME [PAYLOAD]", "Send a query to members and print their responses",
-        "Sends a query to the members of the cluster, and prints their responses as they arrive. An agent responds with \
-         the output of its handler for the query, or only acknowledges the query if it has no handler. The query ends \
-         when all targeted members have responded, or when it times out. A Serf agent always waits for the timeout.\n\n\
-         Flags must come before the name: the argument after the name is the payload, even if it looks like a flag.",
+        "query [flags] NAME [PAYLOAD]",
+        "Send a query to members and print their responses",
+        "Sends a query to the members of the cluster, and prints their responses as they arrive. \
+         An agent responds with the output of its handler for the query, or only acknowledges the \
+         query if it has no handler. The query ends when all targeted members have responded, or \
+         when it times out. A Serf agent always waits for the timeout.\n\
+         \n\
+         Flags must come before the name: the argument after the name is the payload, even if it \
+         looks like a flag.",
     )))
-    .string("format", "text", "Output format: text (streamed), or json (printed at the end).")
+    .string(
+        "format",
+        "text",
+        "Output format: text (streamed), or json (printed at the end).",
+    )
     .list("node", "Query only the member with this name.")
-    .list("tag", "Query only members with this tag, as key=regexp. All tags must match.")
-    .duration("timeout", "How long to wait for responses; 0 uses the agent's default.")
+    .list(
+        "tag",
+        "Query only members with this tag, as key=regexp. All tags must match.",
+    )
+    .duration(
+        "timeout",
+        "How long to wait for responses; 0 uses the agent's default.",
+    )
     .bool("no-ack", false, "Do not request acknowledgments.")
-    .int("relay-factor", 0, "Number of other members that also relay each response, 0 to 255.")
-    .int("first", 0, "Stop after this many responses; 0 waits for all members.")
-    .int("quorum", 0, "Like -first, but exit with status 1 if fewer members respond in time.")
-    .bool("until-timeout", false, "Wait for the timeout even if all members have responded.")
+    .int(
+        "relay-factor",
+        0,
+        "Number of other members that also relay each response, 0 to 255.",
+    )
+    .int(
+        "first",
+        0,
+        "Stop after this many responses; 0 waits for all members.",
+    )
+    .int(
+        "quorum",
+        0,
+        "Like -first, but exit with status 1 if fewer members respond in time.",
+    )
+    .bool(
+        "until-timeout",
+        false,
+        "Wait for the timeout even if all members have responded.",
+    )
     .example("thane query uptime")
     .example("thane query -tag role=web -timeout=2s load")
     .example("thane query -quorum=2 has-backup db7")
@@ -144,7 +174,8 @@ struct Answers {
 }
 
 impl Answers {
-    /// Reads records until the query finishes or enough responses have arrived, and prints each to `output`.
+    /// Reads records until the query finishes or enough responses have arrived, and prints each to
+    /// `output`.
     fn collect(
         &mut self,
         next: &mut Records<'_>,

@@ -20,25 +20,33 @@ const PING: &str = "_serf_ping";
 
 /// How long to wait for unexpected acks once all expected acks have arrived.
 ///
-/// Differs from Serf, which always waits for the query's deadline. We do the same with a Serf agent, because it logs an
-/// error if the client disconnects early.
+/// Differs from Serf, which always waits for the query's deadline. We do the same with a Serf
+/// agent, because it logs an error if the client disconnects early.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Possible reasons for missing or unexpected acks. (Serf: `command/reachability.go`; scripts may match this text.)
+/// Possible reasons for missing or unexpected acks. (Serf: `command/reachability.go`; scripts may
+/// match this text.)
 const TIPS: &str = "Troubleshooting tips:\n\
-    * Ensure that the bind addr:port is accessible by all other nodes\n\
-    * If an advertise address is set, ensure it routes to the bind address\n\
-    * Check that no nodes are behind a NAT\n\
-    * If nodes are behind firewalls or iptables, check that Serf traffic is permitted (UDP and TCP)\n\
-    * Verify networking equipment is functional";
+     * Ensure that the bind addr:port is accessible by all other nodes\n\
+     * If an advertise address is set, ensure it routes to the bind address\n\
+     * Check that no nodes are behind a NAT\n\
+     * If nodes are behind firewalls or iptables, check that Serf traffic is permitted (UDP and \
+     TCP)\n\
+     * Verify networking equipment is functional";
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "reachability [flags]", "Test whether every member can be reached",
-        "Sends a query that every member must acknowledge, and compares the acks with the list of live members. The \
-         test ends shortly after the last ack, or when the query times out. A Serf agent always waits for the timeout.",
+        "reachability [flags]",
+        "Test whether every member can be reached",
+        "Sends a query that every member must acknowledge, and compares the acks with the list of \
+         live members. The test ends shortly after the last ack, or when the query times out. A \
+         Serf agent always waits for the timeout.",
     )))
-    .bool("verbose", false, "Print each ack as it arrives, and the total time.")
+    .bool(
+        "verbose",
+        false,
+        "Print each ack as it arrives, and the total time.",
+    )
     .example("thane reachability -verbose")
 }
 
@@ -173,7 +181,8 @@ impl Test {
         }
         if !self.duplicates.is_empty() {
             output.line(
-                "Duplicate responses means there is a misconfiguration. Verify that node names are unique.",
+                "Duplicate responses means there is a misconfiguration. Verify that node names are \
+                 unique.",
             )?;
         }
         let list = |names: &[&str]| {
@@ -186,14 +195,16 @@ impl Test {
         let unexpected = self.unexpected();
         if !missing.is_empty() {
             output.line(&format!(
-                "Received less acks than live nodes! Missing acks from:\n{}This could mean Serf gossip packets are \
-                 being lost due to a misconfiguration or network issue.\n\n{TIPS}",
+                "Received less acks than live nodes! Missing acks from:\n{}This could mean Serf \
+                 gossip packets are being lost due to a misconfiguration or network issue.\n\n\
+                 {TIPS}",
                 list(&missing)
             ))?;
         } else if !unexpected.is_empty() {
             output.line(&format!(
-                "Received more acks than live nodes! Acks from non-live nodes:\n{}This could mean Serf is detecting \
-                 false-failures due to a misconfiguration or network issue.\n\n{TIPS}",
+                "Received more acks than live nodes! Acks from non-live nodes:\n{}This could mean \
+                 Serf is detecting false-failures due to a misconfiguration or network issue.\n\n\
+                 {TIPS}",
                 list(&unexpected)
             ))?;
         } else {
@@ -218,7 +229,8 @@ impl Test {
 
     fn result(&self) -> Result<(), Failure> {
         let remedy = if !self.missing().is_empty() {
-            "Run 'thane members' on the missing members, and check that they list this member as alive."
+            "Run 'thane members' on the missing members, and check that they list this member as \
+             alive."
         } else if !self.unexpected().is_empty() {
             "These members may be rejoining; run the test again shortly."
         } else if !self.duplicates.is_empty() {

@@ -15,11 +15,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "ready [flags]", "Check whether an agent is ready",
-        "Exits with status 0 if the agent's views are current and, on a voter, if it has caught up with the leader. \
-         It needs no token.",
+        "ready [flags]",
+        "Check whether an agent is ready",
+        "Exits with status 0 if the agent's views are current and, on a voter, if it has caught up \
+         with the leader. It needs no token.",
     ))
-    .duration("wait", "Maximum time to wait for the agent to start and become ready.")
+    .duration(
+        "wait",
+        "Maximum time to wait for the agent to start and become ready.",
+    )
     .example("systemctl restart thane && thane ready -wait=1m")
 }
 

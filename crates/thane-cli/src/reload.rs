@@ -10,9 +10,11 @@ use super::encoding::{Format, as_json, with_format};
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "reload [flags]", "Make an agent reload its configuration",
-        "Makes the agent read its configuration files again, as SIGHUP does, and reports the result. If a file is invalid, \
-         nothing changes. The command also lists the changed settings that take effect only after a restart.",
+        "reload [flags]",
+        "Make an agent reload its configuration",
+        "Makes the agent read its configuration files again, as SIGHUP does, and reports the \
+         result. If a file is invalid, nothing changes. The command also lists the changed \
+         settings that take effect only after a restart.",
     )))
     .example("thane validate /etc/thane.d && thane reload")
 }

@@ -27,7 +27,8 @@ pub(super) fn remedy(error: &RpcError) -> (Exit, Option<&'static str>) {
             return (exit, error.code().and_then(for_code).or(general));
         }
         RpcError::Closed => Some(
-            "The agent closed the connection. Check that it is still running, and see its log for the reason.",
+            "The agent closed the connection. Check that it is still running, and see its log for \
+             the reason.",
         ),
         RpcError::Silent(_) => {
             Some("The agent is stalled. Check its log, and whether the process is suspended.")
@@ -48,8 +49,8 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
         | ErrorKind::Disabled
         | ErrorKind::Overloaded
         | ErrorKind::Internal => (Exit::Failure, None),
-        // This must not recommend running the command again: its earlier requests, or those to other cells, may have
-        // succeeded.
+        // This must not recommend running the command again: its earlier requests, or those to
+        // other cells, may have succeeded.
         ErrorKind::Unavailable | ErrorKind::Unreachable => (
             Exit::Failure,
             Some("If this error persists, run 'thane doctor'."),
@@ -64,48 +65,55 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
 fn for_code(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::AuthRequired => {
-            "The agent requires a token. Pass an ACL token or the agent's 'rpc_auth' value with -rpc-auth, THANE_TOKEN \
-             or SERF_RPC_AUTH. The file env from 'thane init' sets THANE_TOKEN."
+            "The agent requires a token. Pass an ACL token or the agent's 'rpc_auth' value with \
+             -rpc-auth, THANE_TOKEN or SERF_RPC_AUTH. The file env from 'thane init' sets \
+             THANE_TOKEN."
         }
         ErrorCode::UnsupportedCommand => {
-            "This command requires a current Thane agent, but the agent runs Serf or an older Thane release."
+            "This command requires a current Thane agent, but the agent runs Serf or an older \
+             Thane release."
         }
         ErrorCode::UnknownCell => "'thane cells' lists the names.",
         ErrorCode::UnknownMember => "'thane members' lists the names.",
         ErrorCode::EventTooLarge => {
-            "Events must be small. Store the data where all members can read it, and send its location."
+            "Events must be small. Store the data where all members can read it, and send its \
+             location."
         }
         ErrorCode::QueryTooLarge => {
-            "Queries must be small. Store the data where all members can read it, and send its location."
+            "Queries must be small. Store the data where all members can read it, and send its \
+             location."
         }
         ErrorCode::ReservedQueryName => {
             "This prefix is reserved for internal queries; choose a different name."
         }
         ErrorCode::TagsTooLarge => {
-            "The limit covers all of an agent's tags together. Shorten some, or remove some with -delete."
+            "The limit covers all of an agent's tags together. Shorten some, or remove some with \
+             -delete."
         }
         ErrorCode::InvalidLogLevel => "-log-level must be trace, debug, info, warn or err.",
         ErrorCode::InvalidPattern => {
-            "-name, -status, -role and the value of -tag are regular expressions; escape special characters with \\."
+            "-name, -status, -role and the value of -tag are regular expressions; escape special \
+             characters with \\."
         }
         ErrorCode::InvalidGossipKey => {
             "A key must be 16, 24 or 32 bytes in base64; generate one with 'thane keygen'."
         }
         ErrorCode::KeyringIncomplete => {
-            "Some members did not respond. Repeat this step once 'thane reachability' reaches all of them."
+            "Some members did not respond. Repeat this step once 'thane reachability' reaches all \
+             of them."
         }
         ErrorCode::MembersAbsent => {
-            "To keep these members, wait until they are back, and repeat the rotation from -install. If they are gone \
-             permanently, add -force."
+            "To keep these members, wait until they are back, and repeat the rotation from \
+             -install. If they are gone permanently, add -force."
         }
         ErrorCode::JoinFailed => {
-            "Check that an agent is running there with the same -encrypt key, and that the address is its 'Bind addr', \
-             not its 'RPC addr'."
+            "Check that an agent is running there with the same -encrypt key, and that the address \
+             is its 'Bind addr', not its 'RPC addr'."
         }
         ErrorCode::JoinAfterLeave => "An agent cannot join after it has left; restart it.",
         ErrorCode::NotBroadcast => {
-            "The change was applied locally, but may not have reached other members. Check with 'thane members' on \
-             them, or try again."
+            "The change was applied locally, but may not have reached other members. Check with \
+             'thane members' on them, or try again."
         }
         _ => return None,
     })

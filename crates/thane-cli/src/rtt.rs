@@ -12,9 +12,10 @@ use super::encoding::{Format, as_json, with_format};
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "rtt [flags] MEMBER [MEMBER]", "Estimate the round-trip time between two members",
-        "Estimates the round-trip time between two members from their network coordinates, without sending any traffic \
-         between them. The second member defaults to the agent itself.",
+        "rtt [flags] MEMBER [MEMBER]",
+        "Estimate the round-trip time between two members",
+        "Estimates the round-trip time between two members from their network coordinates, without \
+         sending any traffic between them. The second member defaults to the agent itself.",
     )))
     .example("thane rtt db1 web7")
 }
@@ -72,7 +73,8 @@ fn coordinate(client: &mut Client, name: &str) -> Result<Coordinate, Failure> {
     found.ok_or_else(|| {
         Failure::with_hint(
             format!("Could not find a coordinate for node {}", go_quote(name)),
-            "A member has a coordinate only after this agent has probed it; 'thane members' lists the names.",
+            "A member has a coordinate only after this agent has probed it; 'thane members' lists \
+             the names.",
         )
     })
 }

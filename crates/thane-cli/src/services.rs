@@ -19,11 +19,15 @@ use super::encoding::{Format, as_json, with_format};
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "services [flags] [COMMAND]", "List, register and deregister services",
-        "Each agent registers the services on its machine, and every agent has the full catalog. Without a subcommand,\n\
+        "services [flags] [COMMAND]",
+        "List, register and deregister services",
+        "Each agent registers the services on its machine, and every agent has the full catalog. \
+         Without a subcommand,\n\
          this lists the services. Use 'thane checks' to see why a service is unhealthy.",
     )))
-    .example("thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health")
+    .example(
+        "thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health",
+    )
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -192,22 +196,46 @@ impl<'a> Entry<'a> {
 
 pub fn register_flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "services register [flags] [FILE...]", "Register a service with an agent",
-        "Registers the services in definition files, or a single service described by flags. The agent keeps them until\n\
+        "services register [flags] [FILE...]",
+        "Register a service with an agent",
+        "Registers the services in definition files, or a single service described by flags. The \
+         agent keeps them until\n\
          they are deregistered. They survive a restart if the agent has a -data-dir.",
     ))
     .mixed()
     .string("name", "", "Name of the service.")
-    .string("id", "", "ID of the service on this agent. Defaults to the name.")
-    .string("address", "", "Address of the service. Defaults to the node's address.")
+    .string(
+        "id",
+        "",
+        "ID of the service on this agent. Defaults to the name.",
+    )
+    .string(
+        "address",
+        "",
+        "Address of the service. Defaults to the node's address.",
+    )
     .int("port", 0, "Its port.")
     .list("tag", "Tag of the service. Can be repeated.")
     .list("meta", "Metadata as KEY=VALUE. Can be repeated.")
-    .string("check-http", "", "URL that responds with 2xx while the service is healthy.")
-    .string("check-tcp", "", "HOST:PORT that accepts connections while the service is healthy.")
+    .string(
+        "check-http",
+        "",
+        "URL that responds with 2xx while the service is healthy.",
+    )
+    .string(
+        "check-tcp",
+        "",
+        "HOST:PORT that accepts connections while the service is healthy.",
+    )
     .string("check-interval", "10s", "Interval between checks.")
-    .string("check-ttl", "", "How long the service stays healthy after each heartbeat that it sends over HTTP.")
-    .example("thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health")
+    .string(
+        "check-ttl",
+        "",
+        "How long the service stays healthy after each heartbeat that it sends over HTTP.",
+    )
+    .example(
+        "thane services register -name=web -port=8080 -check-http=http://127.0.0.1:8080/health",
+    )
     .example("thane services register web.hcl")
 }
 
@@ -227,7 +255,8 @@ pub fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         (None, []) => return Err(Failure::Usage("Specify -name or definition files.")),
         (Some(service), []) => {
             let text = service.to_string().into_bytes();
-            // The agent's error would refer to positions in a generated file that the user has never seen.
+            // The agent's error would refer to positions in a generated file that the user has
+            // never seen.
             if let Err(problems) = read_spec_contents(FLAGS_FILE, &text) {
                 return Err(Failure::new(
                     problems
@@ -328,13 +357,19 @@ pub fn deregister(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 pub fn maint_flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "services maint [flags] [ID]", "Put a service or a whole node into maintenance mode",
-        "Puts a service into maintenance mode, which excludes it from queries for healthy instances. Without an ID, this\n\
+        "services maint [flags] [ID]",
+        "Put a service or a whole node into maintenance mode",
+        "Puts a service into maintenance mode, which excludes it from queries for healthy \
+         instances. Without an ID, this\n\
          applies to all of the agent's services. Use -disable to end maintenance.",
     ))
     .mixed()
     .bool("disable", false, "Disable maintenance mode.")
-    .string("reason", "", "Reason for the maintenance, shown to operators.")
+    .string(
+        "reason",
+        "",
+        "Reason for the maintenance, shown to operators.",
+    )
     .example("thane services maint -reason='new disk' web-1")
 }
 

@@ -1,4 +1,5 @@
-//! The steps that `thane acl`, `thane identity` and `thane operator` share: fetch the agent's records, sign a change, and submit it.
+//! The steps that `thane acl`, `thane identity` and `thane operator` share: fetch the agent's
+//! records, sign a change, and submit it.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, IsTerminal as _, Read as _};
@@ -79,7 +80,8 @@ impl SignedChange {
         }
     }
 
-    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl` permission.
+    /// Like [`Self::begin`], but fetches only the records about identities, which need no `acl`
+    /// permission.
     pub(super) fn begin_identities(parsed: &Parsed, what: &'static str) -> Result<Self, Failure> {
         let key = read_key(parsed)?;
         let mut client = connect(parsed)?;
@@ -97,7 +99,8 @@ impl SignedChange {
         Self::begin(parsed, what)?.checked(parsed)
     }
 
-    /// Like [`Self::begin_edit`], but authenticates with the operator key if the agent does not accept the token.
+    /// Like [`Self::begin_edit`], but authenticates with the operator key if the agent does not
+    /// accept the token.
     pub(super) fn begin_with_any_token(
         parsed: &Parsed,
         what: &'static str,
@@ -115,7 +118,8 @@ impl SignedChange {
         let known = fetch(&mut client, what)?;
         if !token(parsed).is_empty() {
             warn(
-                "the agent does not accept your token for this, so the operator key was used instead",
+                "the agent does not accept your token for this, so the operator key was used \
+                 instead",
             );
         }
         Self {
@@ -147,13 +151,14 @@ impl SignedChange {
             |record: &Record| known.trusts(record) && OperatorPublicKey(*record.signer()) != own;
         if known.keys().contains(&own) && known.records().iter().any(is_of_other_key) {
             warn(
-                "another operator key is also in use; if it replaces this one, run 'thane operator resign' with it \
-                 after this change, and before you remove this key",
+                "another operator key is also in use; if it replaces this one, run 'thane operator \
+                 resign' with it after this change, and before you remove this key",
             );
         }
     }
 
-    /// While the operator key is being replaced, objects if a live member other than `revoked` would reject the change.
+    /// While the operator key is being replaced, objects if a live member other than `revoked`
+    /// would reject the change.
     pub(super) fn ensure_key_is_deployed(
         &self,
         parsed: &Parsed,
@@ -200,11 +205,13 @@ impl SignedChange {
                 "these members do not trust this operator key, and reject the change: {}",
                 lagging.join(", ")
             ),
-            "Add the key to their operator_public_keys, and reload them. To proceed without one, add -ignore-member=NAME.",
+            "Add the key to their operator_public_keys, and reload them. To proceed without one, \
+             add -ignore-member=NAME.",
         )
     }
 
-    /// Submits the result of signing, and warns about the members and cells that the change has not reached.
+    /// Submits the result of signing, and warns about the members and cells that the change has not
+    /// reached.
     pub fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
         self.submit_part(signed)
     }
@@ -243,7 +250,8 @@ impl SignedChange {
                     "Error {what}: a concurrent change has replaced {} of the records",
                     total.outdated
                 ),
-                "Check the result with 'thane acl list' or 'thane identity list', and repeat the command if necessary.",
+                "Check the result with 'thane acl list' or 'thane identity list', and repeat the \
+                 command if necessary.",
             ));
         }
         let gaps = gaps(&total);
@@ -385,7 +393,8 @@ fn gaps(submission: &OperatorSubmission) -> Vec<String> {
     let mut gaps = Vec::new();
     if !submission.is_durable {
         gaps.push(
-            "the agent has no data directory, so the change is lost unless a member that has one receives it"
+            "the agent has no data directory, so the change is lost unless a member that has one \
+             receives it"
                 .to_owned(),
         );
     }
@@ -408,7 +417,8 @@ pub fn warn(text: &str) {
     complain(&format!("Warning: {}\n", for_terminal(text)));
 }
 
-/// Whether a person is running the command, as opposed to a script that expects the result of earlier releases.
+/// Whether a person is running the command, as opposed to a script that expects the result of
+/// earlier releases.
 pub(super) fn is_on_terminal() -> bool {
     io::stdout().is_terminal()
 }

@@ -12,9 +12,9 @@ pub(super) fn keys_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics keys [flags]",
         "List the members' signing keys",
-        "Lists the keys that members use to sign messages in topics with token=ed25519, and whether this agent trusts \
-         them. An agent trusts the first key that it sees for a member, and any later key that is signed by the \
-         previous key.",
+        "Lists the keys that members use to sign messages in topics with token=ed25519, and \
+         whether this agent trusts them. An agent trusts the first key that it sees for a member, \
+         and any later key that is signed by the previous key.",
     )))
 }
 
@@ -28,9 +28,11 @@ pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
 
 pub(super) fn trust_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "topics trust [flags] MEMBER [KEY]", "Trust a member's new signing key",
-        "Makes this agent trust a member's signing key: the given key, or by default the newest. Use it when a member \
-         has been reinstalled and has lost its key. Trust is local to each agent, so run this command on all of them.",
+        "topics trust [flags] MEMBER [KEY]",
+        "Trust a member's new signing key",
+        "Makes this agent trust a member's signing key: the given key, or by default the newest. \
+         Use it when a member has been reinstalled and has lost its key. Trust is local to each \
+         agent, so run this command on all of them.",
     )))
     .mixed()
     .example("thane topics trust web-1")
@@ -55,9 +57,10 @@ pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
 
 pub(super) fn distrust_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "topics distrust [flags] MEMBER KEY", "Stop trusting a member's signing key",
-        "Makes this agent stop trusting a member's signing key, for example because it may have been stolen. Trust is \
-         local to each agent, so run this command on all of them.",
+        "topics distrust [flags] MEMBER KEY",
+        "Stop trusting a member's signing key",
+        "Makes this agent stop trusting a member's signing key, for example because it may have \
+         been stolen. Trust is local to each agent, so run this command on all of them.",
     )))
     .mixed()
 }
@@ -77,8 +80,8 @@ pub(super) fn renew_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "topics renew-key [flags]",
         "Generate a new signing key for this agent",
-        "Generates a new signing key for this agent. The new key is signed with the current key, so other members trust \
-         it immediately.",
+        "Generates a new signing key for this agent. The new key is signed with the current key, \
+         so other members trust it immediately.",
     )))
 }
 

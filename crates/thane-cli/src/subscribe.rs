@@ -26,20 +26,54 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "subscribe [flags] TOPIC", "Print a topic's messages as they arrive",
-        "Prints a topic's messages as they arrive, one per line, until it is interrupted. Missed messages are reported \
-         on standard error.",
+        "subscribe [flags] TOPIC",
+        "Print a topic's messages as they arrive",
+        "Prints a topic's messages as they arrive, one per line, until it is interrupted. Missed \
+         messages are reported on standard error.",
     ))
     .mixed()
-    .string("from", "now", "Where to start: now, oldest, or a cursor from the output of -format=json.")
-    .string("cursor-file", "", "Save the position in this file, and resume from it on the next run.")
-    .bool("reconnect", false, "Wait for the agent and the topic if they are unavailable, and resume after the last message.")
-    .bool("portable", false, "With -format=json: print longer cursors that are also exact on other agents. Release 6973862 cannot read \
-         them.")
-    .int("count", 0, "Exit after this many messages; 0 means no limit.")
-    .bool("until-now", false, "Exit after printing the existing messages. Without a total order, these are the messages that the agent has received so far.")
-    .duration("timeout", "Fail if no message arrives for this long. By default, wait indefinitely.")
-    .string("format", "text", "Output format: text, or json (one document per line).")
+    .string(
+        "from",
+        "now",
+        "Where to start: now, oldest, or a cursor from the output of -format=json.",
+    )
+    .string(
+        "cursor-file",
+        "",
+        "Save the position in this file, and resume from it on the next run.",
+    )
+    .bool(
+        "reconnect",
+        false,
+        "Wait for the agent and the topic if they are unavailable, and resume after the last \
+         message.",
+    )
+    .bool(
+        "portable",
+        false,
+        "With -format=json: print longer cursors that are also exact on other agents. Release \
+         6973862 cannot read them.",
+    )
+    .int(
+        "count",
+        0,
+        "Exit after this many messages; 0 means no limit.",
+    )
+    .bool(
+        "until-now",
+        false,
+        "Exit after printing the existing messages. Without a total order, these are the messages \
+         that the agent has received so far.",
+    )
+    .duration(
+        "timeout",
+        "Fail if no message arrives for this long. By default, wait indefinitely.",
+    )
+    .string(
+        "format",
+        "text",
+        "Output format: text, or json (one document per line).",
+    )
     .example("thane subscribe deploys")
     .example("thane subscribe deploys -from=oldest -count=1 -timeout=10s")
     .example("thane subscribe deploys -reconnect -cursor-file=/var/lib/app/deploys | ./deploy.sh")
@@ -147,7 +181,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         if lines.pop().is_some() {
             output.line_with_bytes("", &lines)?;
         }
-        // Only printed messages count as read. The first cursor is stored even if no messages arrived.
+        // Only printed messages count as read. The first cursor is stored even if no messages
+        // arrived.
         if let Some(file) = file.filter(|_| !part.messages.is_empty() || !is_saved) {
             keep(file, &part.cursor)?;
             is_saved = true;
@@ -182,7 +217,8 @@ fn reconnect(parsed: &Parsed) -> Result<Client, RpcError> {
     })
 }
 
-/// Whether waiting may help. An agent that has lost its data does not know the topic until it has rejoined.
+/// Whether waiting may help. An agent that has lost its data does not know the topic until it has
+/// rejoined.
 fn may_pass(error: &RpcError) -> bool {
     use thane::ErrorKind::{NotFound, Overloaded, Unavailable, Unreachable};
     match error {
@@ -225,9 +261,12 @@ fn is_reached(end: &str, read: &str) -> bool {
 fn claim(file: &Path) -> Result<Claim, Failure> {
     Claim::take(file).map_err(|_taken| {
         Failure::with_hint(
-            format!("The cursor file '{}' is in use by another command.", file.display()),
-            "Give each command a separate -cursor-file. Commands that shared a file would each miss the messages that \
-             the other printed.",
+            format!(
+                "The cursor file '{}' is in use by another command.",
+                file.display()
+            ),
+            "Give each command a separate -cursor-file. Commands that shared a file would each \
+             miss the messages that the other printed.",
         )
     })
 }
@@ -244,8 +283,8 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
             )));
         }
     };
-    // The file with the version vector is optional. If its position differs from the cursor's, an earlier release has
-    // advanced the cursor without updating that file.
+    // The file with the version vector is optional. If its position differs from the cursor's, an
+    // earlier release has advanced the cursor without updating that file.
     let portable = fs::read_to_string(vector_file(file)).map(|text| text.trim().to_owned());
     let portable = portable
         .ok()
@@ -253,8 +292,8 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
-/// Stores the cursor. The version vector goes into a separate file, so that release 6973862 can still read the
-/// cursor.
+/// Stores the cursor. The version vector goes into a separate file, so that release 6973862 can
+/// still read the cursor.
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {

@@ -11,9 +11,10 @@ use super::progress::Progress;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "tags [flags]", "Change an agent's tags",
-        "Changes the tags of a running agent, and broadcasts them to the cluster. If a tag is both set and deleted, it \
-         is set.",
+        "tags [flags]",
+        "Change an agent's tags",
+        "Changes the tags of a running agent, and broadcasts them to the cluster. If a tag is both \
+         set and deleted, it is set.",
     )))
     .list("set", "Tag to set, as key=value.")
     .list("delete", "Key of a tag to delete.")

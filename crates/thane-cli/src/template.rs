@@ -28,19 +28,36 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 pub fn flags() -> FlagSet {
     with_spaces(with_connection(FlagSet::new(
-        "template [flags] IN:OUT[:COMMAND]...", "Render files from members, services and keys",
-        "Renders each template IN to the file OUT, and again whenever members, services or keys change. OUT is only\n\
-         written if its contents differ, and then COMMAND runs. Templates use Jinja's syntax:\n\n\
+        "template [flags] IN:OUT[:COMMAND]...",
+        "Render files from members, services and keys",
+        "Renders each template IN to the file OUT, and again whenever members, services or keys \
+         change. OUT is only\n\
+         written if its contents differ, and then COMMAND runs. Templates use Jinja's syntax:\n\
+         \n\
          \x20 {% for instance in service('web') %}server {{ instance.endpoint }};\n\
-         \x20 {% endfor %}\n\n\
+         \x20 {% endfor %}\n\
+         \n\
          service(NAME, tag=TAG, health='any'), services(), members(), key(NAME), keys(PREFIX)",
     )))
     .mixed()
-    .string("check", "", "Command that must succeed before a file is replaced; {} is the path of the new file.")
-    .duration("quiet", "How long the data must be stable before files are written. Default 200ms.")
-    .duration("timeout", "Maximum run time of COMMAND and of the check, or 0 for no limit. Default 30s.")
+    .string(
+        "check",
+        "",
+        "Command that must succeed before a file is replaced; {} is the path of the new file.",
+    )
+    .duration(
+        "quiet",
+        "How long the data must be stable before files are written. Default 200ms.",
+    )
+    .duration(
+        "timeout",
+        "Maximum run time of COMMAND and of the check, or 0 for no limit. Default 30s.",
+    )
     .bool("once", false, "Render the files once, and exit.")
-    .example("thane template -check='nginx -t -c {}' nginx.conf.j2:/etc/nginx/nginx.conf:'nginx -s reload'")
+    .example(
+        "thane template -check='nginx -t -c {}' nginx.conf.j2:/etc/nginx/nginx.conf:'nginx -s \
+              reload'",
+    )
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {

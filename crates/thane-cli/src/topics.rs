@@ -50,9 +50,11 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
-        "topics [flags] [COMMAND]", "Manage topics and signing keys",
-        "Manages topics: named message streams that are available to all Thane members. Without a command, lists the \
-         topics. Use 'thane publish' to send messages, and 'thane subscribe' to read them.",
+        "topics [flags] [COMMAND]",
+        "Manage topics and signing keys",
+        "Manages topics: named message streams that are available to all Thane members. Without a \
+         command, lists the topics. Use 'thane publish' to send messages, and 'thane subscribe' to \
+         read them.",
     ))))
     .example("thane topics create deploys -order=causal")
 }
@@ -67,27 +69,59 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 fn create_flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
-        "topics create [flags] NAME", "Create a topic",
-        "Creates a topic on all members. It is not an error if the topic already exists with the same settings.",
+        "topics create [flags] NAME",
+        "Create a topic",
+        "Creates a topic on all members. It is not an error if the topic already exists with the \
+         same settings.",
     )))
     .mixed()
-    .string("order", "sender", "Delivery order: none, sender (each sender's messages in order), causal, or total (the same order on all \
-         members).")
+    .string(
+        "order",
+        "sender",
+        "Delivery order: none, sender (each sender's messages in order), causal, or total (the \
+         same order on all members).",
+    )
     .string(
         "token",
         "hash",
-        "Message verification: none, hash (detects corruption), hmac (proves that a member sent it; requires \
-         encryption), or ed25519 (proves which member sent it). With order=total, the default is ed25519.",
+        "Message verification: none, hash (detects corruption), hmac (proves that a member sent \
+         it; requires encryption), or ed25519 (proves which member sent it). With order=total, the \
+         default is ed25519.",
     )
-    .string("authority", "required", "With order=total: whether publishing needs the voters (required), or falls back to unordered delivery \
-         (preferred).")
-    .string("start", "committed", "With order=total: whether a message is sent to members once it is ordered (committed), \
-        or while it is being ordered (optimistic). Either way, it is delivered only once it is ordered.")
-    .string("shard", "topic", "With order=total and several Raft groups: the scope of the order, which is topic, sender or key.")
-    .string("stop", "auto", "Rule for when to stop gossiping a message; auto selects one by message size.")
-    .int("keep", 10_000, "Maximum number of messages to retain for later subscribers.")
+    .string(
+        "authority",
+        "required",
+        "With order=total: whether publishing needs the voters (required), or falls back to \
+         unordered delivery (preferred).",
+    )
+    .string(
+        "start",
+        "committed",
+        "With order=total: whether a message is sent to members once it is ordered (committed), or \
+         while it is being ordered (optimistic). Either way, it is delivered only once it is \
+         ordered.",
+    )
+    .string(
+        "shard",
+        "topic",
+        "With order=total and several Raft groups: the scope of the order, which is topic, sender \
+         or key.",
+    )
+    .string(
+        "stop",
+        "auto",
+        "Rule for when to stop gossiping a message; auto selects one by message size.",
+    )
+    .int(
+        "keep",
+        10_000,
+        "Maximum number of messages to retain for later subscribers.",
+    )
     .int("keep-bytes", 16 << 20, "Maximum number of bytes to retain.")
-    .duration("keep-age", "Maximum age of retained messages; 24h by default.")
+    .duration(
+        "keep-age",
+        "Maximum age of retained messages; 24h by default.",
+    )
     .example("thane topics create deploys -order=causal -keep=1000")
 }
 

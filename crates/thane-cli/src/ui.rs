@@ -9,9 +9,10 @@ use super::connection::{call, token, with_connection};
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "ui [flags]", "Open the web UI",
-        "Opens the web UI, a live view of the cluster as the agent sees it. The agent must run with -http-addr. If no \
-         display is available, only prints the URL.",
+        "ui [flags]",
+        "Open the web UI",
+        "Opens the web UI, a live view of the cluster as the agent sees it. The agent must run \
+         with -http-addr. If no display is available, only prints the URL.",
     ))
     .bool("print", false, "Print the URL without opening a browser.")
 }

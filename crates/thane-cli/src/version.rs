@@ -28,7 +28,8 @@ pub(super) fn text() -> String {
     format!("{VERSION}\nAgent Protocol: {max} (Understands back to: {min})")
 }
 
-/// Prints the version. Arguments are ignored, as in Serf. `commit` is empty if the build recorded none.
+/// Prints the version. Arguments are ignored, as in Serf. `commit` is empty if the build recorded
+/// none.
 pub fn run(commit: &'static str, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let text = match Format::of(parsed)? {
         // Scripts expect exactly Serf's two lines.

@@ -54,9 +54,11 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "voters [flags] [COMMAND]", "Inspect and manage the Raft voters",
-        "Manages the voters: the members that run Raft for locks, consistent keys and totally ordered topics. Agents are \
-         given the initial voters with -voters. Without a command, shows the voters' status.",
+        "voters [flags] [COMMAND]",
+        "Inspect and manage the Raft voters",
+        "Manages the voters: the members that run Raft for locks, consistent keys and totally \
+         ordered topics. Agents are given the initial voters with -voters. Without a command, \
+         shows the voters' status.",
     )))
     .example("thane voters")
     .example("thane voters add d")
@@ -74,11 +76,12 @@ pub(super) fn status_flags() -> FlagSet {
     with_format(with_cell(with_connection(FlagSet::new(
         "voters status [flags]",
         "Show the leader, each voter's lag, and the failure tolerance",
-        "Shows each voter's role, commit index and lag in entries, its disk write latency (median and maximum over the \
-         last minute) and its free disk space. A summary says what would happen if one more voter failed. The locks and \
-         their holders follow.\n\n\
-         Exits with status 1 if there is no leader with a quorum. The last lines then say which voters are needed, \
-         and what to do.",
+        "Shows each voter's role, commit index and lag in entries, its disk write latency (median \
+         and maximum over the last minute) and its free disk space. A summary says what would \
+         happen if one more voter failed. The locks and their holders follow.\n\
+         \n\
+         Exits with status 1 if there is no leader with a quorum. The last lines then say which \
+         voters are needed, and what to do.",
     ))))
 }
 
@@ -209,9 +212,12 @@ pub(super) fn change(
 
 pub(super) fn add_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
-        "voters add [flags] MEMBER", "Add a voter",
-        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log before it votes. If the\n\
-         operator key is in a directory from 'thane init', the command updates the voters in that directory.",
+        "voters add [flags] MEMBER",
+        "Add a voter",
+        "Adds a member as a voter. The member must have a -data-dir, and catches up with the log \
+         before it votes. If the\n\
+         operator key is in a directory from 'thane init', the command updates the voters in that \
+         directory.",
     )))
     .mixed()
 }
@@ -224,11 +230,19 @@ pub(super) fn add(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 pub(super) fn remove_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
-        "voters remove [flags] MEMBER", "Remove a voter",
-        "Removes a member from the voters. The remaining voters continue without it. If the operator key is in a directory\n\
-         from 'thane init', the command updates the voters in that directory, and closes the voter's join token.",
+        "voters remove [flags] MEMBER",
+        "Remove a voter",
+        "Removes a member from the voters. The remaining voters continue without it. If the \
+         operator key is in a directory\n\
+         from 'thane init', the command updates the voters in that directory, and closes the \
+         voter's join token.",
     )))
-    .bool("keep-token", false, "Leave the join token open, so that a machine with the same file can become the voter again.")
+    .bool(
+        "keep-token",
+        false,
+        "Leave the join token open, so that a machine with the same file can become the voter \
+         again.",
+    )
     .mixed()
 }
 
@@ -240,10 +254,13 @@ pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure
 
 pub(super) fn transfer_flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "voters transfer [flags] MEMBER", "Transfer leadership to another voter",
-        "Transfers leadership to the given voter, for example before you restart the leader's machine. Publishers see a \
-         pause of about half a second.\n\n\
-         Exits with status 1, and names the current leader, if the transfer does not complete within 10 seconds.",
+        "voters transfer [flags] MEMBER",
+        "Transfer leadership to another voter",
+        "Transfers leadership to the given voter, for example before you restart the leader's \
+         machine. Publishers see a pause of about half a second.\n\
+         \n\
+         Exits with status 1, and names the current leader, if the transfer does not complete \
+         within 10 seconds.",
     ))
     .mixed()
 }
@@ -254,19 +271,36 @@ fn transfer(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 pub(super) fn recover_flags() -> FlagSet {
     FlagSet::new(
-        "voters recover [flags] DIRECTORY", "Restart from a single voter after the quorum is permanently lost",
-        "Makes the voter with this -data-dir the only voter, after a majority of the voters has been permanently lost. \
-         Stop its agent first. Entries that only the other voters had are lost. Before you restart any other former \
-         voter, delete 'order.redb' from its -data-dir; otherwise two voters could commit conflicting entries.\n\n\
-         With -look, only shows this voter's last entry. Recover the voter whose last entry is the highest.\n\n\
-         If all voters have lost their disks, each voter's log gives the -above=NUMBER to use. This starts a new log \
-         above that number. Do this on one voter only, then add the others.",
+        "voters recover [flags] DIRECTORY",
+        "Restart from a single voter after the quorum is permanently lost",
+        "Makes the voter with this -data-dir the only voter, after a majority of the voters has \
+         been permanently lost. Stop its agent first. Entries that only the other voters had are \
+         lost. Before you restart any other former voter, delete 'order.redb' from its -data-dir; \
+         otherwise two voters could commit conflicting entries.\n\
+         \n\
+         With -look, only shows this voter's last entry. Recover the voter whose last entry is the \
+         highest.\n\
+         \n\
+         If all voters have lost their disks, each voter's log gives the -above=NUMBER to use. \
+         This starts a new log above that number. Do this on one voter only, then add the others.",
     )
     .mixed()
-    .string("node", "", "Node name of the agent that uses the directory.")
-    .bool("rename", false, "Accept a -node name that differs from the name that the voter had.")
+    .string(
+        "node",
+        "",
+        "Node name of the agent that uses the directory.",
+    )
+    .bool(
+        "rename",
+        false,
+        "Accept a -node name that differs from the name that the voter had.",
+    )
     .bool("look", false, "Show the last entry, and change nothing.")
-    .int("above", 0, "Start a new log above this number. Use it only if all voters have lost their disks.")
+    .int(
+        "above",
+        0,
+        "Start a new log above this number. Use it only if all voters have lost their disks.",
+    )
     .example("thane voters recover -look /var/lib/thane/data")
     .example("thane voters recover -node=db-1 /var/lib/thane/data")
 }
@@ -294,8 +328,9 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
         thane_order::begin_anew(Path::new(folder), name, taken)
             .map_err(|problem| Failure::new(format!("Cannot start a new log: {problem}")))?;
         return Ok(output.line(&format!(
-            "'{name}' will begin a new log above {taken} when its agent starts. It has a new signing key. Unless \
-             identities are required, run this on each member:\n    thane topics trust \"(order)\"\nThen add the other voters: thane voters add MEMBER"
+            "'{name}' will begin a new log above {taken} when its agent starts. It has a new \
+             signing key. Unless identities are required, run this on each member:\n    thane \
+             topics trust \"(order)\"\nThen add the other voters: thane voters add MEMBER"
         ))?);
     }
     if !only_looks
@@ -304,8 +339,8 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
             thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
     {
         return Err(Failure::new(format!(
-            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, or add -rename if \
-             the agent will run as '{name}' from now on."
+            "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, \
+             or add -rename if the agent will run as '{name}' from now on."
         )));
     }
     let thane_order::Recovered { last, .. } =
@@ -321,7 +356,8 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     }
     if !only_looks {
         output.line(&format!(
-            "'{name}' will be the only voter when its agent starts. Then add the other voters: thane voters add MEMBER"
+            "'{name}' will be the only voter when its agent starts. Then add the other voters: \
+             thane voters add MEMBER"
         ))?;
     }
     Ok(())

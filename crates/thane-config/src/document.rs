@@ -79,7 +79,8 @@ impl SyntaxError {
         }
     }
 
-    /// Formats the error with its position in the file named `shown`. Quotes the line unless it may contain a secret.
+    /// Formats the error with its position in the file named `shown`. Quotes the line unless it may
+    /// contain a secret.
     pub fn in_file(&self, shown: &str, text: &str) -> String {
         let remedy = self
             .remedy
@@ -111,7 +112,8 @@ pub fn parse(text: &str, format: Format) -> Result<Tree, SyntaxError> {
     }
 }
 
-/// Differs from Serf, which parses the first value and ignores the rest, even if that includes an `encrypt_key`.
+/// Differs from Serf, which parses the first value and ignores the rest, even if that includes an
+/// `encrypt_key`.
 fn json_document(text: &str) -> Result<Tree, SyntaxError> {
     let whole = |message: &str| SyntaxError {
         message: message.to_owned(),

@@ -37,8 +37,8 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         .map_err(|_negative| DurationError::Invalid)
 }
 
-/// Parses an optional sign, followed by decimal numbers that each have a unit: `ns`, `us` (or `µs`), `ms`, `s`, `m` or
-/// `h`. A plain `0` needs no unit.
+/// Parses an optional sign, followed by decimal numbers that each have a unit: `ns`, `us` (or
+/// `µs`), `ms`, `s`, `m` or `h`. A plain `0` needs no unit.
 ///
 /// # Errors
 /// If the string is not a valid duration, or exceeds 292 years.
@@ -150,7 +150,8 @@ fn nanos_per_unit(unit: &str) -> Option<u64> {
     })
 }
 
-/// A decimal number: `whole` + `fraction` / `scale`. Digits of the fraction beyond 63 bits are dropped, as in Go.
+/// A decimal number: `whole` + `fraction` / `scale`. Digits of the fraction beyond 63 bits are
+/// dropped, as in Go.
 struct Number {
     whole: u128,
     fraction: u64,
@@ -158,7 +159,8 @@ struct Number {
 }
 
 impl Number {
-    /// Parses a number at the start of `text`. Returns `None` if there are no digits, or the integer part is too large.
+    /// Parses a number at the start of `text`. Returns `None` if there are no digits, or the
+    /// integer part is too large.
     fn read(text: &str) -> Option<(Self, &str)> {
         let digits_end = |text: &str| {
             text.find(|c: char| !c.is_ascii_digit())

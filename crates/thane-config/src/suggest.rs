@@ -1,12 +1,13 @@
 //! Suggestions for mistyped names.
 
-/// Maximum length of a name for which [`nearest`] makes a suggestion. No name in Thane is longer than this.
+/// Maximum length of a name for which [`nearest`] makes a suggestion. No name in Thane is longer
+/// than this.
 const NAME_CHARS_MAX: usize = 32;
 /// Maximum number of characters that [`edit_distance`] compares.
 const COMPARED_CHARS_MAX: usize = 64;
 
-/// Returns the candidate that is closest to `typed`, if the difference looks like a typo: one wrong, missing, added or
-/// swapped letter, or two in a name of more than five letters.
+/// Returns the candidate that is closest to `typed`, if the difference looks like a typo: one
+/// wrong, missing, added or swapped letter, or two in a name of more than five letters.
 pub fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let edits_max = match typed.chars().take(NAME_CHARS_MAX + 1).count() {
         1..=5 => 1,
@@ -16,8 +17,8 @@ pub fn nearest<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> Op
     closest(typed, candidates, Swap::OneEdit, edits_max)
 }
 
-/// Like [`nearest`], but tolerates two edits in any name and up to a third of the letters of a long one, such as the name of a
-/// region. Distances are those of [`edit_distance`].
+/// Like [`nearest`], but tolerates two edits in any name and up to a third of the letters of a long
+/// one, such as the name of a region. Distances are those of [`edit_distance`].
 pub fn nearest_lenient<'a>(
     typed: &str,
     candidates: impl Iterator<Item = &'a str>,

@@ -1,9 +1,11 @@
 //! A complete layer: members vote on a color, and every member learns the result.
 //!
-//! Run it with `cargo run --example layer -p thane-core`. The cluster is simulated, so that the run is the same each time.
+//! Run it with `cargo run --example layer -p thane-core`. The cluster is simulated, so that the run
+//! is the same each time.
 //!
-//! A vote is gossiped to all members that have this layer. Each member keeps every voter's latest vote, so duplicate
-//! messages are harmless. A member that joins later, or misses a vote, gets it in its next state exchange.
+//! A vote is gossiped to all members that have this layer. Each member keeps every voter's latest
+//! vote, so duplicate messages are harmless. A member that joins later, or misses a vote, gets it
+//! in its next state exchange.
 
 #![allow(clippy::print_stdout, reason = "the example prints its results")]
 
@@ -16,7 +18,8 @@ use thane_core::Replay;
 use thane_core::layer::{Heard, Layer, LayerContext};
 use thane_sim::{HostId, Quality, World};
 
-/// The layer's ID, which must be the same on all members. IDs 32 to 63 are reserved for applications.
+/// The layer's ID, which must be the same on all members. IDs 32 to 63 are reserved for
+/// applications.
 const COLOURS: u8 = 40;
 
 /// This member's view of the vote.
@@ -100,7 +103,8 @@ impl Layer for Colours {
         for vote in heard.lines() {
             self.take(vote);
         }
-        // After receiving the peer's full state, respond only if this member has votes that the peer is missing.
+        // After receiving the peer's full state, respond only if this member has votes that the
+        // peer is missing.
         (self.all() != heard && had != heard).then(|| self.all().into())
     }
 

@@ -16,83 +16,95 @@ use crate::membership::detector_rules::Detector;
 use crate::membership::interner::Interner;
 use crate::membership::networks::{NETWORKS_MAX, Network, announced_tags, is_reachable};
 
-/// The settings of a [`crate::Node`]. Start from a preset ([`Config::lan`], [`Config::wan`], [`Config::local`]) and
-/// override what you need. [`crate::Node::new`] validates the settings and reports all problems together.
+/// The settings of a [`crate::Node`]. Start from a preset ([`Config::lan`], [`Config::wan`],
+/// [`Config::local`]) and override what you need. [`crate::Node::new`] validates the settings and
+/// reports all problems together.
 ///
-/// The presets match memberlist's and Serf's. Where they differ, a field's defaults are listed as LAN / WAN / local.
+/// The presets match memberlist's and Serf's. Where they differ, a field's defaults are listed as
+/// LAN / WAN / local.
 #[derive(Debug, Clone)]
 #[allow(
     clippy::struct_excessive_bools,
     reason = "each flag is a separate setting in Serf's configuration too"
 )]
 pub struct Config {
-    /// The member's name, which identifies it in the cluster. Must have 1 to [`NAME_BYTES_MAX`] bytes.
+    /// The member's name, which identifies it in the cluster. Must have 1 to [`NAME_BYTES_MAX`]
+    /// bytes.
     pub name: String,
     /// The address that this node announces to other members. Its IP must not be unspecified.
     pub advertise: SocketAddr,
-    /// The networks that this node is on and its address on each, in order of preference; at most [`NETWORKS_MAX`]. A
-    /// member that announces one of these networks is reached at its address on that network. Any other member is
-    /// reached at its announced address. Empty by default.
+    /// The networks that this node is on and its address on each, in order of preference; at most
+    /// [`NETWORKS_MAX`]. A member that announces one of these networks is reached at its address on
+    /// that network. Any other member is reached at its announced address. Empty by default.
     pub networks: Vec<Network>,
-    /// The port that the sockets are bound to. It replaces the port in messages from peers that speak protocol 1.
+    /// The port that the sockets are bound to. It replaces the port in messages from peers that
+    /// speak protocol 1.
     pub bind_port: u16,
     /// This node's tags. At most 512 bytes when encoded.
     pub tags: Tags,
     /// The Serf protocol version to speak, from 2 to 5. Version 2 carries only the `role` tag.
     pub protocol: u8,
 
-    /// The cluster's label, at most 255 bytes, or empty for no label. Peers with a different label are rejected.
+    /// The cluster's label, at most 255 bytes, or empty for no label. Peers with a different label
+    /// are rejected.
     pub label: String,
-    /// Whether to skip the label check on incoming traffic, for proxies that strip labels. Default false.
+    /// Whether to skip the label check on incoming traffic, for proxies that strip labels. Default
+    /// false.
     pub skip_inbound_label_check: bool,
     /// The gossip keys. An empty keyring disables encryption.
     pub keyring: Keyring,
-    /// Whether to reject plaintext when keys are installed. Default true; set it to false while rolling out encryption.
+    /// Whether to reject plaintext when keys are installed. Default true; set it to false while
+    /// rolling out encryption.
     pub verify_incoming: bool,
-    /// Whether to encrypt when keys are installed. Default true; set it to false in the first stage of rolling out
-    /// encryption.
+    /// Whether to encrypt when keys are installed. Default true; set it to false in the first stage
+    /// of rolling out encryption.
     pub verify_outgoing: bool,
     /// Whether to compress outgoing messages. Default true.
     pub compression: bool,
 
-    /// Timeout for a stream to connect, to deliver its request, and to deliver its reply. Default 10 s / 30 s / 1 s.
+    /// Timeout for a stream to connect, to deliver its request, and to deliver its reply. Default
+    /// 10 s / 30 s / 1 s.
     pub tcp_timeout: Duration,
     /// Number of relays asked for indirect pings when a direct ping gets no ack. Default 3 / 3 / 1.
     pub indirect_checks: usize,
-    /// A broadcast is sent `retransmit_mult × ceil(log10(n + 1))` times. Higher values make delivery more reliable but
-    /// use more bandwidth. Default 4 / 4 / 2.
+    /// A broadcast is sent `retransmit_mult × ceil(log10(n + 1))` times. Higher values make
+    /// delivery more reliable but use more bandwidth. Default 4 / 4 / 2.
     pub retransmit_mult: u32,
-    /// The minimum suspicion timeout is `suspicion_mult × log10(n) × probe_interval`. Higher values give an accused
-    /// member more time to refute, but delay the detection of failures. Default 4 / 6 / 3.
+    /// The minimum suspicion timeout is `suspicion_mult × log10(n) × probe_interval`. Higher values
+    /// give an accused member more time to refute, but delay the detection of failures. Default 4 /
+    /// 6 / 3.
     pub suspicion_mult: u32,
-    /// Maximum suspicion timeout, as a multiple of the minimum. The timeout shrinks as other members confirm the
-    /// suspicion (Lifeguard). Default 6.
+    /// Maximum suspicion timeout, as a multiple of the minimum. The timeout shrinks as other
+    /// members confirm the suspicion (Lifeguard). Default 6.
     pub suspicion_max_timeout_mult: u32,
-    /// Time between full state exchanges with a random member, scaled up in clusters of more than 32 members. Zero
-    /// disables them. Default 30 s / 60 s / 15 s.
+    /// Time between full state exchanges with a random member, scaled up in clusters of more than
+    /// 32 members. Zero disables them. Default 30 s / 60 s / 15 s.
     pub push_pull_interval: Duration,
     /// Time between probes. Zero disables failure detection. Default 1 s / 5 s / 1 s.
     pub probe_interval: Duration,
-    /// How long to wait for the ack to a direct ping before trying relays. Must be less than the probe interval.
-    /// Default 500 ms / 3 s / 200 ms.
+    /// How long to wait for the ack to a direct ping before trying relays. Must be less than the
+    /// probe interval. Default 500 ms / 3 s / 200 ms.
     pub probe_timeout: Duration,
-    /// Whether to fall back to a TCP ping when a probe fails, for networks that drop only UDP. Default true.
+    /// Whether to fall back to a TCP ping when a probe fails, for networks that drop only UDP.
+    /// Default true.
     pub tcp_pings: bool,
     /// The rules that decide when a member is declared failed. Default [`Detector::thane`].
     pub detector: Detector,
-    /// Maximum of Lifeguard's local health multiplier, which is the worst health score plus one. Default 8.
+    /// Maximum of Lifeguard's local health multiplier, which is the worst health score plus one.
+    /// Default 8.
     pub awareness_max_multiplier: u32,
     /// The fan-out of a gossip round. Default 3 / 4 / 3.
     pub gossip_nodes: usize,
     /// Time between gossip rounds. Zero disables gossip. Default 200 ms / 500 ms / 100 ms.
     pub gossip_interval: Duration,
-    /// How long the detector remembers a dead member and keeps gossiping to it, so that it can refute. Default 30 s /
-    /// 60 s / 15 s.
+    /// How long the detector remembers a dead member and keeps gossiping to it, so that it can
+    /// refute. Default 30 s / 60 s / 15 s.
     pub gossip_to_the_dead_time: Duration,
-    /// How long a member must be dead before its name can be reclaimed from a different address. With zero, the name
-    /// stays reserved for as long as the member is remembered.
+    /// How long a member must be dead before its name can be reclaimed from a different address.
+    /// With zero, the name stays reserved for as long as the member is remembered.
     pub dead_node_reclaim_time: Duration,
-    /// Maximum packet size in bytes, chosen so that the operating system does not fragment packets. Default 1400.
+    /// Maximum packet size in bytes, chosen so that the operating system does not fragment packets.
+    /// Default 1400.
     pub udp_buffer_size: usize,
 
     /// How long a leave, force-leave or tag update waits for its broadcast to finish. Default 5 s.
@@ -115,7 +127,8 @@ pub struct Config {
     pub event_buffer_size: usize,
     /// Number of Lamport times for which queries are remembered, to detect duplicates. Default 512.
     pub query_buffer_size: usize,
-    /// The default query timeout is `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`. Default 16.
+    /// The default query timeout is `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`.
+    /// Default 16.
     pub query_timeout_mult: u32,
     /// Maximum size of an encoded query, in bytes. Default 1024.
     pub query_size_limit: usize,
@@ -131,14 +144,17 @@ pub struct Config {
     pub max_queue_depth: usize,
     /// If nonzero, the maximum queue depth is `max(min_queue_depth, 2 × members)` instead. Default 0.
     pub min_queue_depth: usize,
-    /// Whether to persist the keyring after each requested change, before responding to the request. Default false.
+    /// Whether to persist the keyring after each requested change, before responding to the
+    /// request. Default false.
     pub persist_keyring: bool,
-    /// Whether the cluster votes when another node claims this node's name. This node stops if it loses. Default true.
+    /// Whether the cluster votes when another node claims this node's name. This node stops if it
+    /// loses. Default true.
     pub name_conflict_resolution: bool,
-    /// Whether to compute a network coordinate from probes and send it in acks, at 130 bytes each. Default true.
+    /// Whether to compute a network coordinate from probes and send it in acks, at 130 bytes each.
+    /// Default true.
     pub coordinates: bool,
-    /// Whether to prefer nearby members whenever doing so does not delay updates. This keeps most gossip within a
-    /// region. Requires `coordinates`. Default true.
+    /// Whether to prefer nearby members whenever doing so does not delay updates. This keeps most
+    /// gossip within a region. Requires `coordinates`. Default true.
     pub near_first: bool,
     /// Whether to take part in [topics](crate::topics). Default false.
     pub topics: bool,
@@ -148,20 +164,22 @@ pub struct Config {
     pub services: bool,
     /// This node's cell, if its cluster is part of a fleet ([`crate::cells`]). Default none.
     pub cell: Option<Cell>,
-    /// The capabilities that this node announces beyond Serf's protocols. Defaults to all of the core's capabilities.
-    /// If a capability is missing, other members treat this node like a Serf member for that feature.
+    /// The capabilities that this node announces beyond Serf's protocols. Defaults to all of the
+    /// core's capabilities. If a capability is missing, other members treat this node like a Serf
+    /// member for that feature.
     pub abilities: Capabilities,
-    /// The application's rules for admitting members and for how long to remember departed members. Default none.
+    /// The application's rules for admitting members and for how long to remember departed members.
+    /// Default none.
     pub delegate: Option<Arc<dyn Delegate>>,
-    /// Storage that lets several nodes in one process share a single copy of each announcement. It affects only memory
-    /// use. Default none.
+    /// Storage that lets several nodes in one process share a single copy of each announcement. It
+    /// affects only memory use. Default none.
     pub interner: Option<Interner>,
 }
 
 /// Maximum configurable user event size, in bytes. (Serf: `serf.go`, `UserEventSizeLimit`.)
 pub const USER_EVENT_BYTES_MAX: usize = 9216;
-/// Maximum value of a duration setting: about 292 years, as in Serf. Multiplied by any factor, it stays far below the
-/// limit of a [`Duration`].
+/// Maximum value of a duration setting: about 292 years, as in Serf. Multiplied by any factor, it
+/// stays far below the limit of a [`Duration`].
 const SPAN_MAX: Duration = Duration::from_nanos(i64::MAX as u64);
 /// Maximum value of a multiplier or fan-out setting.
 const FACTOR_MAX: u64 = 10_000;
@@ -489,7 +507,8 @@ impl Config {
         }
     }
 
-    /// The six version bytes of this node's announcement: memberlist's minimum, maximum and current, then Serf's.
+    /// The six version bytes of this node's announcement: memberlist's minimum, maximum and
+    /// current, then Serf's.
     pub fn version_bytes(&self) -> [u8; 6] {
         [1, 5, 2, 2, 5, self.protocol]
     }

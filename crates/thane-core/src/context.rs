@@ -1,7 +1,9 @@
-//! State and services that all parts of the node share: time, randomness, settings, the member table, queues and streams.
+//! State and services that all parts of the node share: time, randomness, settings, the member
+//! table, queues and streams.
 //!
-//! A part's methods take a `cx: &mut Context` alongside the part's own state. The context makes no decisions and never
-//! calls a part. Work for another part is returned to the [`Node`](crate::Node), which owns them all.
+//! A part's methods take a `cx: &mut Context` alongside the part's own state. The context makes no
+//! decisions and never calls a part. Work for another part is returned to the
+//! [`Node`](crate::Node), which owns them all.
 
 pub(crate) mod coordinates;
 mod evidence;
@@ -80,8 +82,8 @@ pub(crate) struct Context {
     pub(crate) timers: Timers,
     pub(crate) outputs: VecDeque<Output>,
     pub(crate) counters: Counters,
-    /// Measurements since the last [`take_measurements`](crate::Node::take_measurements). `None` until its first
-    /// call.
+    /// Measurements since the last [`take_measurements`](crate::Node::take_measurements). `None`
+    /// until its first call.
     pub(crate) measurements: Option<Measurements>,
     pub(crate) notice_limit: NoticeLimit,
 
@@ -112,7 +114,8 @@ pub(crate) struct Context {
     pub(crate) held: Option<Held>,
     /// When the last valid packet arrived.
     pub(crate) last_packet: Time,
-    /// When a member last responded to a probe or a check, which shows that packets pass in both directions.
+    /// When a member last responded to a probe or a check, which shows that packets pass in both
+    /// directions.
     pub(crate) last_response: Time,
     /// Lets operators see whose packets cannot be decoded.
     pub(crate) last_dropped_packet: Option<DroppedPacket>,
@@ -127,14 +130,15 @@ pub(crate) struct Context {
     // Gossip.
     /// Statements about members, at most one per member.
     pub(crate) statements: BroadcastQueue,
-    /// Unreachable marks. They have a separate queue, because Serf members and earlier releases must not receive them.
+    /// Unreachable marks. They have a separate queue, because Serf members and earlier releases
+    /// must not receive them.
     pub(crate) mark_queue: BroadcastQueue,
     /// Serf's three queues. Their messages already include memberlist's user message type byte.
     pub(crate) intents: BroadcastQueue,
     pub(crate) queries: BroadcastQueue,
     pub(crate) events: BroadcastQueue,
-    /// The number of packets filled while Serf messages were queued. Every fourth such packet gives priority to Serf
-    /// messages.
+    /// The number of packets filled while Serf messages were queued. Every fourth such packet gives
+    /// priority to Serf messages.
     pub(crate) mixed_packets: u32,
     pub(crate) spread: Spread,
     pub(crate) send_rate: SendRate,

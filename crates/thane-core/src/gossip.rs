@@ -1,4 +1,5 @@
-//! Building blocks of gossip: the broadcast queue, Lamport clocks, query filters and encryption nonces.
+//! Building blocks of gossip: the broadcast queue, Lamport clocks, query filters and encryption
+//! nonces.
 
 pub(crate) mod broadcast_queue;
 pub(crate) mod filter;

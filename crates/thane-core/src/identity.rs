@@ -1,22 +1,25 @@
-//! Member identities: each member has its own key, and all traffic between members is mutually authenticated.
+//! Member identities: each member has its own key, and all traffic between members is mutually
+//! authenticated.
 //!
-//! An operator creates a [`JoinToken`], which [admits](JoinToken::admit) a member by creating its [`Identity`]. The
-//! driver passes the identity to the node with [`IdentityInput::Start`]. Until then, the node sends the same bytes,
-//! sets the same timers and draws the same random numbers as a node without identities.
+//! An operator creates a [`JoinToken`], which [admits](JoinToken::admit) a member by creating its
+//! [`Identity`]. The driver passes the identity to the node with [`IdentityInput::Start`]. Until
+//! then, the node sends the same bytes, sets the same timers and draws the same random numbers as a
+//! node without identities.
 //!
 //! # The contract with the driver
 //!
-//! The driver runs TLS and encrypts datagrams, but makes no decisions. The node chooses the transport for each peer,
-//! writes and checks hellos, and tells the driver which datagram keys to keep, use and drop. It sees only plaintext and
-//! the public keys that TLS has proven.
+//! The driver runs TLS and encrypts datagrams, but makes no decisions. The node chooses the
+//! transport for each peer, writes and checks hellos, and tells the driver which datagram keys to
+//! keep, use and drop. It sees only plaintext and the public keys that TLS has proven.
 //!
-//! * For [`Output::DialSecure`](crate::Output::DialSecure), the driver completes a handshake, sends the hello, reads the
-//!   peer's hello, and reports [`IdentityInput::Connected`].
-//! * For an inbound stream that starts with TLS, it completes the handshake, reads the peer's hello, and reports
-//!   [`IdentityInput::Accepted`]. It reports every other stream and packet as usual, even if identities are required.
+//! * For [`Output::DialSecure`](crate::Output::DialSecure), the driver completes a handshake, sends
+//!   the hello, reads the peer's hello, and reports [`IdentityInput::Connected`].
+//! * For an inbound stream that starts with TLS, it completes the handshake, reads the peer's
+//!   hello, and reports [`IdentityInput::Accepted`]. It reports every other stream and packet as
+//!   usual, even if identities are required.
 //! * After the hello, a stream carries plaintext like any other.
-//! * Datagram keys are identified by the ID of the stream whose handshake exported them, even after that stream has
-//!   closed.
+//! * Datagram keys are identified by the ID of the stream whose handshake exported them, even after
+//!   that stream has closed.
 //!
 //! ```
 //! use thane_core::identity::{Grant, IdentityInput, JoinToken, Mode, Role};

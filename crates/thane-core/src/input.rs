@@ -1,8 +1,9 @@
 //! Inputs as values, so that they can be recorded, sent, generated at random and replayed.
 //!
-//! [`Node::handle`] is the only entry point that a driver needs: there is one [`Input`] for each method of [`Node`]
-//! that affects its decisions. A driver that uses nothing else can be recorded completely, and a replay makes the same
-//! decisions. ([`Node::take_measurements`] has no input, since measurements affect no decisions.)
+//! [`Node::handle`] is the only entry point that a driver needs: there is one [`Input`] for each
+//! method of [`Node`] that affects its decisions. A driver that uses nothing else can be recorded
+//! completely, and a replay makes the same decisions. ([`Node::take_measurements`] has no input,
+//! since measurements affect no decisions.)
 
 mod dispatch;
 
@@ -200,10 +201,12 @@ pub enum IdentityInput {
         /// [`Mode::Optional`] or [`Mode::Required`].
         mode: Mode,
     },
-    /// Switches between [`Mode::Optional`] and [`Mode::Required`], and returns [`Answer::Identity`].
+    /// Switches between [`Mode::Optional`] and [`Mode::Required`], and returns
+    /// [`Answer::Identity`].
     SetMode(Mode),
     /// A peer has completed a TLS handshake and sent its hello. Returns [`Answer::Stream`], like
-    /// [`Input::StreamAccepted`]. The node responds by writing its own hello or a refusal to that stream.
+    /// [`Input::StreamAccepted`]. The node responds by writing its own hello or a refusal to that
+    /// stream.
     Accepted {
         /// The peer's address.
         from: SocketAddr,
@@ -221,8 +224,9 @@ pub enum IdentityInput {
         /// The hello, without its length.
         hello: Bytes,
     },
-    /// The peer of an [`Output::DialSecure`](crate::Output::DialSecure) accepted the connection, but sent something
-    /// other than TLS or nothing at all. As with a failed stream, no [`Output::Close`](crate::Output::Close) follows.
+    /// The peer of an [`Output::DialSecure`](crate::Output::DialSecure) accepted the connection,
+    /// but sent something other than TLS or nothing at all. As with a failed stream, no
+    /// [`Output::Close`](crate::Output::Close) follows.
     NotTls {
         /// The stream.
         stream: StreamId,

@@ -1,15 +1,16 @@
 //! Layers: replicated state machines and other protocols that run on top of membership.
 //!
-//! A layer deals with members and messages, never with packets, sockets or clocks. The node calls it for each of its
-//! messages and timers and for each membership change, passing a [`LayerContext`] through which the layer can use the
-//! node. [`limits`] bounds the resources that a layer can use.
+//! A layer deals with members and messages, never with packets, sockets or clocks. The node calls
+//! it for each of its messages and timers and for each membership change, passing a
+//! [`LayerContext`] through which the layer can use the node. [`limits`] bounds the resources that
+//! a layer can use.
 //!
-//! * [Gossip](LayerContext::spread) reaches every member that runs the same layer, much like user events. Other members
-//!   never receive any of it.
-//! * [Anti-entropy](Layer::exchange) delivers whatever gossip missed. Members exchange state continually, and a layer
-//!   can take part in those exchanges.
-//! * A layer is as deterministic as the node itself, because time and randomness come from the context. It can
-//!   therefore be simulated, recorded and replayed.
+//! * [Gossip](LayerContext::spread) reaches every member that runs the same layer, much like user
+//!   events. Other members never receive any of it.
+//! * [Anti-entropy](Layer::exchange) delivers whatever gossip missed. Members exchange state
+//!   continually, and a layer can take part in those exchanges.
+//! * A layer is as deterministic as the node itself, because time and randomness come from the
+//!   context. It can therefore be simulated, recorded and replayed.
 //!
 //! The `layer` example in this crate is a complete layer in which members vote on a color.
 //!
@@ -91,26 +92,27 @@ pub enum Talk<'a> {
 ///
 /// Every method runs while the node is handling an input, so it must not block or take long.
 pub trait Layer: Any + fmt::Debug + Send + Sync {
-    /// Returns the number that identifies the layer's messages. It must be in [`APPLICATIONS`], be the same on all
-    /// members, and never change.
+    /// Returns the number that identifies the layer's messages. It must be in [`APPLICATIONS`], be
+    /// the same on all members, and never change.
     fn number(&self) -> u8;
 
-    /// Handles an incoming message. `from` is the member that sent this copy, which is not necessarily the author, so a
-    /// gossiped message must name its own author. Duplicates are passed in too, since their number shows how far a
-    /// message has spread.
+    /// Handles an incoming message. `from` is the member that sent this copy, which is not
+    /// necessarily the author, so a gossiped message must name its own author. Duplicates are
+    /// passed in too, since their number shows how far a message has spread.
     fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
         #[allow(deprecated, reason = "applications may still implement the old name")]
         self.hear(cx, from, message)
     }
 
-    /// Whether the node should call [`Layer::piggyback`]. While this is true, the node gossips in every interval.
+    /// Whether the node should call [`Layer::piggyback`]. While this is true, the node gossips in
+    /// every interval.
     fn wants_piggyback(&self) -> bool {
         #[allow(deprecated, reason = "applications may still implement the old name")]
         self.has_something_to_say()
     }
 
-    /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient runs the same
-    /// layer.
+    /// Lets the layer add a message to an outgoing packet that has `room` bytes left. The recipient
+    /// runs the same layer.
     fn piggyback(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -121,8 +123,9 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         self.say(cx, to, room)
     }
 
-    /// Runs anti-entropy with a member that has the same layer. The initiating side is called with `None`, and returns
-    /// a digest of its state. After that, each side is called with the other side's message until one returns `None`.
+    /// Runs anti-entropy with a member that has the same layer. The initiating side is called with
+    /// `None`, and returns a digest of its state. After that, each side is called with the other
+    /// side's message until one returns `None`.
     fn exchange(&mut self, _cx: &mut LayerContext<'_>, _heard: Option<&[u8]>) -> Option<Vec<u8>> {
         None
     }
@@ -138,8 +141,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         Err("this layer does not accept commands".into())
     }
 
-    /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that depend on it can now be
-    /// sent.
+    /// Handles the result of [`LayerContext::keep`]. If the record was persisted, messages that
+    /// depend on it can now be sent.
     fn on_persisted(&mut self, cx: &mut LayerContext<'_>, record: u64, result: Result<(), String>) {
         #[allow(deprecated, reason = "applications may still implement the old name")]
         self.kept(cx, record, result);
@@ -162,7 +165,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 
-    /// Returns the names of the cluster's voters. Called only on the layer that carries calls to them.
+    /// Returns the names of the cluster's voters. Called only on the layer that carries calls to
+    /// them.
     #[doc(hidden)]
     fn voters(&mut self, _cx: &mut LayerContext<'_>) -> Vec<String> {
         Vec::new()
@@ -178,8 +182,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}
 
-    /// Handles operator records from a credential or a state exchange. Called only on the layer that stores such
-    /// records.
+    /// Handles operator records from a credential or a state exchange. Called only on the layer
+    /// that stores such records.
     #[doc(hidden)]
     fn merge_operator_records(&mut self, _cx: &mut LayerContext<'_>, _records: &[Record]) {}
 
@@ -210,8 +214,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     }
 }
 
-/// Implements deprecated methods by calling their replacements. An application that wraps a built-in layer may still
-/// call them.
+/// Implements deprecated methods by calling their replacements. An application that wraps a
+/// built-in layer may still call them.
 macro_rules! forward_deprecated {
     (hear) => {
         fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {

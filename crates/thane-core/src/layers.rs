@@ -1,4 +1,5 @@
-//! The built-in layers: optional replicated state machines on top of membership. The node depends on none of them.
+//! The built-in layers: optional replicated state machines on top of membership. The node depends
+//! on none of them.
 
 pub mod calls;
 pub mod cells;

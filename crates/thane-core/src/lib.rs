@@ -1,30 +1,33 @@
-//! Cluster membership as a deterministic state machine: SWIM with Lifeguard, and Serf's layer on top.
+//! Cluster membership as a deterministic state machine: SWIM with Lifeguard, and Serf's layer on
+//! top.
 //!
-//! A [`Node`] has no sockets, threads, clocks, files or global randomness. Given the same configuration, [`Seed`] and
-//! inputs, it produces the same outputs, bit for bit. The driver in the `thane` crate and the simulator therefore run
-//! exactly the same code.
+//! A [`Node`] has no sockets, threads, clocks, files or global randomness. Given the same
+//! configuration, [`Seed`] and inputs, it produces the same outputs, bit for bit. The driver in the
+//! `thane` crate and the simulator therefore run exactly the same code.
 //!
 //! # The contract
 //!
 //! There are four kinds of methods:
 //!
-//! * **`handle_…`** methods report external events: a packet arrived, a stream connected, time passed.
-//! * **Commands** ([`Node::join`], [`Node::leave`], [`Node::user_event`], ...) carry out the application's requests.
-//! * **`poll_…`** methods return what the driver must do now ([`Node::poll_output`]) and its next deadline
-//!   ([`Node::poll_timeout`]).
+//! * **`handle_…`** methods report external events: a packet arrived, a stream connected, time
+//!   passed.
+//! * **Commands** ([`Node::join`], [`Node::leave`], [`Node::user_event`], ...) carry out the
+//!   application's requests.
+//! * **`poll_…`** methods return what the driver must do now ([`Node::poll_output`]) and its next
+//!   deadline ([`Node::poll_timeout`]).
 //! * **Getters** read state without changing it.
 //!
-//! Every call of the first two kinds can also be expressed as an [`Input`] and passed to [`Node::handle`]. That lets a
-//! driver record its inputs, and a test generate them at random.
+//! Every call of the first two kinds can also be expressed as an [`Input`] and passed to
+//! [`Node::handle`]. That lets a driver record its inputs, and a test generate them at random.
 //!
-//! **After every `handle_…` call and every command, drain all outputs.** Then wait for the next input or for
-//! [`Node::poll_timeout`], whichever comes first. Outputs are returned in the order in which they were produced, which
-//! preserves the order within each stream. Time never goes backward: a time earlier than the previous input's is
-//! clamped to that input's time.
+//! **After every `handle_…` call and every command, drain all outputs.** Then wait for the next
+//! input or for [`Node::poll_timeout`], whichever comes first. Outputs are returned in the order in
+//! which they were produced, which preserves the order within each stream. Time never goes
+//! backward: a time earlier than the previous input's is clamped to that input's time.
 //!
-//! A production driver must supply fresh [`Entropy`] before each input for which [`Node::wants_entropy`] returns true.
-//! Otherwise, two clones of a virtual machine would encrypt different packets with the same nonces. A simulation may
-//! omit the entropy.
+//! A production driver must supply fresh [`Entropy`] before each input for which
+//! [`Node::wants_entropy`] returns true. Otherwise, two clones of a virtual machine would encrypt
+//! different packets with the same nonces. A simulation may omit the entropy.
 //!
 //! ```
 //! use thane_core::{Config, Node, Output, Seed, Time};
@@ -70,7 +73,8 @@
 //!
 //! # Built-in layers
 //!
-//! Layers are optional replicated state machines on top of membership. They make up about half of this crate.
+//! Layers are optional replicated state machines on top of membership. They make up about half of
+//! this crate.
 //!
 //! | Module | Purpose |
 //! | --- | --- |

@@ -1,7 +1,8 @@
 //! The node: one member of the cluster, and everything it knows.
 //!
-//! This file holds the entry points, which route each input and timer to one of the parts below. Each part owns its
-//! state. Shared state is in the [`Context`], which the parts' methods take as an argument.
+//! This file holds the entry points, which route each input and timer to one of the parts below.
+//! Each part owns its state. Shared state is in the [`Context`], which the parts' methods take as
+//! an argument.
 //!
 //! | Part | Purpose |
 //! | --- | --- |
@@ -104,7 +105,8 @@ pub enum StreamFailure {
     Other(String),
 }
 
-/// One member of the cluster, as a state machine. See the crate's documentation for how to drive it.
+/// One member of the cluster, as a state machine. See the crate's documentation for how to drive
+/// it.
 #[derive(Debug)]
 pub struct Node {
     cx: Context,
@@ -122,12 +124,13 @@ pub struct Node {
     gatekeeper: Gatekeeper,
 }
 
-/// Minimum wake-up delay that counts as a pause (the process was stopped, swapped out or starved). The delay must also
-/// exceed the probe interval.
+/// Minimum wake-up delay that counts as a pause (the process was stopped, swapped out or starved).
+/// The delay must also exceed the probe interval.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum capacity of the output queue that is retained between inputs.
 const OUTPUTS_RETAINED: usize = 64;
-/// Maximum cluster size at which debug builds check the invariants after every input. The check visits every member.
+/// Maximum cluster size at which debug builds check the invariants after every input. The check
+/// visits every member.
 const CHECKED_MEMBERS_MAX: usize = 48;
 
 /// Creates the codec that encodes and decodes this node's packets.
@@ -184,8 +187,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Starts each periodic task at a random offset within its interval, so that nodes started together do not run in
-    /// lockstep.
+    /// Starts each periodic task at a random offset within its interval, so that nodes started
+    /// together do not run in lockstep.
     fn start_ticking(&mut self) {
         let ticks = [
             (self.cx.config.probe_interval, Timer::ProbeTick),
@@ -221,14 +224,15 @@ impl Node {
     pub fn poll_output(&mut self) -> Option<Output> {
         let output = self.cx.outputs.pop_front();
         if output.is_none() && self.cx.outputs.capacity() > OUTPUTS_RETAINED {
-            // Joining a large cluster emits a burst of one event per member. That capacity will not be needed again.
+            // Joining a large cluster emits a burst of one event per member. That capacity will not
+            // be needed again.
             self.cx.outputs = VecDeque::new();
         }
         output
     }
 
-    /// Returns the deadline for calling [`Node::handle_timeout`]. If it has already passed, call the method
-    /// immediately.
+    /// Returns the deadline for calling [`Node::handle_timeout`]. If it has already passed, call
+    /// the method immediately.
     pub fn poll_timeout(&self) -> Time {
         self.cx.timers.next_at()
     }
@@ -240,12 +244,12 @@ impl Node {
         self.cx.codec.seals()
     }
 
-    /// Supplies fresh randomness from the operating system for the next input, which must follow immediately. Read the
-    /// entropy after that input and its time are fixed, so that two clones of this node diverge even if they receive
-    /// the same input.
+    /// Supplies fresh randomness from the operating system for the next input, which must follow
+    /// immediately. Read the entropy after that input and its time are fixed, so that two clones of
+    /// this node diverge even if they receive the same input.
     ///
-    /// Once you have supplied entropy, you must supply it before every input for which [`Node::wants_entropy`] is true.
-    /// Debug builds assert this.
+    /// Once you have supplied entropy, you must supply it before every input for which
+    /// [`Node::wants_entropy`] is true. Debug builds assert this.
     pub fn handle_entropy(&mut self, entropy: Entropy) {
         self.cx.sealing.supply(entropy);
     }
@@ -264,16 +268,16 @@ impl Node {
         self.input(now, |node| node.packet_arrived(from, packet));
     }
 
-    /// Handles a report from the operating system that a packet to this address could not be delivered, such as
-    /// "unreachable".
+    /// Handles a report from the operating system that a packet to this address could not be
+    /// delivered, such as "unreachable".
     pub fn handle_send_failed(&mut self, now: Time, to: SocketAddr, error: &str) {
         self.input(now, |node| {
-            node.detector.send_failed(&mut node.cx, to, error)
+            node.detector.send_failed(&mut node.cx, to, error);
         });
     }
 
-    /// Handles a stream opened by a peer. Returns `None` if too many streams are open, in which case the driver must
-    /// close it without a reply.
+    /// Handles a stream opened by a peer. Returns `None` if too many streams are open, in which
+    /// case the driver must close it without a reply.
     pub fn handle_stream_accepted(&mut self, now: Time, from: SocketAddr) -> Option<StreamId> {
         self.input(now, |node| node.stream_accepted(from))
     }
@@ -298,17 +302,18 @@ impl Node {
         self.stream_input(now, stream, Self::stream_ended);
     }
 
-    /// Reports that a stream failed to connect or broke. The core forgets the stream, so no [`Output::Close`] follows.
+    /// Reports that a stream failed to connect or broke. The core forgets the stream, so no
+    /// [`Output::Close`] follows.
     pub fn handle_stream_failed(&mut self, now: Time, stream: StreamId, failure: StreamFailure) {
         self.stream_input(now, stream, |node, stream| {
-            node.stream_failed(stream, failure)
+            node.stream_failed(stream, failure);
         });
     }
 
     // ---- commands ----
 
-    /// Exchanges state with each address and announces this node. Completes with [`crate::Outcome::Join`]. Joining an
-    /// empty list succeeds.
+    /// Exchanges state with each address and announces this node. Completes with
+    /// [`crate::Outcome::Join`]. Joining an empty list succeeds.
     ///
     /// # Errors
     /// [`CommandError::JoinAfterLeave`].
@@ -321,8 +326,8 @@ impl Node {
         self.input(now, |node| node.start_join(addrs, replay))
     }
 
-    /// Leaves the cluster gracefully by announcing the leave and waiting for it to propagate. Completes with
-    /// [`crate::Outcome::Leave`], immediately if the node has already left.
+    /// Leaves the cluster gracefully by announcing the leave and waiting for it to propagate.
+    /// Completes with [`crate::Outcome::Leave`], immediately if the node has already left.
     ///
     /// # Errors
     /// [`CommandError::LeaveInProgress`].
@@ -330,9 +335,9 @@ impl Node {
         self.input(now, Self::start_leave)
     }
 
-    /// Announces that a failed member has left permanently. Completes with [`crate::Outcome::ForceLeave`]. If the
-    /// member is still alive, it refutes the announcement. As in Serf, an intent for an unknown name is remembered for
-    /// a while.
+    /// Announces that a failed member has left permanently. Completes with
+    /// [`crate::Outcome::ForceLeave`]. If the member is still alive, it refutes the announcement.
+    /// As in Serf, an intent for an unknown name is remembered for a while.
     ///
     /// # Errors
     /// [`CommandError::Stopped`] after a leave.
@@ -348,8 +353,8 @@ impl Node {
     /// Sends a user event to every member, and to the local application. Returns its Lamport time.
     ///
     /// # Errors
-    /// Fails without sending anything if the event is too large or the cluster cannot absorb another event yet
-    /// ([`CommandError::NotYet`]).
+    /// Fails without sending anything if the event is too large or the cluster cannot absorb
+    /// another event yet ([`CommandError::NotYet`]).
     pub fn user_event(
         &mut self,
         now: Time,
@@ -376,8 +381,8 @@ impl Node {
     /// [`crate::QueryReply::Done`].
     ///
     /// # Errors
-    /// Fails without sending anything if the query is too large, too many queries are in progress, or the cluster
-    /// cannot absorb another query yet ([`CommandError::NotYet`]).
+    /// Fails without sending anything if the query is too large, too many queries are in progress,
+    /// or the cluster cannot absorb another query yet ([`CommandError::NotYet`]).
     pub fn query(
         &mut self,
         now: Time,
@@ -393,11 +398,12 @@ impl Node {
         self.input(now, |node| node.serf.queries.cancel(&mut node.cx, query));
     }
 
-    /// Responds to a query that was delivered as [`Event::Query`](crate::Event::Query). Each query accepts one
-    /// response.
+    /// Responds to a query that was delivered as [`Event::Query`](crate::Event::Query). Each query
+    /// accepts one response.
     ///
     /// # Errors
-    /// Fails if the query is unknown, has expired or already has a response, or if the payload is too large.
+    /// Fails if the query is unknown, has expired or already has a response, or if the payload is
+    /// too large.
     pub fn respond(
         &mut self,
         now: Time,
@@ -409,8 +415,8 @@ impl Node {
         })
     }
 
-    /// Changes or lists the keys of all live members. Completes with [`crate::Outcome::Keys`]. For `relay_factor`, see
-    /// [`QueryParams::relay_factor`].
+    /// Changes or lists the keys of all live members. Completes with [`crate::Outcome::Keys`]. For
+    /// `relay_factor`, see [`QueryParams::relay_factor`].
     ///
     /// # Errors
     /// Fails if too many queries are in progress.
@@ -427,7 +433,7 @@ impl Node {
     pub fn handle_keyring_persisted(&mut self, now: Time, token: u64, result: Result<(), String>) {
         let result = result.map_err(crate::Error::internal);
         self.input(now, |node| {
-            node.serf.keyring_persisted(&mut node.cx, token, result)
+            node.serf.keyring_persisted(&mut node.cx, token, result);
         });
     }
 
@@ -446,7 +452,8 @@ impl Node {
         known.into_iter().map(Entry::view)
     }
 
-    /// All known members in any status, in no particular order, each with the capabilities that it has announced.
+    /// All known members in any status, in no particular order, each with the capabilities that it
+    /// has announced.
     pub fn member_capabilities(&self) -> impl Iterator<Item = (Member, crate::Capabilities)> + '_ {
         let known = self
             .cx
@@ -500,8 +507,8 @@ impl Node {
         }
     }
 
-    /// Returns whether this node knows live members, but none has reached it at its advertised address yet. That normally lasts only a
-    /// moment after a join.
+    /// Returns whether this node knows live members, but none has reached it at its advertised
+    /// address yet. That normally lasts only a moment after a join.
     pub fn is_unreached(&self) -> bool {
         !self.detector.reach.is_reached && self.cx.has_company()
     }
@@ -515,19 +522,20 @@ impl Node {
         }
     }
 
-    /// Returns the measurements made since the last call. The first call enables measuring, which costs nothing until
-    /// then.
+    /// Returns the measurements made since the last call. The first call enables measuring, which
+    /// costs nothing until then.
     pub fn take_measurements(&mut self) -> Measurements {
         std::mem::take(self.cx.measurements.get_or_insert_default())
     }
 
-    /// Returns the current keyring, which is empty if encryption is off. The configuration holds only the initial keys.
+    /// Returns the current keyring, which is empty if encryption is off. The configuration holds
+    /// only the initial keys.
     pub fn keyring(&self) -> &Keyring {
         &self.cx.codec.config().keyring
     }
 
-    /// Returns the number of packets and streams encrypted with each key since the node started, with the current key
-    /// last. At most 16 keys are tracked.
+    /// Returns the number of packets and streams encrypted with each key since the node started,
+    /// with the current key last. At most 16 keys are tracked.
     pub fn key_uses(&self) -> &[KeyUse] {
         self.cx.sealing.uses()
     }
@@ -537,8 +545,8 @@ impl Node {
         &self.cx.config
     }
 
-    /// Checks this node's invariants, for tests and simulations. Debug builds also check them after every input while
-    /// the cluster is small.
+    /// Checks this node's invariants, for tests and simulations. Debug builds also check them after
+    /// every input while the cluster is small.
     ///
     /// # Panics
     /// If an invariant is violated, which is a bug in Thane.
@@ -580,7 +588,8 @@ impl Node {
 
     // ---- used by every part ----
 
-    /// Processes one input: advances the clock, calls `handle`, and carries out what follows from it.
+    /// Processes one input: advances the clock, calls `handle`, and carries out what follows from
+    /// it.
     pub(crate) fn input<R>(&mut self, now: Time, handle: impl FnOnce(&mut Self) -> R) -> R {
         self.advance(now);
         let result = handle(self);
@@ -600,7 +609,8 @@ impl Node {
         });
     }
 
-    /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure of other members.
+    /// Advances the clock, and treats a late wake-up as a pause of this node rather than a failure
+    /// of other members.
     pub(crate) fn advance(&mut self, now: Time) {
         // The node was running when it handled the last input, even if timers are overdue.
         let expected = self.cx.timers.next_at().max(self.cx.now);
@@ -614,14 +624,23 @@ impl Node {
         }
     }
 
-    /// Recovers from a pause. Silence during the pause proves nothing, since acks and refutations may still be waiting
-    /// in this node's socket. The node therefore accuses no member for that period, extends every suspicion by it, and
-    /// exchanges state immediately.
+    /// Recovers from a pause. Silence during the pause proves nothing, since acks and refutations
+    /// may still be waiting in this node's socket. The node therefore accuses no member for that
+    /// period, extends every suspicion by it, and exchanges state immediately.
     fn was_paused(&mut self, late: Duration) {
         self.cx.counters.pauses += 1;
-        self.cx.notice(Level::Warn, notice::Subsystem::Memberlist, "paused", None, || {
-            format!("this node did not run for {late:?}; it distrusts its own timeouts before suspecting other members")
-        });
+        self.cx.notice(
+            Level::Warn,
+            notice::Subsystem::Memberlist,
+            "paused",
+            None,
+            || {
+                format!(
+                    "this node did not run for {late:?}; it distrusts its own timeouts before \
+                     suspecting other members"
+                )
+            },
+        );
         self.cx.awareness.apply(1);
         self.detector.abandon_probe(&mut self.cx);
         self.detector.abandon_looks(&mut self.cx);
@@ -643,7 +662,7 @@ impl Node {
             }
             Timer::Heartbeat => self.detector.observation.beat(&mut self.cx),
             Timer::HeartbeatLate { member } => {
-                self.detector.heartbeat_is_late(&mut self.cx, member)
+                self.detector.heartbeat_is_late(&mut self.cx, member);
             }
             Timer::Verification { member } => self.detector.verification_step(&mut self.cx, member),
             Timer::ProbeLook { seq } => self.detector.probe_look(&mut self.cx, seq),
@@ -688,8 +707,8 @@ impl Node {
         }
     }
 
-    /// Runs at the end of every input. Resumes commands whose broadcasts have finished and, in debug builds, checks the
-    /// invariants.
+    /// Runs at the end of every input. Resumes commands whose broadcasts have finished and, in
+    /// debug builds, checks the invariants.
     pub(crate) fn settle(&mut self) {
         self.settle_identities();
         self.release_without_audience();

@@ -1,12 +1,14 @@
-//! Recordings of every input to a node during one run, so that its decisions can be replayed and inspected.
+//! Recordings of every input to a node during one run, so that its decisions can be replayed and
+//! inspected.
 //!
-//! A recording holds everything that determines what a [`crate::Node`] does: the settings, the seed, and every
-//! [`Input`] with its time. After each input that produced outputs, it also holds a hash of those outputs, so that
-//! [`Replay`] can confirm that the decisions are the same or report where they first differ. Finally, it holds the
-//! outcomes and their causes, which a [`Story`] can show even if this release would decide differently.
+//! A recording holds everything that determines what a [`crate::Node`] does: the settings, the
+//! seed, and every [`Input`] with its time. After each input that produced outputs, it also holds a
+//! hash of those outputs, so that [`Replay`] can confirm that the decisions are the same or report
+//! where they first differ. Finally, it holds the outcomes and their causes, which a [`Story`] can
+//! show even if this release would decide differently.
 //!
-//! This module only encodes and decodes bytes; the caller writes and reads the file. The format is described in
-//! `docs/reference/recording-format.md`.
+//! This module only encodes and decodes bytes; the caller writes and reads the file. The format is
+//! described in `docs/reference/recording-format.md`.
 //!
 //! ```
 //! use thane_core::recording::{Header, Recorder, Replay, Step};
@@ -104,7 +106,8 @@ pub enum RecordingError {
     NotARecording,
     /// The recording has an unsupported format version.
     #[error(
-        "the recording has format {0}, and this version of Thane reads formats 1 and 2; use the version that recorded it"
+        "the recording has format {0}, and this version of Thane reads formats 1 and 2; use the \
+         version that recorded it"
     )]
     Format(u16),
     /// The recording ends before the node's start.
@@ -112,7 +115,8 @@ pub enum RecordingError {
     Empty,
     /// A checksum does not match: data was changed, removed or corrupted.
     #[error(
-        "the recording is damaged at byte {at}: the checksum of entry {entry} does not match; earlier entries are intact"
+        "the recording is damaged at byte {at}: the checksum of entry {entry} does not match; \
+         earlier entries are intact"
     )]
     Damaged {
         /// The byte offset in the file.
@@ -120,9 +124,11 @@ pub enum RecordingError {
         /// The entry's index, counted from 0.
         entry: u64,
     },
-    /// The checksum matches but the entry cannot be decoded. It was written by a newer release, or forged.
+    /// The checksum matches but the entry cannot be decoded. It was written by a newer release, or
+    /// forged.
     #[error(
-        "cannot decode entry {entry} of the recording, at byte {at}: {what}; was it recorded by a newer version of Thane?"
+        "cannot decode entry {entry} of the recording, at byte {at}: {what}; was it recorded by a \
+         newer version of Thane?"
     )]
     Malformed {
         /// The byte offset in the file.

@@ -1,8 +1,9 @@
 //! The rules for a member's persisted rows when it starts in a cell.
 //!
-//! The store, the topics and the external services of two cells diverge, and replicas merge whatever they receive. A
-//! member that brought its rows to a different cell would therefore overwrite and delete that cell's data. So a storage
-//! records its cell, and the driver applies a [`Plan`] before it restores any rows.
+//! The store, the topics and the external services of two cells diverge, and replicas merge
+//! whatever they receive. A member that brought its rows to a different cell would therefore
+//! overwrite and delete that cell's data. So a storage records its cell, and the driver applies a
+//! [`Plan`] before it restores any rows.
 //!
 //! | The storage has | Result |
 //! | --- | --- |
@@ -61,8 +62,8 @@ pub struct Plan {
 impl Plan {
     /// Plans the start of a member. `rows` returns all rows of a layer.
     ///
-    /// `voters` are the voters that the member is configured with. With `None`, the member keeps all data when its
-    /// cluster is divided into cells.
+    /// `voters` are the voters that the member is configured with. With `None`, the member keeps
+    /// all data when its cluster is divided into cells.
     ///
     /// # Errors
     /// If the rows cannot be read, or belong to another fleet.
@@ -84,8 +85,8 @@ impl Plan {
         let mut plan = match (claim(FLEET_ROW), claim(CELL_ROW)) {
             (Some(fleet), _) if fleet != cell.fleet => {
                 return Err(format!(
-                    "it contains the shared keys of the fleet {fleet:?}, but this member belongs to {:?}; configure \
-                     the original fleet, or use a new data directory",
+                    "it contains the shared keys of the fleet {fleet:?}, but this member belongs \
+                     to {:?}; configure the original fleet, or use a new data directory",
                     cell.fleet
                 ));
             }
@@ -135,8 +136,8 @@ impl Plan {
         }
     }
 
-    /// A new Raft log cannot be created while members remember an old one, so a cell without the voters must forget the
-    /// voters' log.
+    /// A new Raft log cannot be created while members remember an old one, so a cell without the
+    /// voters must forget the voters' log.
     fn dividing(own: &str, configured: &[String], rows: &[(Bytes, Bytes)]) -> Self {
         let stays = |voter: &String| voter == own || configured.contains(voter);
         match topics::persisted_voters(rows) {
@@ -158,7 +159,8 @@ fn decoded((layer, changes): (u8, Changes)) -> (u8, Vec<Change>) {
     )
 }
 
-/// Looks for evidence of a move in a storage that does not record its cell. `known` are the members whose keys it has.
+/// Looks for evidence of a move in a storage that does not record its cell. `known` are the members
+/// whose keys it has.
 fn infer_origin(
     config: &Config,
     cell: &str,
@@ -176,8 +178,8 @@ fn infer_origin(
         cells_with(&|contact| is_own_name(contact) && contact.addr == config.advertise);
     let of_acquaintances =
         cells_with(&|contact| !is_own_name(contact) && known.contains(&*contact.name));
-    // An entry with this member's name at a different address may be this member, or another member of that cell with
-    // the same name.
+    // An entry with this member's name at a different address may be this member, or another member
+    // of that cell with the same name.
     let is_in_doubt = cells_with(&is_own_name).contains(&cell) || of_acquaintances.contains(&cell);
     match (as_contact.first(), of_acquaintances.first()) {
         _ if as_contact.contains(&cell) => return None,

@@ -1,9 +1,9 @@
-//! The Serf snapshot: a log that lets a restarted node find its cluster again, and skip the events and queries that it
-//! has already seen.
+//! The Serf snapshot: a log that lets a restarted node find its cluster again, and skip the events
+//! and queries that it has already seen.
 //!
-//! This module only produces the text. The node emits a [`Record`] for each change. A [`SnapshotLog`] turns records
-//! into lines in Serf's format, indicates when the file should be compacted, and produces the compacted text. The
-//! caller writes the file:
+//! This module only produces the text. The node emits a [`Record`] for each change. A
+//! [`SnapshotLog`] turns records into lines in Serf's format, indicates when the file should be
+//! compacted, and produces the compacted text. The caller writes the file:
 //!
 //! ```
 //! use thane_core::snapshot::{Marks, Record, SnapshotLog};
@@ -44,18 +44,21 @@ use crate::api::event::{Cause, Change, Event};
 use crate::api::member::Status;
 use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 
-/// Minimum file size for compaction, in bytes. (Serf: `snapshot.go`, `snapshotCompactionThreshold`.)
+/// Minimum file size for compaction, in bytes. (Serf: `snapshot.go`,
+/// `snapshotCompactionThreshold`.)
 const COMPACTION_BYTES_MIN: u64 = 128 * 1024;
-/// Maximum file size per member before compaction, in bytes. (Serf: `snapshot.go`, twice `snapshotBytesPerNode`.)
+/// Maximum file size per member before compaction, in bytes. (Serf: `snapshot.go`, twice
+/// `snapshotBytesPerNode`.)
 const BYTES_PER_MEMBER_MAX: u64 = 2 * 128;
-/// Maximum size of the lines waiting to be appended, in bytes. Beyond it they are dropped, and the file is compacted
-/// instead.
+/// Maximum size of the lines waiting to be appended, in bytes. Beyond it they are dropped, and the
+/// file is compacted instead.
 const WAITING_BYTES_MAX: usize = 256 * 1024;
-/// Maximum incarnation accepted from a file, so that a corrupt file cannot exhaust the incarnations.
+/// Maximum incarnation accepted from a file, so that a corrupt file cannot exhaust the
+/// incarnations.
 const INCARNATION_MAX: u32 = 1 << 31;
 
-/// Maximum number of failed and reaped members that are still retried. When it is reached, a node evicts the member
-/// that it lost first.
+/// Maximum number of failed and reaped members that are still retried. When it is reached, a node
+/// evicts the member that it lost first.
 pub(crate) const LOST_MAX: usize = 1024;
 
 /// A node's Lamport clocks and incarnation.
@@ -65,8 +68,8 @@ pub struct Marks {
     pub member: u64,
     /// The latest time of a user event that was delivered or skipped.
     pub event: u64,
-    /// All user events up to this time were delivered or skipped. Later events that were delivered are in
-    /// [`Restored::seen`].
+    /// All user events up to this time were delivered or skipped. Later events that were delivered
+    /// are in [`Restored::seen`].
     pub declined: u64,
     /// The latest time of a query that was delivered or skipped.
     pub query: u64,
@@ -122,7 +125,8 @@ pub enum Record {
 impl Record {
     /// Returns the record for an event, if it needs one.
     pub fn of(event: &Event) -> Option<Self> {
-        // The address at which this node reaches the member, which is what it needs after a restart.
+        // The address at which this node reaches the member, which is what it needs after a
+        // restart.
         let peer = |member: &crate::Member| Peer {
             name: Arc::clone(&member.name),
             addr: member.reached_at(),
@@ -237,10 +241,12 @@ impl SnapshotLog {
         }
     }
 
-    /// Reads Thane's comments and the lines that override them. Returns whether a leave was ignored.
+    /// Reads Thane's comments and the lines that override them. Returns whether a leave was
+    /// ignored.
     fn read_remarks(&mut self, file: &[u8]) -> bool {
         let mut ignored_leave = false;
-        // After a leave, all events that the run received count as history, and are not delivered again.
+        // After a leave, all events that the run received count as history, and are not delivered
+        // again.
         let mut is_over = false;
         for line in snapshot::lines(file) {
             match Line::parse(line) {
@@ -253,7 +259,8 @@ impl SnapshotLog {
                 }
                 Ok(Line::EventClock(ltime)) if ltime <= LAMPORT_JUMP_MAX => {
                     self.marks.event = ltime;
-                    // The events seen up to this line no longer count. Later lines may be Thane's again.
+                    // The events seen up to this line no longer count. Later lines may be Thane's
+                    // again.
                     (_, self.marks.declined) = self.dealt_with();
                 }
                 Ok(Line::Leave) if self.rejoin_after_leave => ignored_leave = true,
@@ -289,7 +296,7 @@ impl SnapshotLog {
                 }
             }
             " incarnation" => {
-                self.marks.incarnation = rest.parse().unwrap_or(self.marks.incarnation)
+                self.marks.incarnation = rest.parse().unwrap_or(self.marks.incarnation);
             }
             " seen" => {
                 if let Some(event) = SeenEvent::parse(rest).filter(|event| believed(&event.ltime)) {
@@ -311,9 +318,10 @@ impl SnapshotLog {
         }
     }
 
-    /// Returns the newest time at which an event was delivered or skipped, and the time up to which all events were. If
-    /// the clock is past every recorded event, either another implementation wrote it (Serf records no events) or the
-    /// node had left. In that case, no event up to the clock is delivered again.
+    /// Returns the newest time at which an event was delivered or skipped, and the time up to which
+    /// all events were. If the clock is past every recorded event, either another implementation
+    /// wrote it (Serf records no events) or the node had left. In that case, no event up to the
+    /// clock is delivered again.
     fn dealt_with(&self) -> (u64, u64) {
         let delivered = self.marks.declined.max(self.seen.newest().unwrap_or(0));
         let declined = if self.marks.event > delivered {
@@ -324,7 +332,8 @@ impl SnapshotLog {
         (self.marks.event.max(delivered), declined)
     }
 
-    /// Returns the state to restore into the named node. Members whose address cannot be parsed are omitted.
+    /// Returns the state to restore into the named node. Members whose address cannot be parsed are
+    /// omitted.
     pub fn restored(&self, own_name: &str) -> Restored {
         let peers = |of: &BTreeMap<String, String>| -> Vec<Peer> {
             let others = of.iter().filter(|(name, _)| *name != own_name);
@@ -355,7 +364,8 @@ impl SnapshotLog {
         }
     }
 
-    /// Like [`SnapshotLog::restored`], but lists the node itself too, so that it can tell whether its address has changed.
+    /// Like [`SnapshotLog::restored`], but lists the node itself too, so that it can tell whether
+    /// its address has changed.
     pub fn restored_with_self(&self, own_name: &str) -> Restored {
         let mut restored = self.restored(own_name);
         let former = self.alive.get(own_name).and_then(|addr| addr.parse().ok());
@@ -457,8 +467,8 @@ impl SnapshotLog {
             self.seen.clear();
         }
         self.write(Line::Leave);
-        // Reading a leave discards the clocks before it, so write them again after it. Differs from Serf, where a node
-        // that leaves and returns may accept old user events again.
+        // Reading a leave discards the clocks before it, so write them again after it. Differs from
+        // Serf, where a node that leaves and returns may accept old user events again.
         self.written = Marks {
             incarnation: self.written.incarnation,
             ..Marks::default()
@@ -514,13 +524,15 @@ impl SnapshotLog {
         written.is_ok()
     }
 
-    /// Returns the lines that are not yet in the file. After appending them, call [`SnapshotLog::appended`]. If the
-    /// append fails, the next call returns them again, along with any later lines.
+    /// Returns the lines that are not yet in the file. After appending them, call
+    /// [`SnapshotLog::appended`]. If the append fails, the next call returns them again, along with
+    /// any later lines.
     pub fn to_append(&mut self) -> &[u8] {
         let new = self.marks;
         let old = self.written;
-        // This line precedes the clock, so that a file truncated between the two does not look as if Serf wrote it. It
-        // is written even with no event to record, since the file may contain events that have since been evicted.
+        // This line precedes the clock, so that a file truncated between the two does not look as
+        // if Serf wrote it. It is written even with no event to record, since the file may contain
+        // events that have since been evicted.
         if new.declined > old.declined && (self.seen.take_given_up() || !self.seen.is_empty()) {
             self.write(Line::Comment(&declined_remark(new.declined)));
         }
@@ -572,8 +584,8 @@ impl SnapshotLog {
         self.file_bytes > COMPACTION_BYTES_MIN.max(BYTES_PER_MEMBER_MAX * members as u64)
     }
 
-    /// Returns the compacted text of the current file and all pending lines. After replacing the file, call
-    /// [`SnapshotLog::replaced`].
+    /// Returns the compacted text of the current file and all pending lines. After replacing the
+    /// file, call [`SnapshotLog::replaced`].
     pub fn compacted(&self) -> Vec<u8> {
         let mut text = Vec::new();
         let lines =
@@ -617,8 +629,8 @@ impl SnapshotLog {
         text
     }
 
-    /// Reports that the file now contains [`SnapshotLog::compacted`], which is `bytes` long. Nothing may be recorded
-    /// between the two calls.
+    /// Reports that the file now contains [`SnapshotLog::compacted`], which is `bytes` long.
+    /// Nothing may be recorded between the two calls.
     pub fn replaced(&mut self, bytes: u64) {
         self.file_bytes = bytes;
         self.waiting = Vec::new();

@@ -16,7 +16,8 @@ use crate::util::rng::Seed;
 use crate::util::time::Time;
 
 impl Node {
-    /// Creates a node. It is alone in its cluster until you call [`Node::join`] or another node joins it.
+    /// Creates a node. It is alone in its cluster until you call [`Node::join`] or another node
+    /// joins it.
     ///
     /// # Errors
     /// Returns every problem found in the configuration.
@@ -24,10 +25,12 @@ impl Node {
         Self::with_layers(config, seed, now, Vec::new())
     }
 
-    /// Creates a node with additional layers, which it announces to other members. See [`crate::layer`].
+    /// Creates a node with additional layers, which it announces to other members. See
+    /// [`crate::layer`].
     ///
     /// # Errors
-    /// Returns every problem found in the configuration, or an error if a layer number is reserved or used twice.
+    /// Returns every problem found in the configuration, or an error if a layer number is reserved
+    /// or used twice.
     pub fn with_layers(
         mut config: Config,
         seed: Seed,
@@ -40,7 +43,8 @@ impl Node {
     }
 }
 
-/// Adds the configured built-in layers to the application's layers, and announces all of them as capabilities.
+/// Adds the configured built-in layers to the application's layers, and announces all of them as
+/// capabilities.
 fn complete(
     mut layers: Vec<Box<dyn Layer>>,
     config: &mut Config,
@@ -86,8 +90,8 @@ fn complete(
         layers.push(Box::new(Services::default()));
         taken = taken | Capabilities::layer(services::NUMBER);
     }
-    // `config.services` does not imply the system store, because recordings of nodes without that store must replay
-    // unchanged.
+    // `config.services` does not imply the system store, because recordings of nodes without that
+    // store must replay unchanged.
     if config.abilities.has(system_store) && !taken.has(system_store) {
         layers.push(Box::new(Kv::system()));
     }

@@ -1,18 +1,19 @@
 //! Network coordinates: points in a space in which distance is round-trip time.
 //!
-//! A [`VivaldiClient`] maintains one member's coordinate. Each acknowledged probe yields a peer's coordinate and the
-//! round-trip time to it, and moves the member slightly along the line between them. From any two coordinates,
-//! [`distance`] estimates the round-trip time between members that may never have communicated.
+//! A [`VivaldiClient`] maintains one member's coordinate. Each acknowledged probe yields a peer's
+//! coordinate and the round-trip time to it, and moves the member slightly along the line between
+//! them. From any two coordinates, [`distance`] estimates the round-trip time between members that
+//! may never have communicated.
 //!
-//! Sources: F. Dabek et al., "Vivaldi: A Decentralized Network Coordinate System" (2004), with the height from its
-//! section 5.4; J. Ledlie et al., "Network Coordinates in the Wild" (2007), for the latency filter and gravity; S. Lee
-//! et al., "On Suitability of Euclidean Embedding for Host-Based Network Coordinate Systems" (2010), for the
-//! adjustment.
+//! Sources: F. Dabek et al., "Vivaldi: A Decentralized Network Coordinate System" (2004), with the
+//! height from its section 5.4; J. Ledlie et al., "Network Coordinates in the Wild" (2007), for the
+//! latency filter and gravity; S. Lee et al., "On Suitability of Euclidean Embedding for Host-Based
+//! Network Coordinate Systems" (2010), for the adjustment.
 //!
-//! The arithmetic matches Serf's (`coordinate/client.go`) bit for bit, with three exceptions that never arise in a
-//! well-behaved cluster. A coordinate outside sane bounds ([`COMPONENT_MAX`]) is rejected. The force of one update is
-//! limited to what [`RTT_MAX`] could cause. And a reset also clears the adjustment history, so that one absurd sample
-//! does not cause repeated resets.
+//! The arithmetic matches Serf's (`coordinate/client.go`) bit for bit, with three exceptions that
+//! never arise in a well-behaved cluster. A coordinate outside sane bounds ([`COMPONENT_MAX`]) is
+//! rejected. The force of one update is limited to what [`RTT_MAX`] could cause. And a reset also
+//! clears the adjustment history, so that one absurd sample does not cause repeated resets.
 
 mod latency;
 mod space;
@@ -28,13 +29,14 @@ pub use self::space::{distance, distance_nanos, is_compatible, is_valid, raw_dis
 
 /// Maximum round-trip time that is accepted.
 pub const RTT_MAX: Duration = Duration::from_secs(10);
-/// Maximum accepted magnitude of a position component, an adjustment or a height, in seconds. It is three times the
-/// maximum round-trip time.
+/// Maximum accepted magnitude of a position component, an adjustment or a height, in seconds. It is
+/// three times the maximum round-trip time.
 pub const COMPONENT_MAX: f64 = 30.0;
 /// Maximum number of updates over which the adjustment can be averaged.
 const ADJUSTMENT_WINDOW_MAX: usize = 1024;
 
-/// The settings of a [`VivaldiClient`]. Serf always uses the defaults, and so must all members of a cluster.
+/// The settings of a [`VivaldiClient`]. Serf always uses the defaults, and so must all members of a
+/// cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct VivaldiConfig {
     /// Number of dimensions, excluding the height, from 1 to 64. Default 8.
@@ -45,14 +47,16 @@ pub struct VivaldiConfig {
     pub ce: f64,
     /// The weight of one observation in the position. Default 0.25.
     pub cc: f64,
-    /// Number of updates over which the adjustment is averaged. Zero disables the adjustment. Default 20.
+    /// Number of updates over which the adjustment is averaged. Zero disables the adjustment.
+    /// Default 20.
     pub adjustment_window: usize,
     /// Minimum height, in seconds. Default 10 µs.
     pub height_min: f64,
-    /// Number of a peer's recent round trips whose median is used, from 1 to [`LATENCY_SAMPLES_MAX`]. Default 3.
+    /// Number of a peer's recent round trips whose median is used, from 1 to
+    /// [`LATENCY_SAMPLES_MAX`]. Default 3.
     pub latency_filter: usize,
-    /// The distance from the origin, in seconds, at which gravity pulls by one second per update. Higher values mean
-    /// weaker gravity. Default 150.
+    /// The distance from the origin, in seconds, at which gravity pulls by one second per update.
+    /// Higher values mean weaker gravity. Default 150.
     pub gravity_rho: f64,
 }
 
@@ -108,7 +112,8 @@ pub struct VivaldiClient {
     config: VivaldiConfig,
     coordinate: Coordinate,
     origin: Coordinate,
-    /// A ring buffer of the differences between recent round trips and the raw distance, in seconds.
+    /// A ring buffer of the differences between recent round trips and the raw distance, in
+    /// seconds.
     residuals: Vec<f64>,
     next_residual: usize,
     resets: u64,
@@ -185,12 +190,14 @@ impl VivaldiClient {
         Ok(())
     }
 
-    /// Updates the coordinate from a peer's coordinate and the round-trip time to it, and returns the new coordinate.
-    /// `filter` holds that peer's recent round trips. `random` must return numbers in `[0, 1)`, and is called only if
-    /// the two coordinates are equal or this coordinate is the origin. A round-trip time of zero is valid.
+    /// Updates the coordinate from a peer's coordinate and the round-trip time to it, and returns
+    /// the new coordinate. `filter` holds that peer's recent round trips. `random` must return
+    /// numbers in `[0, 1)`, and is called only if the two coordinates are equal or this coordinate
+    /// is the origin. A round-trip time of zero is valid.
     ///
     /// # Errors
-    /// Fails if the coordinate or the round-trip time is invalid. Neither the client nor the filter is changed.
+    /// Fails if the coordinate or the round-trip time is invalid. Neither the client nor the filter
+    /// is changed.
     pub fn update(
         &mut self,
         filter: &mut LatencyFilter,
@@ -245,8 +252,8 @@ impl VivaldiClient {
         Ok(())
     }
 
-    /// Moves along the line to the peer, taking a larger step if the peer's error is small compared with the local
-    /// error. (Vivaldi, figure 3.)
+    /// Moves along the line to the peer, taking a larger step if the peer's error is small compared
+    /// with the local error. (Vivaldi, figure 3.)
     fn approach(&mut self, other: &Coordinate, rtt: f64, random: &mut impl FnMut() -> f64) {
         let VivaldiConfig {
             ce,
@@ -269,14 +276,15 @@ impl VivaldiClient {
         let weight = self.coordinate.error / total;
         let error = ce * weight * wrongness + self.coordinate.error * (1.0 - ce * weight);
         self.coordinate.error = if error > error_max { error_max } else { error };
-        // No honest pair is farther apart than the longest round trip, so no honest force is stronger than this.
+        // No honest pair is farther apart than the longest round trip, so no honest force is
+        // stronger than this.
         let strongest = cc * RTT_MAX.as_secs_f64();
         let force = (cc * weight * (rtt - distance)).clamp(-strongest, strongest);
         apply_force(&mut self.coordinate, force, other, height_min, random);
     }
 
-    /// Records the position's residual error, and sets the adjustment to half of the average. The peer adds the other
-    /// half.
+    /// Records the position's residual error, and sets the adjustment to half of the average. The
+    /// peer adds the other half.
     fn adjust(&mut self, other: &Coordinate, rtt: f64) {
         let window = self.residuals.len();
         if window == 0 {
@@ -331,8 +339,8 @@ mod tests {
         .unwrap()
     }
 
-    /// Serf: `client_test.go`, `TestClient_NaN_Defense`. In Serf, every update resets again while the bad sample is in
-    /// the window.
+    /// Serf: `client_test.go`, `TestClient_NaN_Defense`. In Serf, every update resets again while
+    /// the bad sample is in the window.
     #[test]
     fn a_poisoned_coordinate_is_reset_only_once() {
         for poison in [f64::NAN, f64::INFINITY, 1.0e300] {

@@ -1,4 +1,5 @@
-//! The snapshot format: read as Serf reads it and written so that Serf can read it, whether complete or truncated.
+//! The snapshot format: read as Serf reads it and written so that Serf can read it, whether
+//! complete or truncated.
 #![allow(
     clippy::unwrap_used,
     reason = "tests should panic on unexpected results"
@@ -196,9 +197,20 @@ fn serf_reads_what_is_written_and_so_do_we() {
     let text = String::from_utf8(file.clone()).unwrap();
     assert_eq!(
         text,
-        "alive: own 10.0.0.1:7946\nalive: b c 10.0.0.2:7946\nclock: 1\nquery-clock: 1\n# incarnation: 2\n\
-         alive: d 10.0.0.3:7946\nnot-alive: b c\n# failed: b c 10.0.0.2:7946\nclock: 2\nevent-clock: 7\n\
-         alive: e 10.0.0.4:7946\nnot-alive: d\nalive: e 10.0.0.5:7946\n# failed: f 10.0.0.6:7946\n"
+        "alive: own 10.0.0.1:7946\n\
+         alive: b c 10.0.0.2:7946\n\
+         clock: 1\n\
+         query-clock: 1\n\
+         # incarnation: 2\n\
+         alive: d 10.0.0.3:7946\n\
+         not-alive: b c\n\
+         # failed: b c 10.0.0.2:7946\n\
+         clock: 2\n\
+         event-clock: 7\n\
+         alive: e 10.0.0.4:7946\n\
+         not-alive: d\n\
+         alive: e 10.0.0.5:7946\n\
+         # failed: f 10.0.0.6:7946\n"
     );
     assert_eq!(
         replay(&file, false).skipped_count,
@@ -587,7 +599,8 @@ fn after_a_run_under_serf_all_events_up_to_the_clock_count_as_seen() {
     assert_eq!(restored.seen, [seen(11, "d")]);
 }
 
-/// Events that reach a leaving node are delivered, so a node that rejoins must remember each of them.
+/// Events that reach a leaving node are delivered, so a node that rejoins must remember each of
+/// them.
 #[test]
 fn events_that_are_delivered_during_a_leave_are_remembered_for_a_rejoin() {
     let mut log = SnapshotLog::replay(b"", true).log;
@@ -675,7 +688,8 @@ fn a_thousand_events_are_listed_individually_and_older_ones_by_a_cutoff() {
     assert_eq!(log_of(&text).restored(""), restored);
 }
 
-/// One Lamport time has more events than can be listed individually, and some are already in the file.
+/// One Lamport time has more events than can be listed individually, and some are already in the
+/// file.
 #[test]
 fn an_evicted_lamport_time_is_declined_entirely() {
     let mut log = log_of(b"");

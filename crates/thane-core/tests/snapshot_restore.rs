@@ -56,7 +56,8 @@ fn fire(net: &mut Net, at: usize, name: &str) {
     net.pump();
 }
 
-/// SF-692: a restarted node receives the events that it missed, not every event that the cluster remembers.
+/// SF-692: a restarted node receives the events that it missed, not every event that the cluster
+/// remembers.
 #[test]
 fn sf_692_a_restarted_node_takes_what_it_missed_and_nothing_twice() {
     let mut net = Net::joined(3);
@@ -79,8 +80,8 @@ fn sf_692_a_restarted_node_takes_what_it_missed_and_nothing_twice() {
     assert_eq!(net.nodes[2].node.marks().event, 2);
 }
 
-/// SF-465: a startup join that declines history may come before or after the rejoin. Missed events do not count as
-/// history.
+/// SF-465: a startup join that declines history may come before or after the rejoin. Missed events
+/// do not count as history.
 #[test]
 fn sf_465_a_join_at_the_start_does_not_decline_what_was_missed() {
     let mut net = Net::joined(3);
@@ -162,8 +163,8 @@ fn the_past_of_another_cluster_is_declined_also_after_a_restart() {
     );
 }
 
-/// SF-448: events in a burst arrive in any order, and two may share a Lamport time. A node that stops after the later
-/// event may not have seen the earlier event.
+/// SF-448: events in a burst arrive in any order, and two may share a Lamport time. A node that
+/// stops after the later event may not have seen the earlier event.
 #[test]
 fn sf_448_events_that_overtook_others_do_not_hide_them_after_a_restart() {
     let mut net = Net::joined(3);
@@ -210,8 +211,9 @@ fn sf_465_a_peer_that_speaks_first_brings_nothing_twice() {
     assert_eq!(user_events(&net, 2), ["missed"]);
 }
 
-/// SF-465: each join specifies whether old events are wanted. A node that returns to its own cluster receives the
-/// events that it missed, however its rejoin and a join without replay interleave.
+/// SF-465: each join specifies whether old events are wanted. A node that returns to its own
+/// cluster receives the events that it missed, however its rejoin and a join without replay
+/// interleave.
 #[test]
 fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
     for join_first in [false, true] {
@@ -238,7 +240,8 @@ fn sf_465_a_join_without_replay_does_not_cost_what_a_restarted_node_missed() {
     }
 }
 
-/// SF-465: while a join without replay is in progress, history is also declined from a peer that connects first.
+/// SF-465: while a join without replay is in progress, history is also declined from a peer that
+/// connects first.
 #[test]
 fn sf_465_history_from_any_peer_is_declined_during_the_join() {
     let mut net = Net::joined_with([lan(0), lan(1)]);
@@ -261,7 +264,8 @@ fn sf_465_history_from_any_peer_is_declined_during_the_join() {
     assert_eq!(user_events(&net, 2), ["news"]);
 }
 
-/// Members that rejoin their seeds periodically, as a precaution, do not lose events that are in flight.
+/// Members that rejoin their seeds periodically, as a precaution, do not lose events that are in
+/// flight.
 #[test]
 fn a_join_within_the_same_cluster_declines_nothing() {
     let mut net = Net::joined(3);
@@ -336,7 +340,8 @@ fn queries_that_were_taken_are_not_taken_again() {
     );
 }
 
-/// ML-311: a restarted node is accepted immediately, although its peers consider it dead at its last incarnation.
+/// ML-311: a restarted node is accepted immediately, although its peers consider it dead at its
+/// last incarnation.
 #[test]
 fn ml_311_a_restarted_node_continues_above_its_last_incarnation() {
     let mut net = Net::joined(2);
@@ -526,7 +531,8 @@ fn the_new_owner_of_a_lost_members_address_is_left_alone() {
     );
 }
 
-/// Machines come and go within a cluster. A member that reuses a lost member's address is not contacted about it.
+/// Machines come and go within a cluster. A member that reuses a lost member's address is not
+/// contacted about it.
 #[test]
 fn a_lost_member_whose_address_has_gone_to_another_is_no_longer_looked_for() {
     let mut net = Net::joined_with((0..2).map(forgetful));
@@ -545,7 +551,8 @@ fn a_lost_member_whose_address_has_gone_to_another_is_no_longer_looked_for() {
     assert_eq!(net.nodes[0].node.stats().members, 2);
 }
 
-/// A node that has lost more members than it can remember forgets the oldest, and contacts the rest in turn.
+/// A node that has lost more members than it can remember forgets the oldest, and contacts the rest
+/// in turn.
 #[test]
 fn the_memory_for_lost_members_is_bounded() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -676,8 +683,8 @@ fn an_exchange_with_ourselves_ends_no_search() {
     assert!(!bench.dials.is_empty(), "the node keeps looking");
 }
 
-/// A snapshot that is rewritten while the node searches for its cluster still lists the members that it is searching
-/// for.
+/// A snapshot that is rewritten while the node searches for its cluster still lists the members
+/// that it is searching for.
 #[test]
 fn members_that_are_looked_for_are_written_down_until_they_are_found() {
     let mut bench = Bench::new(lan(0));
@@ -740,8 +747,8 @@ fn a_peer_of_ours_is_known_by_either_form_of_an_address() {
     }
 }
 
-/// A join may hang on a dead address while the cluster keeps running. A node that a known member introduces meanwhile
-/// belongs to this cluster, even if its own list contains no known member.
+/// A join may hang on a dead address while the cluster keeps running. A node that a known member
+/// introduces meanwhile belongs to this cluster, even if its own list contains no known member.
 #[test]
 fn sf_465_events_from_a_member_introduced_during_a_join_are_not_history() {
     for by_a_member in [true, false] {

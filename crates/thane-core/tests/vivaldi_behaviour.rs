@@ -176,8 +176,8 @@ fn coordinates_that_no_working_member_has_are_refused() {
         .unwrap();
 }
 
-/// A false coordinate within the bounds: 30 s away in every dimension. It displaces a Serf node in proportion to the
-/// lie.
+/// A false coordinate within the bounds: 30 s away in every dimension. It displaces a Serf node in
+/// proportion to the lie.
 #[test]
 fn one_update_moves_by_no_more_than_an_honest_one_could() {
     let mut client = client(8);
@@ -196,7 +196,8 @@ fn one_update_moves_by_no_more_than_an_honest_one_could() {
 }
 
 proptest! {
-    /// No sequence of peer coordinates causes a panic, or moves this node to a coordinate that other members reject.
+    /// No sequence of peer coordinates causes a panic, or moves this node to a coordinate that
+    /// other members reject.
     #[test]
     fn no_peer_can_make_our_coordinate_unusable(
         observations in proptest::collection::vec(

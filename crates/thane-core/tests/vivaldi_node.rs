@@ -1,4 +1,5 @@
-//! Coordinates in a node: what its acks carry, what it learns from its peers' acks, and what it forgets.
+//! Coordinates in a node: what its acks carry, what it learns from its peers' acks, and what it
+//! forgets.
 
 #![allow(
     clippy::unwrap_used,

@@ -163,8 +163,9 @@ fn distances_both_ways() {
     );
 }
 
-/// Serf accepts a coordinate with a negative height, a huge adjustment or an invalid error, which displaces it far. The
-/// results match Serf's up to the first such input. Thane rejects each of them without moving.
+/// Serf accepts a coordinate with a negative height, a huge adjustment or an invalid error, which
+/// displaces it far. The results match Serf's up to the first such input. Thane rejects each of
+/// them without moving.
 #[test]
 fn boundary_inputs_as_serf_until_it_would_be_thrown_away() {
     let recorded: Value =
@@ -403,8 +404,8 @@ fn two_halves_with_a_gap_between() {
     );
 }
 
-/// Serf: `performance_test.go`, `TestPerformance_Split`. Its random draws were not recorded, so the outcome differs
-/// from the recording. With other draws, Serf's code ends up within these limits.
+/// Serf: `performance_test.go`, `TestPerformance_Split`. Its random draws were not recorded, so the
+/// outcome differs from the recording. With other draws, Serf's code ends up within these limits.
 #[test]
 fn two_halves_for_as_long_as_serf_runs_them() {
     let mut recorded: Value =

@@ -1,12 +1,12 @@
 //! `thane agent`: the process that hosts a node. (Serf: `cmd/serf/command/agent`.)
 //!
-//! [`run`] reads the flags, starts the node and the RPC server, and waits for a reason to exit: a signal, a leave
-//! requested over RPC, a lost name conflict, or a failure to join. All messages go to standard output, as in Serf's
-//! agent.
+//! [`run`] reads the flags, starts the node and the RPC server, and waits for a reason to exit: a
+//! signal, a leave requested over RPC, a lost name conflict, or a failure to join. All messages go
+//! to standard output, as in Serf's agent.
 //!
-//! The node runs on a dedicated thread, so that nothing here delays gossip. RPC, events, handlers and metrics share the
-//! main thread. Other threads do the blocking work: file I/O, name resolution and writes to standard output
-//! ([`crate::logging::Console`]).
+//! The node runs on a dedicated thread, so that nothing here delays gossip. RPC, events, handlers
+//! and metrics share the main thread. Other threads do the blocking work: file I/O, name resolution
+//! and writes to standard output ([`crate::logging::Console`]).
 
 mod access;
 mod address;
@@ -56,7 +56,8 @@ use crate::logging::Console;
 /// Maximum time to wait for standard output to drain on exit.
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
-/// Maximum number of threads that write files such as the keyring and the tags. Name lookups use separate threads.
+/// Maximum number of threads that write files such as the keyring and the tags. Name lookups use
+/// separate threads.
 const FILE_THREADS_MAX: usize = 4;
 
 /// Width of the `==> ` or the indentation that the console puts before each line.
@@ -107,7 +108,8 @@ fn run_on(console: &Console, arguments: &[String]) -> Exit {
         .build();
     match runtime {
         Ok(runtime) => {
-            // Unboxed, the future would be copied several times into stack frames that last as long as the process.
+            // Unboxed, the future would be copied several times into stack frames that last as long
+            // as the process.
             let exit = runtime.block_on(Box::pin(supervise::run(console, &parsed)));
             // A hung disk must not delay the exit.
             runtime.shutdown_background();

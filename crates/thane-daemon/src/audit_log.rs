@@ -1,6 +1,7 @@
 //! The audit log: one line of JSON for each refusal, change and anonymous request.
 //!
-//! Requests only add lines to a bounded queue. A dedicated thread writes them, so a slow disk drops lines instead of delaying clients.
+//! Requests only add lines to a bounded queue. A dedicated thread writes them, so a slow disk drops
+//! lines instead of delaying clients.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -16,7 +17,8 @@ use crate::drop_counters::{AUDIT_LINES, NoticeLimit};
 
 /// Maximum number of lines that wait for the disk.
 const QUEUE_MAX: usize = 8192;
-/// Maximum number of characters of a resource's name. A refused client can send a name of any length.
+/// Maximum number of characters of a resource's name. A refused client can send a name of any
+/// length.
 const RESOURCE_CHARS_MAX: usize = 1024;
 
 /// An open audit log. Its thread ends once this is dropped and the queue is written.

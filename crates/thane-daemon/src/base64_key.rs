@@ -1,4 +1,5 @@
-//! Decoding of base64 keys as given to `-encrypt`. Errors use Go's messages, which Serf users are used to.
+//! Decoding of base64 keys as given to `-encrypt`. Errors use Go's messages, which Serf users are
+//! used to.
 
 use anyhow::anyhow;
 
@@ -23,7 +24,8 @@ pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
         .map_err(|_fault| anyhow!("illegal base64 data at input byte {}", fault_position(text)))
 }
 
-/// Returns the offset at which Go's decoder fails: the first invalid byte, or the start of an incomplete group.
+/// Returns the offset at which Go's decoder fails: the first invalid byte, or the start of an
+/// incomplete group.
 fn fault_position(text: &str) -> usize {
     let mut group = 0;
     let mut group_start = 0;

@@ -36,13 +36,15 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Makes room for one more connection, closing the oldest silent one if necessary. Returns whether there is room.
+    /// Makes room for one more connection, closing the oldest silent one if necessary. Returns
+    /// whether there is room.
     pub(crate) fn make_room(&mut self) -> bool {
         self.taken.retain(|(task, _activity)| !task.is_finished());
         self.taken.len() < self.most || self.close(|activity| !activity.is_set())
     }
 
-    /// Like [`make_room`](Self::make_room), but closes the oldest connection if all have sent a request.
+    /// Like [`make_room`](Self::make_room), but closes the oldest connection if all have sent a
+    /// request.
     pub(crate) fn make_room_at_any_price(&mut self) {
         _ = self.make_room() || self.close(|_activity| true);
     }

@@ -1,5 +1,6 @@
-//! Counters of what this process has dropped because a receiver was too slow, for `thane doctor`. They are global
-//! because a process has only one agent, and the code paths that drop share no other state.
+//! Counters of what this process has dropped because a receiver was too slow, for `thane doctor`.
+//! They are global because a process has only one agent, and the code paths that drop share no
+//! other state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,7 +1,7 @@
 //! Cluster events, as the agent represents them.
 //!
-//! [`deliver_events`] receives the library's events, logs them, and passes them to the [`Hub`], which distributes them
-//! to subscribers.
+//! [`deliver_events`] receives the library's events, logs them, and passes them to the [`Hub`],
+//! which distributes them to subscribers.
 
 mod delivery;
 pub(crate) mod event;

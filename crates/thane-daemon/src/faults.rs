@@ -1,5 +1,5 @@
-//! This agent's current failures, for `thane doctor`: files that it cannot write, and handler scripts that fail. They
-//! are global because the code paths that detect them share no other state.
+//! This agent's current failures, for `thane doctor`: files that it cannot write, and handler
+//! scripts that fail. They are global because the code paths that detect them share no other state.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,8 +13,8 @@ const SCRIPTS_MAX: usize = 32;
 static FILES: Mutex<BTreeMap<&'static str, String>> = Mutex::new(BTreeMap::new());
 static SCRIPTS: Mutex<BTreeMap<Arc<str>, ScriptFault>> = Mutex::new(BTreeMap::new());
 
-/// The library's events about files: the event kind, the file, and whether the file is writable. The file names are keys
-/// in the response to `diagnose`, so their spelling must not change.
+/// The library's events about files: the event kind, the file, and whether the file is writable.
+/// The file names are keys in the response to `diagnose`, so their spelling must not change.
 const OF_FILES: [(&str, &str, bool); 6] = [
     ("keyring_file_error", "key ring", false),
     ("keyring_file_recovered", "key ring", true),

@@ -1,18 +1,21 @@
-//! Event handlers: shell commands that run when events happen. (Serf: `event_handler.go` and `invoke.go`.)
+//! Event handlers: shell commands that run when events happen. (Serf: `event_handler.go` and
+//! `invoke.go`.)
 //!
-//! Scripts run in lanes. A lane handles one event at a time, running its scripts sequentially in configuration order.
-//! All handlers for membership events share one lane, as in Serf: if one script handles joins, another handles leaves,
-//! and both write the same file, the file reflects the last event.
+//! Scripts run in lanes. A lane handles one event at a time, running its scripts sequentially in
+//! configuration order. All handlers for membership events share one lane, as in Serf: if one
+//! script handles joins, another handles leaves, and both write the same file, the file reflects
+//! the last event.
 //!
-//! Differs from Serf, where all scripts share one lane and block the delivery of other events. Here each handler that
-//! takes only user events or queries gets a separate lane, and so does each handler with `own-lane` among its filters.
-//! RPC streams do not wait for scripts.
+//! Differs from Serf, where all scripts share one lane and block the delivery of other events. Here
+//! each handler that takes only user events or queries gets a separate lane, and so does each
+//! handler with `own-lane` among its filters. RPC streams do not wait for scripts.
 //!
-//! Handlers with `immediate` among their filters get each event before it is coalesced. Those for membership events share a
-//! second lane.
+//! Handlers with `immediate` among their filters get each event before it is coalesced. Those for
+//! membership events share a second lane.
 //!
-//! A hung script blocks its lane, whose queue is bounded, and is logged once a minute. `event_handler_timeout` kills
-//! it. Without that key, scripts can run indefinitely and outlive the agent, as in Serf.
+//! A hung script blocks its lane, whose queue is bounded, and is logged once a minute.
+//! `event_handler_timeout` kills it. Without that key, scripts can run indefinitely and outlive the
+//! agent, as in Serf.
 
 mod children;
 mod group;
@@ -56,9 +59,9 @@ pub(crate) struct HandlerSpec {
 /// The error for a handler with an invalid filter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "Invalid event script: Event '{filter}' invoking '{script}'; valid events are {}; add {OWN_LANE} to run the script \
-     without waiting for other scripts, {IMMEDIATE} to run it without batching events, or {RAW_INPUT} to pass it \
-     payloads without a trailing newline",
+    "Invalid event script: Event '{filter}' invoking '{script}'; valid events are {}; add \
+     {OWN_LANE} to run the script without waiting for other scripts, {IMMEDIATE} to run it without \
+     batching events, or {RAW_INPUT} to pass it payloads without a trailing newline",
     EventFilter::SYNTAX
 )]
 pub(crate) struct InvalidHandler {
@@ -67,8 +70,8 @@ pub(crate) struct InvalidHandler {
 }
 
 impl HandlerSpec {
-    /// Parses a handler. The first `=` ends the filters. Without one, the whole text is a script that runs for every
-    /// event.
+    /// Parses a handler. The first `=` ends the filters. Without one, the whole text is a script
+    /// that runs for every event.
     ///
     /// # Errors
     /// The first invalid filter.
@@ -147,15 +150,17 @@ impl HandlerSpec {
 #[derive(Debug, Clone)]
 pub(crate) struct Handlers {
     lanes: Arc<[Lane]>,
-    /// The active lanes: the current ones, and any from earlier configurations that have not finished.
+    /// The active lanes: the current ones, and any from earlier configurations that have not
+    /// finished.
     marks: Vec<Mark>,
     /// Maximum run time of a script.
     limit: Arc<watch::Sender<Option<Duration>>>,
 }
 
 impl Handlers {
-    /// Starts the lanes. A script that runs longer than `limit` is killed. The tasks finish once this value and all its
-    /// clones are dropped and the lanes are empty. A script with a limit gets SIGTERM when its task is dropped.
+    /// Starts the lanes. A script that runs longer than `limit` is killed. The tasks finish once
+    /// this value and all its clones are dropped and the lanes are empty. A script with a limit
+    /// gets SIGTERM when its task is dropped.
     pub(crate) fn start(
         specs: &[HandlerSpec],
         limit: Option<Duration>,
@@ -170,8 +175,8 @@ impl Handlers {
         none.replace(specs, limit, agent, tasks)
     }
 
-    /// Starts the lanes for a new configuration. Events queued in the current lanes run first wherever the order would
-    /// be observable. The new limit applies to old and new lanes.
+    /// Starts the lanes for a new configuration. Events queued in the current lanes run first
+    /// wherever the order would be observable. The new limit applies to old and new lanes.
     pub(crate) fn replace(
         &self,
         specs: &[HandlerSpec],

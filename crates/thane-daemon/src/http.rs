@@ -1,8 +1,9 @@
-//! The agent's full RPC functionality over HTTP, under `/v1/thane/`. It serves shells, browsers, and languages without an
-//! RPC client. See `docs/reference/http-api.md`.
+//! The agent's full RPC functionality over HTTP, under `/v1/thane/`. It serves shells, browsers,
+//! and languages without an RPC client. See `docs/reference/http-api.md`.
 //!
-//! [`routes`] goes into the server of the crate `thane-http`, whose guard authenticates the client. Each handler translates its
-//! request into an operation of the [API layer](crate::operations), and the result into that operation's JSON form.
+//! [`routes`] goes into the server of the crate `thane-http`, whose guard authenticates the client.
+//! Each handler translates its request into an operation of the [API layer](crate::operations), and
+//! the result into that operation's JSON form.
 
 mod backup;
 mod cells;
@@ -50,9 +51,9 @@ use crate::operations::{Backend, Caller};
 /// Maximum number of streams across all clients.
 const STREAMS_MAX: usize = 1024;
 
-/// The permissions that the agent's own routes require. The web UI's data is computed once for all viewers, so a single
-/// rule covers all of it. Readiness probes have no token. Every other route calls operations,
-/// which declare their own permissions.
+/// The permissions that the agent's own routes require. The web UI's data is computed once for all
+/// viewers, so a single rule covers all of it. Readiness probes have no token. Every other route
+/// calls operations, which declare their own permissions.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     (
         "GET",

@@ -10,7 +10,8 @@ pub fn addresses() -> io::Result<Vec<if_addrs::Interface>> {
     if_addrs::get_if_addrs()
 }
 
-/// Returns the device name of an interface. The system lists an address under its label instead, such as `eth0:1`.
+/// Returns the device name of an interface. The system lists an address under its label instead,
+/// such as `eth0:1`.
 pub fn device(name: &str) -> &str {
     name.split(':').next().unwrap_or_default()
 }
@@ -29,7 +30,8 @@ pub fn exists(name: &str) -> bool {
     asked.is_ok()
 }
 
-/// Whether an interface with this name exists. Interfaces without an address are not detected on this platform.
+/// Whether an interface with this name exists. Interfaces without an address are not detected on
+/// this platform.
 #[cfg(not(target_os = "linux"))]
 pub fn exists(name: &str) -> bool {
     addresses().is_ok_and(|all| all.iter().any(|address| is_on(&address.name, name)))

@@ -1,4 +1,5 @@
-//! The running agent: its process, the operations that it offers, and the servers that translate requests into them.
+//! The running agent: its process, the operations that it offers, and the servers that translate
+//! requests into them.
 //!
 //! This crate is internal to the `thane` binary, and has no stable interface.
 

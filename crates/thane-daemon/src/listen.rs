@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use tokio::net::TcpListener;
 
-/// Listens on a host and port. An empty host means all of this machine's addresses. If the host has several addresses,
-/// IPv4 is preferred, as in Go.
+/// Listens on a host and port. An empty host means all of this machine's addresses. If the host has
+/// several addresses, IPv4 is preferred, as in Go.
 ///
 /// # Errors
 /// If the host cannot be resolved, or the operating system reports an error.

@@ -1,11 +1,13 @@
 //! The agent's log, which turns `tracing` events into Serf's log lines.
 //!
-//! Every line, whatever its level, goes into a ring of the last [`RING_LINES`] lines. It also goes to monitoring
-//! clients and to standard output if it passes their respective levels. Until the agent is up, lines for standard
-//! output are held back so that they follow the banner; [`Log::open_gate`] releases them.
+//! Every line, whatever its level, goes into a ring of the last [`RING_LINES`] lines. It also goes
+//! to monitoring clients and to standard output if it passes their respective levels. Until the
+//! agent is up, lines for standard output are held back so that they follow the banner;
+//! [`Log::open_gate`] releases them.
 //!
-//! A line has the form `2006/01/02 15:04:05 [LEVEL] component: text`, in local time. The component is the target of the
-//! `tracing` event (`agent`, `agent.ipc`), without the library's prefix (`thane::serf` becomes `serf`).
+//! A line has the form `2006/01/02 15:04:05 [LEVEL] component: text`, in local time. The component
+//! is the target of the `tracing` event (`agent`, `agent.ipc`), without the library's prefix
+//! (`thane::serf` becomes `serf`).
 
 mod console;
 mod layer;
@@ -24,12 +26,12 @@ use thane::sync::lock;
 use thane_term::format::{for_terminal, one_line};
 use thane_term::local_time;
 
-/// The number of lines kept for new monitoring clients, which is also the maximum held back at startup. (Serf:
-/// `agent.go`, 512.)
+/// The number of lines kept for new monitoring clients, which is also the maximum held back at
+/// startup. (Serf: `agent.go`, 512.)
 pub(crate) const RING_LINES: usize = 512;
 
-/// Maximum length of a line in bytes. Longer lines are truncated with `...`. Only script output and large payloads come
-/// close.
+/// Maximum length of a line in bytes. Longer lines are truncated with `...`. Only script output and
+/// large payloads come close.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
 /// The severity of a line, in ascending order. (Serf: `log_levels.go`.)
@@ -95,7 +97,8 @@ impl From<tracing::Level> for LogLevel {
     }
 }
 
-/// Receives the lines for one monitoring client. It is called with the log locked, so it must not log.
+/// Receives the lines for one monitoring client. It is called with the log locked, so it must not
+/// log.
 pub(crate) trait LogSink: Send + Sync {
     /// Whether the client has gone, in which case the sink is removed.
     fn is_gone(&self) -> bool;
@@ -178,7 +181,8 @@ impl Log {
         }
     }
 
-    /// Also sends lines at the agent's level and above to syslog. Only the first call has any effect.
+    /// Also sends lines at the agent's level and above to syslog. Only the first call has any
+    /// effect.
     pub(crate) fn also_to(&self, syslog: SyslogSink) {
         // Later calls are ignored.
         _ = self.shared.syslog.set(syslog);
@@ -232,7 +236,8 @@ impl Log {
             text: format_line(&now, level, component, text).into(),
         };
         let due = self.publish(&line);
-        // Log the notices after the lock is released. Any notices that they trigger in turn are discarded.
+        // Log the notices after the lock is released. Any notices that they trigger in turn are
+        // discarded.
         for notice in due {
             let line = Line {
                 level: LogLevel::Warn,
@@ -277,10 +282,12 @@ impl Log {
         due
     }
 
-    /// Sends `sink` the buffered lines at `level` and above, and then each new line until the sink is closed.
+    /// Sends `sink` the buffered lines at `level` and above, and then each new line until the sink
+    /// is closed.
     pub(crate) fn monitor(&self, level: LogLevel, sink: Arc<dyn LogSink>) {
         let mut state = lock(&self.shared.state);
-        // Remove closed sinks here too: publishing only does so for a line at their level, which may never come.
+        // Remove closed sinks here too: publishing only does so for a line at their level, which
+        // may never come.
         state.monitors.retain(|(_level, sink)| !sink.is_gone());
         for line in state.ring.iter().filter(|line| line.level >= level) {
             sink.take(&line.text);
@@ -289,7 +296,8 @@ impl Log {
     }
 }
 
-/// Names, tags and errors come from other members, so escape anything that could forge a log entry, move the cursor or hide text.
+/// Names, tags and errors come from other members, so escape anything that could forge a log entry,
+/// move the cursor or hide text.
 fn format_line(now: &jiff::Zoned, level: LogLevel, component: &str, text: &str) -> String {
     let time = now.strftime("%Y/%m/%d %H:%M:%S");
     let text = text.trim_end_matches('\n');

@@ -1,16 +1,17 @@
 //! Discovery of other agents by multicast DNS, compatible with Serf's `-discover`.
 //!
-//! Every agent responds to queries for the service `_serf_CLUSTER._tcp.local.` with its own address. It sends such a
-//! query at startup and once a minute, and joins the agents that respond. (Serf: `mdns.go`; its packets come from
-//! hashicorp/mdns.)
+//! Every agent responds to queries for the service `_serf_CLUSTER._tcp.local.` with its own
+//! address. It sends such a query at startup and once a minute, and joins the agents that respond.
+//! (Serf: `mdns.go`; its packets come from hashicorp/mdns.)
 //!
-//! Differs from Serf, in ways that a Serf agent on the same network does not notice. Names may contain spaces,
-//! backslashes and the like, since labels are compared as bytes. A failed join is retried with backoff. The agent does
-//! not join itself. It uses every interface, including those that come up later, rather than only the one with the
-//! default route. It ignores addresses from other machines that are only meaningful on the sender's machine.
+//! Differs from Serf, in ways that a Serf agent on the same network does not notice. Names may
+//! contain spaces, backslashes and the like, since labels are compared as bytes. A failed join is
+//! retried with backoff. The agent does not join itself. It uses every interface, including those
+//! that come up later, rather than only the one with the default route. It ignores addresses from
+//! other machines that are only meaningful on the sender's machine.
 //!
-//! Everything that an untrusted peer can grow is bounded: the packet size, the entries in one round, the remembered
-//! addresses, and the addresses joined in one batch.
+//! Everything that an untrusted peer can grow is bounded: the packet size, the entries in one
+//! round, the remembered addresses, and the addresses joined in one batch.
 
 mod candidates;
 mod collect;
@@ -61,11 +62,14 @@ pub(crate) struct MdnsConfig {
     pub(crate) host: String,
     /// The node's advertised address, which other agents join.
     pub(crate) advertise: SocketAddr,
-    /// The only interface to use. By default, all that are up are used, except loopback unless there is no other.
+    /// The only interface to use. By default, all that are up are used, except loopback unless
+    /// there is no other.
     pub(crate) interface: Option<String>,
-    /// Whether to skip sending queries over IPv4. As in Serf, queries received over IPv4 still get a response.
+    /// Whether to skip sending queries over IPv4. As in Serf, queries received over IPv4 still get
+    /// a response.
     pub(crate) disable_ipv4: bool,
-    /// Whether to skip sending queries over IPv6. As in Serf, queries received over IPv6 still get a response.
+    /// Whether to skip sending queries over IPv6. As in Serf, queries received over IPv6 still get
+    /// a response.
     pub(crate) disable_ipv6: bool,
 }
 
@@ -85,7 +89,8 @@ pub(crate) enum MdnsError {
     Interface(String),
     /// Both IPv4 and IPv6 are disabled.
     #[error(
-        "mDNS is disabled for both IPv4 and IPv6; enable one of them, or remove the discover setting"
+        "mDNS is disabled for both IPv4 and IPv6; enable one of them, or remove the discover \
+         setting"
     )]
     NothingToAsk,
     /// The network interfaces cannot be listed.
@@ -116,11 +121,11 @@ struct Pace {
     look_interval: Duration,
 }
 
-/// Starts sending and responding to queries. `join` receives addresses with ports, and returns how many of them it
-/// joined, or an error. Must be called within a tokio runtime.
+/// Starts sending and responding to queries. `join` receives addresses with ports, and returns how
+/// many of them it joined, or an error. Must be called within a tokio runtime.
 ///
-/// A node or host name that is not valid in DNS only causes a log message: the node can find others, but cannot be
-/// found.
+/// A node or host name that is not valid in DNS only causes a log message: the node can find
+/// others, but cannot be found.
 ///
 /// # Errors
 /// If discovery cannot work: see [`MdnsError`].

@@ -1,18 +1,22 @@
 //! Metrics and their sinks.
 //!
-//! Names and formats match Serf's telemetry, so that existing dashboards work: statsd over UDP, statsite over TCP, and
-//! the last minute in memory, which SIGUSR1 prints on standard error. Thane also serves Prometheus metrics at
-//! `/metrics` on a separate address. (Serf: `command/agent/command.go`, `setupAgent`, and armon/go-metrics.)
+//! Names and formats match Serf's telemetry, so that existing dashboards work: statsd over UDP,
+//! statsite over TCP, and the last minute in memory, which SIGUSR1 prints on standard error. Thane
+//! also serves Prometheus metrics at `/metrics` on a separate address. (Serf:
+//! `command/agent/command.go`, `setupAgent`, and armon/go-metrics.)
 //!
-//! The library keeps counters but never pushes them. [`Metrics::watch`] reads them once a second and forwards the
-//! differences, so a sink receives one sum per second rather than one update per packet. Durations and sizes are
-//! forwarded individually, because their sum says little. The agent's own events are forwarded immediately.
+//! The library keeps counters but never pushes them. [`Metrics::watch`] reads them once a second
+//! and forwards the differences, so a sink receives one sum per second rather than one update per
+//! packet. Durations and sizes are forwarded individually, because their sum says little. The
+//! agent's own events are forwarded immediately.
 //!
-//! The state of Raft, the replicas and the health checks, and the counts of HTTP and DNS requests, are only served to
-//! Prometheus. [`Metrics::scrape`] reads them on demand, so they cost nothing between scrapes.
+//! The state of Raft, the replicas and the health checks, and the counts of HTTP and DNS requests,
+//! are only served to Prometheus. [`Metrics::scrape`] reads them on demand, so they cost nothing
+//! between scrapes.
 //!
-//! A sink cannot slow down or block the agent. Each has a queue of [`QUEUE_MAX`] metrics, and overflow is dropped and
-//! counted. The number of distinct names that others choose, such as for user events and queries, is capped.
+//! A sink cannot slow down or block the agent. Each has a queue of [`QUEUE_MAX`] metrics, and
+//! overflow is dropped and counted. The number of distinct names that others choose, such as for
+//! user events and queries, is capped.
 
 mod http;
 mod identity;
@@ -75,7 +79,8 @@ pub(crate) struct MetricsConfig {
     pub(crate) statsd_addr: Option<String>,
     /// `statsite_addr`: `host:port`, over TCP.
     pub(crate) statsite_addr: Option<String>,
-    /// `metrics_addr`: the `host:port` on which to serve Prometheus metrics. An empty host means all addresses.
+    /// `metrics_addr`: the `host:port` on which to serve Prometheus metrics. An empty host means
+    /// all addresses.
     pub(crate) metrics_addr: Option<String>,
 }
 
@@ -134,13 +139,15 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// Starts the sinks, the Prometheus listener and the SIGUSR1 dump, which run until `tasks` is dropped. Before this
-    /// is called, SIGUSR1 terminates the process. Must be called within a tokio runtime.
+    /// Starts the sinks, the Prometheus listener and the SIGUSR1 dump, which run until `tasks` is
+    /// dropped. Before this is called, SIGUSR1 terminates the process. Must be called within a
+    /// tokio runtime.
     ///
     /// An unreachable sink is not an error, and is retried every few seconds.
     ///
     /// # Errors
-    /// A message for display, if listening on `metrics_addr` or installing the signal handler fails.
+    /// A message for display, if listening on `metrics_addr` or installing the signal handler
+    /// fails.
     pub(crate) async fn start(
         config: &MetricsConfig,
         tasks: &mut JoinSet<()>,
@@ -220,7 +227,8 @@ impl Metrics {
         let metrics = self.clone();
         let node = node.clone();
         let agent = Handle::current();
-        // Running next to the node saves an idle agent a third of its wakeups. Sinks must share the thread, or they overflow.
+        // Running next to the node saves an idle agent a third of its wakeups. Sinks must share the
+        // thread, or they overflow.
         let runtime = if self.shared.sinks.is_empty() {
             node.runtime()
         } else {
@@ -376,8 +384,8 @@ impl Metrics {
         }
     }
 
-    /// Writes the dump from a separate thread, since standard error may be an unread pipe. Only one dump runs at a
-    /// time.
+    /// Writes the dump from a separate thread, since standard error may be an unread pipe. Only one
+    /// dump runs at a time.
     fn dump_to_stderr(&self) {
         static WRITING: AtomicBool = AtomicBool::new(false);
         if WRITING.swap(true, Ordering::AcqRel) {

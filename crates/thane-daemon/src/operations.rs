@@ -1,11 +1,13 @@
 //! The operations that clients can request from a running agent, independent of the protocol.
 //!
-//! A request is a value that implements [`Operation`]. A front end (the RPC, HTTP, the web UI, another cell) translates
-//! its input into such a value, passes it to [`Caller::call`], and translates the result back. Front ends have no other
-//! access to the node, so the checks in [`gate`] apply everywhere. Failures are [`thane::Error`]s, and front ends act
-//! only on their kind and code.
+//! A request is a value that implements [`Operation`]. A front end (the RPC, HTTP, the web UI,
+//! another cell) translates its input into such a value, passes it to [`Caller::call`], and
+//! translates the result back. Front ends have no other access to the node, so the checks in
+//! [`gate`] apply everywhere. Failures are [`thane::Error`]s, and front ends act only on their kind
+//! and code.
 //!
-//! Each feature has one module with its operations. Their JSON forms are in [`thane_api::documents`].
+//! Each feature has one module with its operations. Their JSON forms are in
+//! [`thane_api::documents`].
 
 pub(crate) mod agent;
 pub(crate) mod backup;
@@ -109,8 +111,8 @@ impl Backend {
     }
 }
 
-/// Converts the error from a non-idempotent write. If the node is stopping, the outcome is in doubt, because it may
-/// already have forwarded the write.
+/// Converts the error from a non-idempotent write. If the node is stopping, the outcome is in
+/// doubt, because it may already have forwarded the write.
 fn doubtful_if_stopped(error: impl Into<Error>) -> Error {
     let error = error.into();
     if error.code() == Some(ErrorCode::Stopped) {

@@ -1,7 +1,9 @@
-//! The web UI, which shows a cluster as one member sees it. See `docs/how-to/web-ui.md` for its manual.
+//! The web UI, which shows a cluster as one member sees it. See `docs/how-to/web-ui.md` for its
+//! manual.
 //!
-//! A [`Source`] provides the data: an [agent](agent::AgentSource) or a simulated member. [`Page`] serves the files and
-//! an event stream. With no viewers, a change costs only an entry in a [`ChangeLog`].
+//! A [`Source`] provides the data: an [agent](agent::AgentSource) or a simulated member. [`Page`]
+//! serves the files and an event stream. With no viewers, a change costs only an entry in a
+//! [`ChangeLog`].
 
 pub(crate) mod agent;
 mod changes;
@@ -151,9 +153,11 @@ impl Page {
         lock(&self.0.places)
     }
 
-    /// Returns the routes for the static files and for the API that they call. Each request must carry its viewer's [`Principal`].
+    /// Returns the routes for the static files and for the API that they call. Each request must
+    /// carry its viewer's [`Principal`].
     ///
-    /// These routes only read. The page makes its changes through the public API, so a proxy that exposes only these routes stays read-only.
+    /// These routes only read. The page makes its changes through the public API, so a proxy that
+    /// exposes only these routes stays read-only.
     pub(crate) fn routes(&self) -> Router {
         Router::new()
             .merge(files::routes())
@@ -168,7 +172,8 @@ impl Page {
     }
 }
 
-/// Responds with a JSON document. It may contain the values of keys, so browsers and proxies must not store it.
+/// Responds with a JSON document. It may contain the values of keys, so browsers and proxies must
+/// not store it.
 fn document(value: &impl serde::Serialize) -> Reply {
     let text = json_line(value)
         .map_err(|error| Error::internal(format!("Cannot encode the response: {error}.")))?;

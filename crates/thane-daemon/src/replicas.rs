@@ -1,6 +1,8 @@
-//! The freshness and size of this agent's replicas, which the metrics, `doctor` and the web UI report.
+//! The freshness and size of this agent's replicas, which the metrics, `doctor` and the web UI
+//! report.
 //!
-//! Reading them never waits for another member, and never starts a replica that the agent does not use.
+//! Reading them never waits for another member, and never starts a replica that the agent does not
+//! use.
 
 use serde::{Deserialize, Serialize};
 use thane::consistent::ConsistentStore;

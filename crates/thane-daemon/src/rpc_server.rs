@@ -1,11 +1,13 @@
-//! The agent's RPC server, which translates between Serf's RPC and the [API layer](crate::operations). (Serf: `ipc.go`.)
+//! The agent's RPC server, which translates between Serf's RPC and the [API
+//! layer](crate::operations). (Serf: `ipc.go`.)
 //!
-//! Each client has a task that handles its requests sequentially, and an [`outbox::Outbox`] that a second future drains
-//! to the socket. Messages are added to the outbox without blocking, so a client cannot delay the agent or other
-//! clients.
+//! Each client has a task that handles its requests sequentially, and an [`outbox::Outbox`] that a
+//! second future drains to the socket. Messages are added to the outbox without blocking, so a
+//! client cannot delay the agent or other clients.
 //!
-//! Everything that a client can grow is bounded: the number of clients, the size of an incomplete request, the streams
-//! per client, its unread responses and records, and the time that it may go without reading.
+//! Everything that a client can grow is bounded: the number of clients, the size of an incomplete
+//! request, the streams per client, its unread responses and records, and the time that it may go
+//! without reading.
 
 mod backup;
 mod cells;
@@ -38,10 +40,11 @@ use crate::listen::listen;
 use crate::operations::Backend;
 use crate::unix_listener::{self, SocketFile};
 
-/// Maximum number of connected clients. A new client evicts the one that has been silent longest. If all clients have
-/// sent a request, the new connection is closed immediately.
+/// Maximum number of connected clients. A new client evicts the one that has been silent longest.
+/// If all clients have sent a request, the new connection is closed immediately.
 const CLIENTS_MAX: usize = 256;
-/// The number of additional clients on this machine, so that remote clients cannot lock out the command line.
+/// The number of additional clients on this machine, so that remote clients cannot lock out the
+/// command line.
 const LOCAL_RESERVE: usize = 16;
 
 /// The delay after `accept` fails, for example because file descriptors have run out.
@@ -64,8 +67,8 @@ impl RpcServer {
     /// Listens on `address`, `HOST:PORT` or `unix:///PATH`; an empty host means all addresses.
     ///
     /// # Errors
-    /// Go's message, which scripts match (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested
-    /// fix.
+    /// Go's message, which scripts match
+    /// (`listen tcp 127.0.0.1:7373: bind: address already in use`), and a suggested fix.
     pub(crate) async fn bind(address: &str) -> anyhow::Result<Self> {
         if let Some(path) = unix_socket::path(address) {
             let (listener, file) = unix_listener::listen(path)?;
@@ -131,7 +134,8 @@ impl RpcServer {
                     }
                     let activity = Activity::default();
                     let serving = serve(stream, peer, Arc::clone(&shared), activity.clone());
-                    // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
+                    // Large tasks fragment glibc's heap. See "Memory" in the documentation of
+                    // `thane_order`.
                     slots.take(clients.spawn(Box::pin(serving)), activity);
                 }
                 Err(reason) => {
@@ -142,7 +146,8 @@ impl RpcServer {
                 }
             }
         }
-        // New clients are refused from now on, and connected clients are served until the node has stopped.
+        // New clients are refused from now on, and connected clients are served until the node has
+        // stopped.
         drop(self);
         match maintenance.await {}
     }
@@ -281,11 +286,17 @@ mod tests {
         let taken = RpcServer::bind("127.0.0.1:0").await.unwrap();
         let address = taken.local_addr().unwrap();
         for (text, message) in [
-            (address.to_string(), format!("listen tcp {address}: bind: address already in use; is another agent running? choose another \
-                     address with -rpc-addr")),
+            (
+                address.to_string(),
+                format!(
+                    "listen tcp {address}: bind: address already in use; is another agent running? \
+                 choose another address with -rpc-addr"
+                ),
+            ),
             (
                 "127.0.0.1".to_owned(),
-                "listen tcp: address 127.0.0.1: missing port in address; use -rpc-addr=HOST:PORT".to_owned(),
+                "listen tcp: address 127.0.0.1: missing port in address; use -rpc-addr=HOST:PORT"
+                    .to_owned(),
             ),
             (
                 "127.0.0.1:99999".to_owned(),
@@ -293,16 +304,21 @@ mod tests {
             ),
             (
                 "::1:7373".to_owned(),
-                "listen tcp: address ::1:7373: too many colons in address; use -rpc-addr=HOST:PORT".to_owned(),
+                "listen tcp: address ::1:7373: too many colons in address; use \
+                 -rpc-addr=HOST:PORT"
+                    .to_owned(),
             ),
             (
                 "192.0.2.1:7373".to_owned(),
-                "listen tcp 192.0.2.1:7373: bind: cannot assign requested address; '192.0.2.1' is not an address of \
-                 this machine; choose a local address with -rpc-addr"
+                "listen tcp 192.0.2.1:7373: bind: cannot assign requested address; '192.0.2.1' is \
+                 not an address of this machine; choose a local address with -rpc-addr"
                     .to_owned(),
             ),
         ] {
-            assert_eq!(RpcServer::bind(&text).await.unwrap_err().to_string(), message);
+            assert_eq!(
+                RpcServer::bind(&text).await.unwrap_err().to_string(),
+                message
+            );
         }
     }
 }

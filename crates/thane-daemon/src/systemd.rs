@@ -11,8 +11,8 @@ pub const UNIT_WRITES: [&str; 2] = ["/var/lib/thane", "/run/thane"];
 /// The directories whose contents the packaged unit cannot see.
 pub const UNIT_HIDES: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-/// Whether systemd supervises this process. `INVOCATION_ID` does not show that, because every process inherits it from
-/// the terminal or the CI runner that systemd has started.
+/// Whether systemd supervises this process. `INVOCATION_ID` does not show that, because every
+/// process inherits it from the terminal or the CI runner that systemd has started.
 pub(crate) fn is_supervising() -> bool {
     env::var_os("NOTIFY_SOCKET").is_some_and(|socket| !socket.is_empty())
         || env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid.parse() == Ok(std::process::id()))
@@ -28,7 +28,8 @@ pub(crate) fn is_read_only(directory: &Path) -> bool {
 /// Explains how to let the service write to a directory.
 pub fn write_remedy(directory: &Path) -> String {
     format!(
-        "Use a path in {}, or create the directory for the service's user and add ReadWritePaths={} with 'systemctl edit thane'.",
+        "Use a path in {}, or create the directory for the service's user and add \
+         ReadWritePaths={} with 'systemctl edit thane'.",
         UNIT_WRITES.join(" or "),
         directory.display()
     )

@@ -21,8 +21,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Listens on a socket that only the agent's user and group can connect to. It replaces the socket of an agent that has
-/// crashed, but no other file.
+/// Listens on a socket that only the agent's user and group can connect to. It replaces the socket
+/// of an agent that has crashed, but no other file.
 ///
 /// # Errors
 /// Go's message for the failure, and a suggested fix.

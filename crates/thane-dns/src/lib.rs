@@ -10,11 +10,11 @@
 //! | `1.0.0.10.in-addr.arpa` | PTR |
 //! | `consul` | SOA, NS |
 //!
-//! A name that exists only as a parent of other names, such as `service.consul`, gets an empty response. NXDOMAIN would
-//! deny the names below it too (RFC 8020).
+//! A name that exists only as a parent of other names, such as `service.consul`, gets an empty
+//! response. NXDOMAIN would deny the names below it too (RFC 8020).
 //!
-//! [`answer`] is a pure function from an encoded query to an encoded response. [`Server`] serves it over UDP and TCP, and
-//! forwards queries for other domains to recursors.
+//! [`answer`] is a pure function from an encoded query to an encoded response. [`Server`] serves it
+//! over UDP and TCP, and forwards queries for other domains to recursors.
 //!
 //! | module | its one job |
 //! | --- | --- |
@@ -48,7 +48,8 @@ type Name = domain::base::Name<Vec<u8>>;
 
 /// Returns the encoded response to an encoded DNS query, or `None` if the input should be ignored.
 ///
-/// Addresses are rotated by `turn`, since many clients use only the first. Queries for other domains are refused.
+/// Addresses are rotated by `turn`, since many clients use only the first. Queries for other
+/// domains are refused.
 pub fn answer(
     question: &[u8],
     index: &Index,

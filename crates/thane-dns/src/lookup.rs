@@ -26,16 +26,18 @@ const ALIASES_MAX: usize = 3;
 const REFRESH_SECONDS: u32 = 3600;
 const RETRY_SECONDS: u32 = 600;
 const EXPIRE_SECONDS: u32 = 86_400;
-/// The SRV priority of every instance. It is the same for all, so the weights alone distribute the load.
+/// The SRV priority of every instance. It is the same for all, so the weights alone distribute the
+/// load.
 const PRIORITY: u16 = 1;
 /// The size of the smallest record, an IPv4 address.
 const RECORD_BYTES_MIN: usize = 16;
-/// Maximum number of instances and nodes that one query examines to resolve host names. Without a limit, a large service whose addresses
-/// name another large service would take quadratic time. Clients look up the remaining names themselves.
+/// Maximum number of instances and nodes that one query examines to resolve host names. Without a
+/// limit, a large service whose addresses name another large service would take quadratic time.
+/// Clients look up the remaining names themselves.
 const VISITS_MAX: usize = 20_000;
 
-/// Returns the reply to a query. `turn` rotates the addresses. Services and nodes that `principal` may not read are
-/// treated as nonexistent.
+/// Returns the reply to a query. `turn` rotates the addresses. Services and nodes that `principal`
+/// may not read are treated as nonexistent.
 pub(crate) fn reply(
     query: &Query,
     index: &Index,
@@ -83,7 +85,8 @@ struct Lookup<'a> {
     zone: &'a Zone,
     principal: &'a Principal,
     turn: usize,
-    /// Maximum number of records to collect. This is more than fit into a response, so that the response is still marked as truncated.
+    /// Maximum number of records to collect. This is more than fit into a response, so that the
+    /// response is still marked as truncated.
     records_max: usize,
     /// See [`VISITS_MAX`].
     visits: Cell<usize>,
@@ -98,7 +101,8 @@ enum Found {
     Nothing,
 }
 
-/// The health of the last node. Instances are ordered by node, so the checks of a node with many instances are evaluated only once.
+/// The health of the last node. Instances are ordered by node, so the checks of a node with many
+/// instances are evaluated only once.
 #[derive(Debug, Default)]
 struct HealthMemo(Option<(Arc<Node>, Health)>);
 
@@ -132,7 +136,8 @@ impl Lookup<'_> {
                     None => Reply::failure(Rcode::REFUSED),
                 };
             }
-            // Consul also fails when it has no path to the datacenter. The name is still in our domain.
+            // Consul also fails when it has no path to the datacenter. The name is still in our
+            // domain.
             QueryName::OtherDatacenter(_) => {
                 return Reply {
                     is_ours: true,
@@ -197,8 +202,8 @@ impl Lookup<'_> {
         }
     }
 
-    /// Returns whether a name has subdomains, or records of another type. Resolvers walk down from the domain (RFC
-    /// 9156), and treat NXDOMAIN as denying everything below a name (RFC 8020).
+    /// Returns whether a name has subdomains, or records of another type. Resolvers walk down from
+    /// the domain (RFC 9156), and treat NXDOMAIN as denying everything below a name (RFC 8020).
     fn exists_without_records(&self, name: &Name, queried: QueryName) -> bool {
         // `_web._tcp.consul` has only SRV records.
         let is_short_form = queried == QueryName::Nothing;
@@ -248,7 +253,8 @@ impl Lookup<'_> {
             && matches!(found, Found::Nothing)
             && let Some(Instance { service, node, .. }) = self.index.service(name).next()
         {
-            // This only records a refusal, so that an operator can find out why the name does not resolve.
+            // This only records a refusal, so that an operator can find out why the name does not
+            // resolve.
             _ = self.principal.require_all(&[
                 Need::read(Kind::Service, &service.name),
                 Need::read(Kind::Node, &*node.name),
@@ -309,7 +315,8 @@ impl Lookup<'_> {
         self.visits.set(self.visits.get() + 1);
     }
 
-    /// Returns the SRV records of instances in a stable order, so that load balancers do not reload.
+    /// Returns the SRV records of instances in a stable order, so that load balancers do not
+    /// reload.
     fn places<'i>(
         &self,
         healthy: impl Iterator<Item = &'i Instance>,
@@ -360,8 +367,8 @@ impl Lookup<'_> {
         records
     }
 
-    /// Whether the node's name resolves to the instance's address. If not, a name derived from the address is used, so that
-    /// each name has one address.
+    /// Whether the node's name resolves to the instance's address. If not, a name derived from the
+    /// address is used, so that each name has one address.
     fn is_at_its_node(&self, instance: &Instance) -> bool {
         let node = &instance.node;
         let is_known_by_name = || {
@@ -374,8 +381,9 @@ impl Lookup<'_> {
 
     // ---- addresses and host names ----
 
-    /// Returns the addresses of an instance that may suit a record type. As in Consul, `lan_ipv4` and `lan_ipv6` take
-    /// precedence over the main address, and a service without an address has its node's.
+    /// Returns the addresses of an instance that may suit a record type. As in Consul, `lan_ipv4`
+    /// and `lan_ipv6` take precedence over the main address, and a service without an address has
+    /// its node's.
     fn instance_hosts<'i>(&'i self, instance: &'i Instance, rtype: Rtype) -> [&'i str; 2] {
         let service = &instance.service;
         let fallback = match service.address.as_str() {
@@ -394,7 +402,8 @@ impl Lookup<'_> {
         })
     }
 
-    /// Returns the records for a name with these addresses. If they are all host names, the result is a CNAME to one of them.
+    /// Returns the records for a name with these addresses. If they are all host names, the result
+    /// is a CNAME to one of them.
     fn host(&self, hosts: &[&str], rtype: Rtype, aliases: usize) -> Vec<Record> {
         let mut seen = BTreeSet::new();
         let ips = hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok());
@@ -422,7 +431,8 @@ impl Lookup<'_> {
         vec![record]
     }
 
-    /// Adds the addresses of the host that a record points to, or marks the host for resolution by the recursors.
+    /// Adds the addresses of the host that a record points to, or marks the host for resolution by
+    /// the recursors.
     fn follow(&self, record: &mut Record, host: Name, rtype: Rtype, aliases: usize) {
         match QueryName::read(&host, Rtype::A, self.zone) {
             QueryName::Elsewhere | QueryName::Reverse(_) => record.unresolved = Some((host, rtype)),
@@ -532,8 +542,8 @@ impl Lookup<'_> {
     }
 }
 
-/// Replaces the hosts for IPv4 and IPv6 with the tagged addresses, if there are any. A query for one family gets that family's
-/// host twice.
+/// Replaces the hosts for IPv4 and IPv6 with the tagged addresses, if there are any. A query for
+/// one family gets that family's host twice.
 fn with_tagged<'a>(
     hosts: [&'a str; 2],
     rtype: Rtype,
@@ -575,7 +585,8 @@ fn host_name(text: &str) -> Option<Name> {
     under(text.trim_end_matches('.'), &Name::root_vec())
 }
 
-/// Encodes a node's metadata as one TXT record per key. (RFC 1464. Consul: `dns.go`, encodeKVasRFC1464.)
+/// Encodes a node's metadata as one TXT record per key. (RFC 1464. Consul: `dns.go`,
+/// encodeKVasRFC1464.)
 fn texts(node: &Node) -> impl Iterator<Item = Record> {
     node.meta.iter().filter_map(|(key, value)| {
         let text = if key.to_ascii_lowercase().starts_with("rfc1035-") {

@@ -35,7 +35,8 @@ pub(crate) enum QueryName {
 }
 
 impl QueryName {
-    /// Interprets a queried name. SRV queries may omit the `service` label. (Consul: `dns.go`, dispatch.)
+    /// Interprets a queried name. SRV queries may omit the `service` label. (Consul: `dns.go`,
+    /// dispatch.)
     pub(crate) fn read(name: &Name, rtype: Rtype, zone: &Zone) -> Self {
         if !name.ends_with(&zone.origin) {
             return reverse(name).map_or(Self::Elsewhere, Self::Reverse);
@@ -108,7 +109,8 @@ impl QueryName {
     }
 }
 
-/// Returns the label that could name a different datacenter, such as `dc2` for `web.service.dc2.consul` or `dc2.consul`.
+/// Returns the label that could name a different datacenter, such as `dc2` for
+/// `web.service.dc2.consul` or `dc2.consul`.
 pub(crate) fn other_datacenter(name: &Name, zone: &Zone) -> Option<String> {
     match QueryName::read(name, Rtype::SRV, zone) {
         QueryName::OtherDatacenter(datacenter) => Some(datacenter),

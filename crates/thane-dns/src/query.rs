@@ -47,8 +47,8 @@ impl Query {
     /// Parses a query.
     ///
     /// # Errors
-    /// The error response to send instead. A message that is not a query gets no response, so that two servers cannot
-    /// respond to each other forever.
+    /// The error response to send instead. A message that is not a query gets no response, so that
+    /// two servers cannot respond to each other forever.
     pub(crate) fn parse(bytes: &[u8], transport: Transport) -> Result<Self, Option<Vec<u8>>> {
         let message = Message::from_slice(bytes).map_err(|_short| None)?;
         let header = message.header();

@@ -19,7 +19,8 @@ use crate::query::Transport;
 const OUTSTANDING_MAX: usize = 512;
 /// How long to wait for a recursor before trying the next. (Consul: `recursor_timeout`.)
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The UDP payload size that this server advertises in its own queries. Packets of this size are never fragmented.
+/// The UDP payload size that this server advertises in its own queries. Packets of this size are
+/// never fragmented.
 const PACKET_BYTES: u16 = 1232;
 /// Maximum number of addresses to use for one host.
 const ADDRESSES_MAX: usize = 16;
@@ -43,8 +44,8 @@ impl Recursors {
         self.servers.is_empty()
     }
 
-    /// Returns the first successful response, otherwise the last failure, or `None` if no server responds. A response
-    /// longer than `answer_bytes_max` is truncated and marked accordingly.
+    /// Returns the first successful response, otherwise the last failure, or `None` if no server
+    /// responds. A response longer than `answer_bytes_max` is truncated and marked accordingly.
     pub(crate) async fn ask(
         &self,
         question: &[u8],
@@ -199,7 +200,8 @@ fn is_answer(answer: &[u8], question: &[u8]) -> bool {
     }
 }
 
-/// Returns only the header and question of a response, with the flag that makes clients retry over TCP.
+/// Returns only the header and question of a response, with the flag that makes clients retry over
+/// TCP.
 fn truncated(answer: &[u8]) -> Option<Vec<u8>> {
     let answer = Message::from_slice(answer).ok()?;
     let question = answer.sole_question().ok()?;

@@ -99,7 +99,8 @@ impl Reply {
         }
     }
 
-    /// Encodes the response. If records do not fit, they are omitted and the flag is set that makes clients retry over TCP.
+    /// Encodes the response. If records do not fit, they are omitted and the flag is set that makes
+    /// clients retry over TCP.
     pub(crate) fn encode(&self, query: &Query, zone: &Zone) -> Vec<u8> {
         self.try_encode(query, zone)
             .unwrap_or_else(|_too_many| refusal(query.header, Rcode::SERVFAIL))
@@ -121,7 +122,8 @@ impl Reply {
         let mut message = message.question();
         message.push((&query.name, query.rtype, query.class))?;
 
-        // Host addresses come last, and refer to their owner with a pointer to its earlier occurrence.
+        // Host addresses come last, and refer to their owner with a pointer to its earlier
+        // occurrence.
         let mut hosts = Vec::new();
         let mut message = message.answer();
         for record in answers {
@@ -225,8 +227,8 @@ impl Room {
             let owner = record.owner.as_ref().map_or(POINTER_BYTES, Name::len);
             let data = record.data.rdlen(false).unwrap_or(u16::MAX);
             let record_bytes = owner + RECORD_BYTES + usize::from(data);
-            // A compression pointer can refer to the host name only if the name stays within pointer range even when
-            // all addresses precede it.
+            // A compression pointer can refer to the host name only if the name stays within
+            // pointer range even when all addresses precede it.
             let is_near = self.bytes + record_bytes < POINTER_END;
             let host = record
                 .target()

@@ -1,8 +1,8 @@
 //! The UDP and TCP server.
 //!
-//! Every resource that untrusted clients can consume is bounded: the number of connections and their idle time, the size of
-//! a query, and the number of queries waiting for recursors. Queries that the catalog can resolve get an immediate
-//! response.
+//! Every resource that untrusted clients can consume is bounded: the number of connections and
+//! their idle time, the size of a query, and the number of queries waiting for recursors. Queries
+//! that the catalog can resolve get an immediate response.
 
 mod counts;
 mod datacenters;
@@ -38,9 +38,11 @@ const QUESTION_BYTES_MAX: usize = 4096;
 const CONNECTIONS_MAX: usize = 256;
 /// Maximum time that a connection may be idle, or spend transferring one query or response.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of UDP queries waiting for recursors. Additional queries are dropped, and clients retry.
+/// Maximum number of UDP queries waiting for recursors. Additional queries are dropped, and clients
+/// retry.
 const WAITING_MAX: usize = 512;
-/// Once this many queries are waiting, new queries no longer wait for the catalog to load. This reserves capacity for other domains.
+/// Once this many queries are waiting, new queries no longer wait for the catalog to load. This
+/// reserves capacity for other domains.
 const WAITING_FOR_CATALOG_MAX: usize = WAITING_MAX / 2;
 /// Delay after a socket error, so that a persistent error does not cause a busy loop.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -77,7 +79,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving on this address over UDP and TCP. Port 0 selects a free port. Requires a tokio runtime.
+    /// Starts serving on this address over UDP and TCP. Port 0 selects a free port. Requires a
+    /// tokio runtime.
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
@@ -89,8 +92,8 @@ impl Server {
         Self::start_with(addr, settings, catalog, None, Authorizer::default()).await
     }
 
-    /// Like [`Server::start`], but uses a node's catalog. It executes prepared queries, and forwards queries for other
-    /// datacenters to the cells with those names.
+    /// Like [`Server::start`], but uses a node's catalog. It executes prepared queries, and
+    /// forwards queries for other datacenters to the cells with those names.
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
@@ -102,7 +105,8 @@ impl Server {
         Self::start_authorized(addr, settings, node, Authorizer::default()).await
     }
 
-    /// Like [`Server::start_on`], but serves only the services and nodes that the DNS policy of `authorizer` may read.
+    /// Like [`Server::start_on`], but serves only the services and nodes that the DNS policy of
+    /// `authorizer` may read.
     ///
     /// # Errors
     /// If the settings are invalid, or the address cannot be bound.
@@ -145,7 +149,8 @@ impl Server {
         Ok(server)
     }
 
-    /// Also serves on this address, and returns it with the port that was bound. All addresses share one set of counters.
+    /// Also serves on this address, and returns it with the port that was bound. All addresses
+    /// share one set of counters.
     ///
     /// # Errors
     /// If the address cannot be bound, or is one of the recursors.

@@ -260,9 +260,11 @@ fn only_a_name_with_nothing_below_it_is_denied() {
         let counts = message.header_counts();
         (message.header().rcode(), counts.ancount(), counts.nscount())
     };
-    let branches = "service node addr DC1 service.dc1 node.dc1 addr.dc1 _tcp.service _tcp.service.dc1 _tcp _tcp.dc1 \
-                    _blue.service _blue 2.web.service example.node RACK.example.node.dc1";
-    let missing = "web none.service _green.service 1.web.service x.down.service ample.node rack.node _none._tcp x.addr";
+    let branches = "service node addr DC1 service.dc1 node.dc1 addr.dc1 _tcp.service \
+                    _tcp.service.dc1 _tcp _tcp.dc1 _blue.service _blue 2.web.service example.node \
+                    RACK.example.node.dc1";
+    let missing = "web none.service _green.service 1.web.service x.down.service ample.node \
+                   rack.node _none._tcp x.addr";
     for rtype in [Rtype::A, Rtype::NS, Rtype::SRV] {
         for name in branches.split_whitespace() {
             assert_eq!(
@@ -542,7 +544,8 @@ fn is_cut(index: &Index, rtype: Rtype, count: u16) -> bool {
             .count()
 }
 
-/// Prints the time per response. It is below 30 µs in a release build; the limit here allows for a debug build on a busy machine.
+/// Prints the time per response. It is below 30 µs in a release build; the limit here allows for a
+/// debug build on a busy machine.
 #[test]
 fn an_answer_does_not_depend_on_the_number_of_services() {
     let services = (0..1000).map(|i| {

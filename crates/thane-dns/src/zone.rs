@@ -10,8 +10,8 @@ use crate::Name;
 
 /// Maximum number of recursors.
 const RECURSORS_MAX: usize = 8;
-/// Maximum combined size of the domain and the datacenter. It leaves enough space in a name for an IPv6 address and for
-/// most node names.
+/// Maximum combined size of the domain and the datacenter. It leaves enough space in a name for an
+/// IPv6 address and for most node names.
 const SUFFIX_BYTES_MAX: usize = 160;
 /// Maximum TTL in seconds. (RFC 2181, section 8.)
 const TTL_SECONDS_MAX: u64 = i32::MAX as u64;
@@ -29,7 +29,8 @@ pub struct Settings {
     pub ttl: Duration,
     /// Whether to omit instances with a warning.
     pub only_passing: bool,
-    /// The DNS servers for all other domains, in the order in which they are tried. Without any, other domains are refused.
+    /// The DNS servers for all other domains, in the order in which they are tried. Without any,
+    /// other domains are refused.
     pub recursors: Vec<SocketAddr>,
     #[doc(hidden)]
     #[deprecated(note = "use `Settings::loading_timeout`")]
@@ -38,8 +39,8 @@ pub struct Settings {
 
 #[expect(deprecated, reason = "a field cannot have two names")]
 impl Settings {
-    /// Sets the maximum time that a query waits while the catalog is [loading](thane::services::Catalog::freshness). It then
-    /// gets SERVFAIL. The default is zero.
+    /// Sets the maximum time that a query waits while the catalog is
+    /// [loading](thane::services::Catalog::freshness). It then gets SERVFAIL. The default is zero.
     #[must_use]
     pub const fn loading_timeout(mut self, timeout: Duration) -> Self {
         self.patience = timeout;
@@ -73,7 +74,8 @@ pub enum SettingsError {
     Domain(String),
     /// The datacenter is not a valid DNS label.
     #[error(
-        "the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as dc1"
+        "the datacenter \"{0}\" is not a valid DNS label; use one label of 1 to 63 bytes, such as \
+         dc1"
     )]
     Datacenter(String),
     /// The domain and the datacenter are too long to leave space for names under them.

@@ -1,12 +1,13 @@
 //! Consul's HTTP API.
 //!
-//! A handler takes a `params::ApiRequest` (the [`Api`], the principal, the end of the path and the query parameters) or
-//! only the parts that it needs, and `params::Content` (the body). It returns `Result<Response, ApiError>`, which comes from
-//! `blocking::respond` if it supports blocking queries, and otherwise from `blocking::json`. The server handles the
-//! [`CommonParams`], unsupported methods, compression and `pretty` for all routes.
+//! A handler takes a `params::ApiRequest` (the [`Api`], the principal, the end of the path and the
+//! query parameters) or only the parts that it needs, and `params::Content` (the body). It returns
+//! `Result<Response, ApiError>`, which comes from `blocking::respond` if it supports blocking
+//! queries, and otherwise from `blocking::json`. The server handles the [`CommonParams`],
+//! unsupported methods, compression and `pretty` for all routes.
 //!
-//! Only the root token can use a route until the route has a row in [`access::DECLARATIONS`]. The handler then uses the
-//! request's `Principal` to check permissions or to filter results.
+//! Only the root token can use a route until the route has a row in [`access::DECLARATIONS`]. The
+//! handler then uses the request's `Principal` to check permissions or to filter results.
 
 mod absent;
 pub(crate) mod access;

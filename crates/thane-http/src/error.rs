@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Response};
 use thane_services::RegistryError;
 use thane_services::definition::request::RequestError;
 
-/// The header that names the [kind](thane::ErrorKind) of an error. Clients use it to decide whether a retry is safe.
+/// The header that names the [kind](thane::ErrorKind) of an error. Clients use it to decide whether
+/// a retry is safe.
 pub const ERROR_KIND: HeaderName = HeaderName::from_static("x-thane-error");
 
 /// An HTTP status with a plain-text message.

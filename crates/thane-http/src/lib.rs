@@ -1,7 +1,8 @@
 //! An HTTP server for a cluster member, and Consul's HTTP API to run on it.
 //!
-//! [`Api::router`] returns Consul's routes. An application merges its own routes into them, adds access control (the
-//! guard) to all routes with [`Api::guard`], and passes the resulting [`Site`] to [`serve`].
+//! [`Api::router`] returns Consul's routes. An application merges its own routes into them, adds
+//! access control (the guard) to all routes with [`Api::guard`], and passes the resulting [`Site`]
+//! to [`serve`].
 //!
 //! | module | role |
 //! | --- | --- |
@@ -84,7 +85,8 @@ pub trait Control: fmt::Debug + Send + Sync {
     /// Returns the state of the voters.
     ///
     /// # Errors
-    /// If the cluster has no voters, or they are not known yet. By default, their state is not available.
+    /// If the cluster has no voters, or they are not known yet. By default, their state is not
+    /// available.
     fn raft_status(&self) -> BoxFuture<'_, Result<RaftStatus, ApiError>> {
         Box::pin(async {
             Err(ApiError::not_implemented(
@@ -93,7 +95,8 @@ pub trait Control: fmt::Debug + Send + Sync {
         })
     }
 
-    /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for the voters.
+    /// Takes a backup of the cluster. If `is_stale` is true, the implementation must not wait for
+    /// the voters.
     ///
     /// # Errors
     /// If the backup would be incomplete. By default, backups are not supported.
@@ -129,8 +132,8 @@ pub struct Settings {
     pub hosts: Vec<String>,
     /// The token that requests must carry. [`Api::with_authorizer`] ignores it.
     pub token: Option<String>,
-    /// The path of a web UI, such as `/ui/`. Browsers are redirected there from `/`. Its files are served without a token,
-    /// so they must not reveal anything about the cluster.
+    /// The path of a web UI, such as `/ui/`. Browsers are redirected there from `/`. Its files are
+    /// served without a token, so they must not reveal anything about the cluster.
     pub page: Option<&'static str>,
     /// The backend for `/v1/kv`.
     pub keys: KeysFrom,
@@ -142,7 +145,8 @@ pub enum KeysFrom {
     /// The CRDT store, which is always writable but has no locks.
     #[default]
     Store,
-    /// Consistent keys, which are replicated with Raft and support sessions, locks and transactions.
+    /// Consistent keys, which are replicated with Raft and support sessions, locks and
+    /// transactions.
     Order,
 }
 
@@ -176,7 +180,8 @@ struct Parts {
 }
 
 impl Api {
-    /// Creates the API for a node. Requires a tokio runtime, on which a background task records the node's events.
+    /// Creates the API for a node. Requires a tokio runtime, on which a background task records the
+    /// node's events.
     pub fn new(
         node: thane::Node,
         registry: Registry,
@@ -241,7 +246,8 @@ impl Api {
         self.router_with(|_| {})
     }
 
-    /// Like [`Api::router`], but `describe` adds the application's own routes to `/openapi.json` when it is first requested.
+    /// Like [`Api::router`], but `describe` adds the application's own routes to `/openapi.json`
+    /// when it is first requested.
     pub fn router_with(&self, describe: fn(&mut openapi::Document)) -> Router {
         consul::routes(self.settings().keys)
             .merge(openapi::routes(describe))

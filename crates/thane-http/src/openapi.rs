@@ -1,7 +1,8 @@
 //! `/openapi.json`: the `OpenAPI` 3.1 description of the API, for people and for client generators.
 //!
-//! The document always describes Consul's routes. An application describes its own routes in a function that it passes to
-//! [`Api::router_with`]. The function runs when the document is first requested, so it costs nothing until then.
+//! The document always describes Consul's routes. An application describes its own routes in a
+//! function that it passes to [`Api::router_with`]. The function runs when the document is first
+//! requested, so it costs nothing until then.
 //!
 //! ```
 //! use thane_http::openapi::Document;
@@ -108,7 +109,8 @@ impl Document {
         self.introduction.push(paragraph.to_owned());
     }
 
-    /// Starts a group (a tag, in `OpenAPI`'s terms). The operations that follow belong to it, and `defaults` is applied to each of them.
+    /// Starts a group (a tag, in `OpenAPI`'s terms). The operations that follow belong to it, and
+    /// `defaults` is applied to each of them.
     pub fn group(&mut self, name: &str, description: &str, defaults: fn(&mut Operation)) {
         self.groups.push((name.to_owned(), description.to_owned()));
         self.group_defaults = defaults;
@@ -162,13 +164,15 @@ impl Document {
         assert!(previous.is_none(), "the parameter {name} is defined twice");
     }
 
-    /// Like [`Document::parameter`], but for a parameter that takes effect by being present, whatever its value.
+    /// Like [`Document::parameter`], but for a parameter that takes effect by being present,
+    /// whatever its value.
     pub fn presence_flag(&mut self, name: &str, description: &str) {
         self.parameter(name, schema::string(), description);
         self.parameters[name]["allowEmptyValue"] = true.into();
     }
 
-    /// Defines a plain-text error response that [`Operation::errors`] can refer to, optionally with a header that identifies it.
+    /// Defines a plain-text error response that [`Operation::errors`] can refer to, optionally with
+    /// a header that identifies it.
     ///
     /// # Panics
     /// If the name is already defined.
@@ -187,7 +191,8 @@ impl Document {
         assert!(previous.is_none(), "the error {name} is defined twice");
     }
 
-    /// Renders the document. Any of the `served` paths that it does not describe are listed in `x-undescribed-paths`.
+    /// Renders the document. Any of the `served` paths that it does not describe are listed in
+    /// `x-undescribed-paths`.
     fn finish(self, served: &BTreeSet<String>) -> Value {
         let mut paths = Map::new();
         for operation in self.operations {

@@ -1,4 +1,5 @@
-//! Request extractors for handlers: [`Params`], the [`Principal`], the [`Name`] at the end of the path, and the [`Content`].
+//! Request extractors for handlers: [`Params`], the [`Principal`], the [`Name`] at the end of the
+//! path, and the [`Content`].
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -96,7 +97,8 @@ impl FromRequestParts<Api> for Principal {
     }
 }
 
-/// The decoded name, ID or key at the end of a path. It may contain slashes, and is empty if the path omits it.
+/// The decoded name, ID or key at the end of a path. It may contain slashes, and is empty if the
+/// path omits it.
 ///
 /// Each such route is registered twice: as `/v1/kv/` and as `/v1/kv/{*name}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,7 +155,8 @@ pub(crate) fn ensure_given(name: &str, what: &str) -> Result<(), ApiError> {
     }
 }
 
-/// Decodes a JSON body into a type with lowercase field names. The keys inside the fields named in `maps` keep their case.
+/// Decodes a JSON body into a type with lowercase field names. The keys inside the fields named in
+/// `maps` keep their case.
 pub(crate) fn parse_like_go<T: DeserializeOwned>(
     body: &[u8],
     maps: &[&str],
@@ -161,8 +164,8 @@ pub(crate) fn parse_like_go<T: DeserializeOwned>(
     serde_json::from_value(normalize(serde_json::from_slice(body)?, maps))
 }
 
-/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case and nulls. The JSON
-/// parser has already limited the nesting depth.
+/// Converts field names to lowercase and drops null fields, because Go's decoder ignores both case
+/// and nulls. The JSON parser has already limited the nesting depth.
 fn normalize(value: Value, maps: &[&str]) -> Value {
     let field = |(name, value): (String, Value)| {
         let name = name.to_ascii_lowercase();
@@ -207,7 +210,8 @@ impl<S: Sync> FromRequest<S> for Content {
     }
 }
 
-/// Decodes percent escapes, and plus signs where they mean spaces. Invalid escapes are left unchanged.
+/// Decodes percent escapes, and plus signs where they mean spaces. Invalid escapes are left
+/// unchanged.
 pub(crate) fn decode(text: &str, has_plus: bool) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -1,8 +1,9 @@
 //! The HTTP server, for any routes: connection limits, timeouts and TLS.
 //!
-//! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`, calls the router and
-//! formats the response. hyper implements HTTP/1.1. The `connection` module sits between hyper and the socket, and
-//! tolerates everything that Go's server does, because Consul clients rely on that.
+//! [`serve`] accepts connections and passes each request to a [`Site`], which runs the `guard`,
+//! calls the router and formats the response. hyper implements HTTP/1.1. The `connection` module
+//! sits between hyper and the socket, and tolerates everything that Go's server does, because
+//! Consul clients rely on that.
 
 mod connection;
 pub(crate) mod declarations;
@@ -64,11 +65,13 @@ const RETRY: Duration = Duration::from_millis(100);
 pub struct Limits {
     /// Maximum number of concurrent connections. Each blocking query uses one.
     pub connections: usize,
-    /// Maximum number of connections from one IP address. Clients on the same host share an address.
+    /// Maximum number of connections from one IP address. Clients on the same host share an
+    /// address.
     pub connections_per_address: usize,
     /// Maximum size of a request line and its headers.
     pub header_bytes: usize,
-    /// Maximum time to receive the headers, which is also the idle timeout. Go clients keep an idle connection for 90 s.
+    /// Maximum time to receive the headers, which is also the idle timeout. Go clients keep an idle
+    /// connection for 90 s.
     pub header_time: Duration,
     /// Maximum duration of a TLS handshake.
     pub handshake_time: Duration,
@@ -91,7 +94,8 @@ pub async fn serve(listener: impl Into<Listener>, site: Site, limits: Limits, tl
     serve_all(vec![(listener.into(), tls)], site, limits).await;
 }
 
-/// Like [`serve`], but on several sockets, each with or without TLS. The limits apply to all of them together.
+/// Like [`serve`], but on several sockets, each with or without TLS. The limits apply to all of
+/// them together.
 pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limits: Limits) {
     let server = |tls| {
         Arc::new(Server {
@@ -114,7 +118,8 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
             biased;
             Some(_ended) = connections.join_next() => continue,
             accepted = accept_any(&mut listeners) => accepted,
-            // This comes last, because closing a listener resets the connections that it has not accepted yet.
+            // This comes last, because closing a listener resets the connections that it has not
+            // accepted yet.
             () = site.drain.started(), if !listeners.is_empty() => {
                 listeners.clear();
                 continue;
@@ -138,7 +143,8 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
                 "This agent has too many connections.",
             );
         } else if let Some(slot) = slots.take(client, limits.connections_per_address) {
-            // Large tasks fragment glibc's heap. See "Memory" in the documentation of `thane_order`.
+            // Large tasks fragment glibc's heap. See "Memory" in the documentation of
+            // `thane_order`.
             connections.spawn(Box::pin(server.connect(stream, slot)));
         } else {
             let text = "This address has too many connections to this agent.";
@@ -147,7 +153,8 @@ pub async fn serve_all(listeners: Vec<(Listener, Option<Tls>)>, site: Site, limi
     }
 }
 
-/// Waits for a connection on any of the listeners. They take turns, so that a busy one cannot starve the others.
+/// Waits for a connection on any of the listeners. They take turns, so that a busy one cannot
+/// starve the others.
 async fn accept_any(
     listeners: &mut [(Listener, Arc<Server>)],
 ) -> (io::Result<(Socket, SocketAddr)>, Arc<Server>) {
@@ -186,8 +193,12 @@ impl Server {
         // A TLS client would not understand a plain response.
         if self.tls.is_none() {
             let response = format!(
-                "HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Type: text/plain; charset=utf-8\r\n\
-                Content-Length: {}\r\n\r\n{text}\n",
+                "HTTP/1.1 429 Too Many Requests\r\n\
+                 Connection: close\r\n\
+                 Content-Type: text/plain; charset=utf-8\r\n\
+                 Content-Length: {}\r\n\
+                 \r\n\
+                 {text}\n",
                 text.len() + 1
             );
             _ = stream.try_write(response.as_bytes());

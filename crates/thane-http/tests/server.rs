@@ -540,7 +540,8 @@ async fn targets_and_header_names_are_treated_as_in_go() {
     let requests = [
         format!("PUT /v1/kv/<a>#1 HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{value}"),
         format!(
-            "PUT /v1/kv/`b` HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n0\r\n\r\n"
+            "PUT /v1/kv/`b` HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{value}\r\n\
+             0\r\n\r\n"
         ),
         "GET /v1/catalog/nodes?filter=Node==\"Web-1\" HTTP/1.0\r\n\r\n".to_owned(),
     ];

@@ -16,7 +16,8 @@ use replay::client::{Answer, Request, ask};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The default number of clients, which the environment can override. Each needs two file descriptors in this process.
+/// The default number of clients, which the environment can override. Each needs two file
+/// descriptors in this process.
 const WAITING: usize = 300;
 /// Maximum memory per client in a debug build, including the client's end of the connection.
 const BYTES_MAX: usize = 40 << 10;
@@ -70,7 +71,8 @@ async fn blocked_clients_are_cheap_and_all_woken_promptly() {
         client.write_all(request.as_bytes()).await.unwrap();
         clients.push(client);
     }
-    // Requests are handled in order, so once this one gets a response, all earlier ones are blocking.
+    // Requests are handled in order, so once this one gets a response, all earlier ones are
+    // blocking.
     ask(agent.http, &Request::get("/v1/status/leader")).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     let each = resident_bytes().saturating_sub(before) / waiting;
@@ -93,7 +95,8 @@ async fn blocked_clients_are_cheap_and_all_woken_promptly() {
     let took = begun.elapsed();
     let used = processor_time().saturating_sub(used);
     println!(
-        "{waiting} clients waited: {each} bytes each, all served after {took:?} using {used:?} of CPU time"
+        "{waiting} clients waited: {each} bytes each, all served after {took:?} using {used:?} of \
+         CPU time"
     );
     assert!(each < BYTES_MAX, "{each} bytes per waiting client");
 }

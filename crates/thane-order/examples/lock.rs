@@ -1,5 +1,5 @@
-//! A cluster-wide lock whose fencing token protects a resource even from a holder that was paused past the end of its
-//! lease.
+//! A cluster-wide lock whose fencing token protects a resource even from a holder that was paused
+//! past the end of its lease.
 //!
 //! ```sh
 //! cargo run -p thane-order --example lock
@@ -14,7 +14,8 @@ use thane::Node;
 use thane::consistent::Lock;
 use thane_order::Order;
 
-/// The resource that the lock protects. It remembers the highest fencing token, and rejects lower ones.
+/// The resource that the lock protects. It remembers the highest fencing token, and rejects lower
+/// ones.
 #[derive(Debug, Default)]
 struct Account {
     fence: u64,

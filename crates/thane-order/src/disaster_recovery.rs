@@ -1,5 +1,5 @@
-//! Disaster recovery after all voters have lost their disks. One voter starts a new log with numbers above any that
-//! other members remember, so that fencing tokens never decrease.
+//! Disaster recovery after all voters have lost their disks. One voter starts a new log with
+//! numbers above any that other members remember, so that fencing tokens never decrease.
 
 use std::path::Path;
 
@@ -17,12 +17,12 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote, leader_id};
 /// The first term of the new log. The lost log's last term is unknown, but lower than this.
 const TERM: u64 = RECOVERED_TERM_MIN;
 
-/// Starts a new log after all voters have lost their disks, with this directory's voter as the only voter. Its member
-/// must not be running.
+/// Starts a new log after all voters have lost their disks, with this directory's voter as the only
+/// voter. Its member must not be running.
 ///
-/// Numbering continues above `reserved`, which must be higher than any number that a member knows, because the last
-/// messages may not have reached any member. The voter gets a new signing key, so other members accept its messages
-/// only after an operator has trusted that key.
+/// Numbering continues above `reserved`, which must be higher than any number that a member knows,
+/// because the last messages may not have reached any member. The voter gets a new signing key, so
+/// other members accept its messages only after an operator has trusted that key.
 ///
 /// # Errors
 /// If the voter still has a log, or the directory cannot be modified.
@@ -50,8 +50,8 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
         last_membership: members,
         snapshot_id: log_id.to_string(),
     };
-    // Make it look like a compacted log, so that new voters receive the snapshot with the reserved numbers rather than
-    // just the entries.
+    // Make it look like a compacted log, so that new voters receive the snapshot with the reserved
+    // numbers rather than just the entries.
     let snapshot = StoredSnapshot {
         meta,
         state: Sequencer::above(reserved).encode(),

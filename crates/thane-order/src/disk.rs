@@ -1,5 +1,5 @@
-//! Stable storage: one database and one writer thread for all groups of a voter, with group commit. Writes that arrive while the disk is busy share the next
-//! flush.
+//! Stable storage: one database and one writer thread for all groups of a voter, with group commit.
+//! Writes that arrive while the disk is busy share the next flush.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -28,11 +28,13 @@ pub(crate) const FILE: &str = thane_storage::VOTER_FILE;
 const CACHE_BYTES: usize = 8 << 20;
 /// The size of each half of the journal, which is enough for a few seconds of messages.
 const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
-/// The same size on a test network, where preallocating the journal would take most of a test's time.
+/// The same size on a test network, where preallocating the journal would take most of a test's
+/// time.
 const SIMULATED_JOURNAL_BYTES: usize = 256 << 10;
 /// Larger snapshots bypass the journal, where they would hold up the log entries behind them.
 const JOURNALED_BYTES_MAX: usize = JOURNAL_BYTES / 4;
-/// How long a full half of the journal waits for its checkpoint. Under load, most of its entries are purged by then.
+/// How long a full half of the journal waits for its checkpoint. Under load, most of its entries
+/// are purged by then.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of writes that share one flush.
 const BATCH_MAX: usize = 1024;
@@ -162,7 +164,7 @@ impl File {
         let mut content = Content::default();
         let transaction = self.journal.database()?.begin_read()?;
         for_each_row(&transaction, LOG, |key, entry| {
-            _ = content.log.insert(key, entry)
+            _ = content.log.insert(key, entry);
         })?;
         for_each_row(&transaction, STATE, |(group, name), value| {
             content.state.insert((group, name.to_owned()), value);
@@ -216,7 +218,8 @@ mod kind {
     pub(super) const SET: u8 = 2;
 }
 
-/// Moves journal records to the database. Skips entries that have since been purged, which is most of them.
+/// Moves journal records to the database. Skips entries that have since been purged, which is most
+/// of them.
 fn merge_journal(
     transaction: &WriteTransaction,
     records: &[&[u8]],
@@ -240,8 +243,8 @@ fn merge_journal(
 
 fn set(transaction: &WriteTransaction, name: (u32, &str), value: &[u8]) -> Result<(), redb::Error> {
     let mut state = transaction.open_table(STATE)?;
-    // A small row may share its page with a snapshot of many megabytes, which each transaction would then copy. The
-    // database splits such a page only when the size of a row changes.
+    // A small row may share its page with a snapshot of many megabytes, which each transaction
+    // would then copy. The database splits such a page only when the size of a row changes.
     state.insert(name, &[][..])?;
     state.insert(name, value)?;
     Ok(())
@@ -339,7 +342,8 @@ pub(crate) type OpenToken = mpsc::Sender<()>;
 /// A handle to the writer thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Disk {
-    /// Unbounded, because the log that these writes belong to is bounded, and is not compacted until they are done.
+    /// Unbounded, because the log that these writes belong to is bounded, and is not compacted
+    /// until they are done.
     writes: mpsc::UnboundedSender<(Vec<Write>, Done)>,
     times: Arc<Mutex<WriteTimes>>,
     folder: Option<Arc<Path>>,
@@ -354,7 +358,8 @@ struct WriteTimes {
 }
 
 impl Disk {
-    /// Spawns the writer thread. When the last handle is dropped, the thread closes the file and drops `open`.
+    /// Spawns the writer thread. When the last handle is dropped, the thread closes the file and
+    /// drops `open`.
     pub(crate) fn start(
         host: &Host,
         store: impl Store,
@@ -398,7 +403,8 @@ impl Disk {
         disk
     }
 
-    /// Queues writes. `done` gets the result when they are durable, and is dropped if the writer has exited.
+    /// Queues writes. `done` gets the result when they are durable, and is dropped if the writer
+    /// has exited.
     pub(crate) fn write(
         &self,
         writes: Vec<Write>,
@@ -436,7 +442,8 @@ impl Disk {
         (used, free)
     }
 
-    /// The median and maximum write latency in the last minute, including the write that is still running.
+    /// The median and maximum write latency in the last minute, including the write that is still
+    /// running.
     pub(crate) fn times(&self) -> (Duration, Duration) {
         let mut times: Vec<Duration> = {
             let times = lock(&self.times);
@@ -457,7 +464,8 @@ impl Disk {
     }
 }
 
-/// Rejects all writes after a failed one. Those are often queued already, and would leave a hole in the log.
+/// Rejects all writes after a failed one. Those are often queued already, and would leave a hole in
+/// the log.
 struct Latching<S> {
     store: S,
     health: Result<(), DiskError>,
@@ -577,7 +585,8 @@ mod tests {
                     expected.apply(write);
                 }
                 if rng.chance(0.1) {
-                    // This shares its name with the writes above, so it shows that the order is kept.
+                    // This shares its name with the writes above, so it shows that the order is
+                    // kept.
                     let write = Write::Set {
                         group: 0,
                         name: "vote",

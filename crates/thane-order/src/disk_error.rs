@@ -14,18 +14,20 @@ use crate::service::VERSION;
 /// It can be cloned, because all writes that share a flush get the same result.
 #[derive(Debug, Clone, Error)]
 pub(crate) enum DiskError {
-    #[error("{} is in use by another member; stop that agent, or give each member its own data directory", .0.display())]
+    #[error("{} is in use by another member; stop that agent, or give each member its own data \
+             directory", .0.display())]
     InUse(PathBuf),
     #[error(
-        "{} cannot be read: {}; move it aside, and the other voters will re-add this member as a new voter",
+        "{} cannot be read: {}; move it aside, and the other voters will re-add this member as a \
+         new voter",
         .0.display(), .1
     )]
     Unreadable(PathBuf, Arc<JournalError>),
     #[error("{FILE} is damaged: {0}")]
     Damaged(#[from] DecodeError),
     #[error(
-        "{FILE} was written by a later version of thane (format {0}, but this version reads {VERSION}); run that \
-         version instead"
+        "{FILE} was written by a later version of thane (format {0}, but this version reads \
+         {VERSION}); run that version instead"
     )]
     LaterVersion(u32),
     #[error("{0}")]

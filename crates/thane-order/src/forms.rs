@@ -30,7 +30,8 @@ where
     out.into()
 }
 
-/// Encodes `head`, followed by `body` as a byte string. This reuses the buffer of `body`, which may be a whole snapshot.
+/// Encodes `head`, followed by `body` as a byte string. This reuses the buffer of `body`, which may
+/// be a whole snapshot.
 pub(crate) fn wrap(head: impl FnOnce(&mut Writer<'_>), body: Bytes) -> Vec<u8> {
     let mut prefix = Vec::new();
     let mut out = Vec::from(body);
@@ -50,8 +51,8 @@ where
     RaftForm::read(&mut Reader::of(row), "row")
 }
 
-/// The form of openraft's types. Their value counts are unused, because messages between voters are not
-/// [parts](thane_wire::wire::write_part).
+/// The form of openraft's types. Their value counts are unused, because messages between voters are
+/// not [parts](thane_wire::wire::write_part).
 #[derive(Debug)]
 pub(crate) struct RaftForm;
 
@@ -235,8 +236,8 @@ impl Form<AppendEntriesResponse> for RaftForm {
     }
 }
 
-/// The form of a publisher whose name is not validated, because a voter must be able to read whatever an earlier
-/// version logged.
+/// The form of a publisher whose name is not validated, because a voter must be able to read
+/// whatever an earlier version logged.
 #[derive(Debug)]
 pub(crate) struct Unchecked;
 

@@ -1,5 +1,5 @@
-//! Pins the encoding of voter messages and stored rows with hashes of many random values. Voters on other versions read
-//! both.
+//! Pins the encoding of voter messages and stored rows with hashes of many random values. Voters on
+//! other versions read both.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -191,7 +191,8 @@ fn sequencer(rng: &mut SimRng) -> Sequencer {
     sequencer
 }
 
-/// Hashes the encodings of many values with FNV-1a, and checks that each value survives a round trip.
+/// Hashes the encodings of many values with FNV-1a, and checks that each value survives a round
+/// trip.
 fn hash_of<T: Debug>(
     draw: impl Fn(&mut SimRng) -> T,
     write: impl Fn(&T) -> Bytes,

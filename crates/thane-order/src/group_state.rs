@@ -10,12 +10,13 @@ use crate::forms::wrap;
 use crate::restore::Upload;
 use crate::sequencer::Sequencer;
 
-/// The encoding version with consistent keys. Without keys, the state uses the [`Sequencer`]'s encoding, which earlier
-/// voters can read.
+/// The encoding version with consistent keys. Without keys, the state uses the [`Sequencer`]'s
+/// encoding, which earlier voters can read.
 const VERSION_WITH_KEYS: u8 = 3;
 /// The encoding version used while a backup is being uploaded.
 const VERSION_WITH_UPLOAD: u8 = 4;
-/// Like [`VERSION_WITH_UPLOAD`], but for keys that were resized. Earlier voters would apply the wrong limits.
+/// Like [`VERSION_WITH_UPLOAD`], but for keys that were resized. Earlier voters would apply the
+/// wrong limits.
 const VERSION_WITH_CAPACITY: u8 = 5;
 
 /// The state of a group at one log entry.
@@ -26,7 +27,8 @@ pub(crate) struct GroupState {
     pub(crate) upload: Upload,
 }
 
-/// Extracts the commands for the consistent keys from an entry's messages. Only voters process them.
+/// Extracts the commands for the consistent keys from an entry's messages. Only voters process
+/// them.
 pub(crate) fn take_commands(batches: &mut Vec<Batch>) -> Vec<Decided> {
     let Some(at) = batches.iter().position(|batch| batch.topic == KEYS_TOPIC) else {
         return Vec::new();

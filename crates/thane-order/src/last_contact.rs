@@ -1,4 +1,5 @@
-//! A voter's knowledge of the other voters: which ones respond, how far they are, and which ones are waiting for a commit.
+//! A voter's knowledge of the other voters: which ones respond, how far they are, and which ones
+//! are waiting for a commit.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,7 +13,8 @@ use crate::types::{DiskId, Entry, LeaderId, LogId, StoredMembership};
 
 /// A replica that is being written to polls its voter at least this often.
 const POLLED_WITHIN: Duration = Duration::from_millis(100);
-/// How long a voter is remembered after the last contact. Disks that were replaced never respond again.
+/// How long a voter is remembered after the last contact. Disks that were replaced never respond
+/// again.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 
 /// When each voter last responded.
@@ -59,7 +61,8 @@ struct State {
     latest_leader: Option<LeaderId>,
     /// Empty unless the latest leader is this voter.
     followers: BTreeMap<DiskId, FollowerState>,
-    /// The latest leader that has reported on its disk, and the last committed entry that it had synced.
+    /// The latest leader that has reported on its disk, and the last committed entry that it had
+    /// synced.
     synced: Option<(DiskId, LogId)>,
     voters: Reachability,
     /// When this member's own replica of the consistent keys last polled this voter.
@@ -113,7 +116,8 @@ impl LastContact {
         self.state().synced = Some((leader, entry));
     }
 
-    /// An entry that a voter must have, because it reported the entry as synced while it was the leader.
+    /// An entry that a voter must have, because it reported the entry as synced while it was the
+    /// leader.
     pub(crate) fn synced_by(&self, voter: DiskId) -> Option<LogId> {
         let (leader, entry) = self.state().synced?;
         (leader == voter).then_some(entry)
@@ -155,7 +159,8 @@ impl LastContact {
         state.has_waiters = has_waiters;
     }
 
-    /// Whether the member of this follower, or a member that reads from it, may be waiting for the entry's commit.
+    /// Whether the member of this follower, or a member that reads from it, may be waiting for the
+    /// entry's commit.
     pub(crate) fn is_awaited_at(&self, follower: &str, leader: &str, entry: &Entry) -> bool {
         let EntryPayload::Normal(command) = &entry.payload else {
             return true;

@@ -1,7 +1,7 @@
 //! The leader's timers for sessions, lock delays and absent members.
 //!
-//! They use neither wall clocks nor times measured by an earlier leader. A lease may therefore last longer after an
-//! election, but never expires early.
+//! They use neither wall clocks nor times measured by an earlier leader. A lease may therefore last
+//! longer after an election, but never expires early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use crate::member::Absence;
 
-/// A gap this long between checks means that this process stalled. Renewals may be waiting in its sockets, so all
-/// leases restart.
+/// A gap this long between checks means that this process stalled. Renewals may be waiting in its
+/// sockets, so all leases restart.
 const STOOD_STILL: Duration = Duration::from_secs(1);
-/// How long a failed member keeps its sessions. Gossip declares a failure within a second or two, but an agent restart
-/// or a live migration takes longer.
+/// How long a failed member keeps its sessions. Gossip declares a failure within a second or two,
+/// but an agent restart or a live migration takes longer.
 const FAILED_GRACE: Duration = Duration::from_secs(8);
-/// How long an unknown member keeps its sessions. After a restart of the voters, live members need time to find them again.
+/// How long an unknown member keeps its sessions. After a restart of the voters, live members need
+/// time to find them again.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -33,7 +34,8 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Returns the commands that end expired sessions and lock delays. Must be called several times per second.
+    /// Returns the commands that end expired sessions and lock delays. Must be called several times
+    /// per second.
     pub(crate) fn due(&mut self, store: &ConsistentStore, now: Instant) -> Vec<Command> {
         if self
             .looked
@@ -78,7 +80,8 @@ impl Leases {
         due
     }
 
-    /// Given the currently absent members, returns those that have been absent long enough to lose their sessions.
+    /// Given the currently absent members, returns those that have been absent long enough to lose
+    /// their sessions.
     pub(crate) fn gone(
         &mut self,
         absent: BTreeMap<String, Absence>,
@@ -127,7 +130,8 @@ mod tests {
         store
     }
 
-    /// Polls frequently for the duration `lasts`, and returns the first commands that were due and when.
+    /// Polls frequently for the duration `lasts`, and returns the first commands that were due and
+    /// when.
     fn look(
         leases: &mut Leases,
         store: &ConsistentStore,

@@ -1,9 +1,10 @@
-//! Total order broadcast with Raft. A subset of the cluster's members, the voters, sequences the messages of topics
-//! with `order=total`, so that every member sees the same order.
+//! Total order broadcast with Raft. A subset of the cluster's members, the voters, sequences the
+//! messages of topics with `order=total`, so that every member sees the same order.
 //!
-//! This is state machine replication with [`openraft`], typically with one, three or five voters. The cluster can
-//! publish as long as a quorum of them is reachable, and losing a minority loses no acknowledged message. Message
-//! numbers are the same on every member, so they can serve as fencing tokens.
+//! This is state machine replication with [`openraft`], typically with one, three or five voters.
+//! The cluster can publish as long as a quorum of them is reachable, and losing a minority loses no
+//! acknowledged message. Message numbers are the same on every member, so they can serve as fencing
+//! tokens.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -29,10 +30,11 @@
 //!
 //! # Memory
 //!
-//! Every task that is spawned per request has its future boxed (`spawn(Box::pin(..))`). Tokio aligns tasks to cache
-//! lines, and before version 2.38, glibc cannot reuse a freed aligned block for another of the same size. A large task
-//! then leaves a hole of several kilobytes next to each small allocation that outlives it, such as a log entry. With a
-//! boxed future, the aligned block is small enough for ordinary allocations to fill the hole.
+//! Every task that is spawned per request has its future boxed (`spawn(Box::pin(..))`). Tokio
+//! aligns tasks to cache lines, and before version 2.38, glibc cannot reuse a freed aligned block
+//! for another of the same size. A large task then leaves a hole of several kilobytes next to each
+//! small allocation that outlives it, such as a log entry. With a boxed future, the aligned block
+//! is small enough for ordinary allocations to fill the hole.
 //!
 //! # Modules
 //!
@@ -87,8 +89,8 @@ use self::group_state::GroupState;
 pub use self::recovery::{Recovered, recover, voter_name};
 use self::types::{Setup, VoterRequest, VoterResponse};
 
-/// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes must survive a round
-/// trip.
+/// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes
+/// must survive a round trip.
 #[doc(hidden)]
 pub fn try_bytes(bytes: &Bytes) {
     if let Ok((to, request)) = VoterRequest::decode(bytes) {
@@ -132,15 +134,16 @@ pub enum StartError {
 }
 
 impl Settings {
-    /// Sets the number of Raft groups over which topics are spread. The default is 1. It cannot be changed once the
-    /// voters have started.
+    /// Sets the number of Raft groups over which topics are spread. The default is 1. It cannot be
+    /// changed once the voters have started.
     #[must_use]
     pub fn groups(mut self, groups: u32) -> Self {
         self.setup.groups = groups;
         self
     }
 
-    /// Sets the voter's data directory. Any member that has a data directory can become a voter later.
+    /// Sets the voter's data directory. Any member that has a data directory can become a voter
+    /// later.
     #[must_use]
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.folder = Some(path.into());
@@ -243,8 +246,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// Creates settings with the names of the initial voters, which must be the same on all members. If the list is
-    /// empty, this member can still become a voter later.
+    /// Creates settings with the names of the initial voters, which must be the same on all
+    /// members. If the list is empty, this member can still become a voter later.
     pub fn voters<Name: Into<String>>(names: impl IntoIterator<Item = Name>) -> Settings {
         let mut voters: Vec<String> = names.into_iter().map(Into::into).collect();
         voters.sort_unstable();

@@ -1,7 +1,7 @@
 //! The Raft log of one group, stored on disk with a copy in memory. Snapshots keep it short.
 //!
-//! Appends and purges do not wait for the disk. A leader therefore replicates an entry while it syncs it (section 10.2.1 of
-//! Ongaro's dissertation), and can commit it with its followers alone.
+//! Appends and purges do not wait for the disk. A leader therefore replicates an entry while it
+//! syncs it (section 10.2.1 of Ongaro's dissertation), and can commit it with its followers alone.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -112,7 +112,8 @@ impl Log {
             .await;
     }
 
-    /// Waits until the log has more than this many entries or bytes. Only one task may wait at a time.
+    /// Waits until the log has more than this many entries or bytes. Only one task may wait at a
+    /// time.
     pub(crate) async fn exceeds(&self, entries: usize, bytes: usize) {
         let (wake, woken) = oneshot::channel();
         {
@@ -136,7 +137,8 @@ impl Log {
             .await;
     }
 
-    /// Waits until this entry is committed in the term of its leader. A later leader may commit a different entry instead.
+    /// Waits until this entry is committed in the term of its leader. A later leader may commit a
+    /// different entry instead.
     pub(crate) async fn commits(&self, entry: LogId) {
         let includes = |committed: LogId| {
             committed.leader_id == entry.leader_id && committed.index >= entry.index
@@ -159,7 +161,8 @@ impl Log {
         *self.committed.borrow()
     }
 
-    /// Whether a log that has this entry cannot also have the entries that this voter knows to be committed.
+    /// Whether a log that has this entry cannot also have the entries that this voter knows to be
+    /// committed.
     pub(crate) fn contradicts(&self, theirs: LogId) -> bool {
         let Some(committed) = self.committed() else {
             return false;
@@ -186,7 +189,8 @@ impl Log {
             .or(cached.purged)
     }
 
-    /// The first index of the longest suffix of the log that fits within this many entries and bytes.
+    /// The first index of the longest suffix of the log that fits within this many entries and
+    /// bytes.
     pub(crate) fn first_to_keep(&self, entries: usize, bytes: usize) -> u64 {
         let cached = self.cached();
         let mut room = bytes;
@@ -211,7 +215,8 @@ impl Log {
         (cached.entries.len(), cached.bytes)
     }
 
-    /// The first [`LOG_VERSION`](crate::types::LOG_VERSION) that can read all entries that are still in the log.
+    /// The first [`LOG_VERSION`](crate::types::LOG_VERSION) that can read all entries that are
+    /// still in the log.
     pub(crate) fn version(&self) -> u32 {
         let version = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(command) => command.version(),
@@ -244,8 +249,9 @@ impl Log {
     }
 }
 
-/// Returns a vote as it is stored: this voter is never recorded as elected. Followers may have an entry that their leader
-/// loses in a crash. An earlier release would resume its term after a restart, and give a different entry the same ID.
+/// Returns a vote as it is stored: this voter is never recorded as elected. Followers may have an
+/// entry that their leader loses in a crash. An earlier release would resume its term after a
+/// restart, and give a different entry the same ID.
 fn stored(vote: Vote, own: DiskId) -> Vote {
     Vote {
         committed: vote.committed && vote.leader_id.node_id != own,

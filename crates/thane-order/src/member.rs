@@ -1,4 +1,5 @@
-//! The interface between a voter and the member that it runs on. The simulation has its own implementation.
+//! The interface between a voter and the member that it runs on. The simulation has its own
+//! implementation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -28,7 +29,8 @@ pub(crate) struct IncomingCall {
 
 /// Maximum number of calls queued for one service.
 const QUEUE_MAX: usize = 64;
-/// Requests larger than this use a separate connection, so that heartbeats do not queue behind them.
+/// Requests larger than this use a separate connection, so that heartbeats do not queue behind
+/// them.
 const LONG_BYTES: usize = 64 << 10;
 
 pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
@@ -46,7 +48,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Registers a service, and returns its calls.
     fn serve(&self, service: u8) -> mpsc::Receiver<IncomingCall>;
 
-    /// Sends a request to this member's topics layer. Returns `Err(None)` if the member has stopped.
+    /// Sends a request to this member's topics layer. Returns `Err(None)` if the member has
+    /// stopped.
     fn tell_topics(
         &self,
         request: Request,
@@ -113,7 +116,8 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
 pub(crate) enum Absence {
     Left,
     Failed,
-    /// The member is not in the member list. It vanished while this voter was down, or has not rejoined yet.
+    /// The member is not in the member list. It vanished while this voter was down, or has not
+    /// rejoined yet.
     Unknown,
 }
 
@@ -148,8 +152,8 @@ pub(crate) enum PlantedBug {
     TrustsItsDisk,
 }
 
-/// Rejects a member's request before it reaches the voter, if the caller uses another member's name or proposals are
-/// suspended.
+/// Rejects a member's request before it reaches the voter, if the caller uses another member's name
+/// or proposals are suspended.
 fn refusal(held: Option<String>, by: &str, question: &Bytes) -> Option<Answer> {
     if Question::author(question).is_some_and(|author| author != by) {
         return Some(Answer::Refused(format!(

@@ -36,7 +36,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 const INSTALLED_BYTES: usize = 64 << 20;
 /// Maximum number of snapshot bytes in one call.
 pub(crate) const PART_BYTES: usize = 512 << 10;
-/// Minimum bandwidth that voters tolerate, in bytes per second. Timeouts grow with the size of a request accordingly.
+/// Minimum bandwidth that voters tolerate, in bytes per second. Timeouts grow with the size of a
+/// request accordingly.
 const BANDWIDTH_MIN: usize = 64 << 10;
 /// How long a commit that a voter is not waiting for may wait for the next entry to announce it.
 const COMMIT_DELAY: Duration = Duration::from_millis(1);
@@ -73,7 +74,8 @@ pub(crate) struct VoterConnection<M> {
     shared: Arc<SharedState>,
     to: DiskId,
     name: String,
-    /// Adapts to the voter's disk. A retry carries more entries, so a timeout that is too short would never be met.
+    /// Adapts to the voter's disk. A retry carries more entries, so a timeout that is too short
+    /// would never be met.
     append_timeout: Duration,
 }
 
@@ -142,7 +144,8 @@ fn unexpected(response: &VoterResponse) -> Unreachable<TypeConfig> {
     unreachable(format!("unexpected response: {response:?}"))
 }
 
-/// Returns a vote from a response as Raft may adopt it. It could name this voter, if this disk has forgotten its term.
+/// Returns a vote from a response as Raft may adopt it. It could name this voter, if this disk has
+/// forgotten its term.
 fn adopted(vote: Vote) -> Vote {
     Vote {
         committed: false,
@@ -168,7 +171,8 @@ impl<M: Member> VoterConnection<M> {
             .update_follower(vote.leader_id, self.to, update);
     }
 
-    /// Sends a request that only announces a commit. If it fails, the next heartbeat repeats the commit index.
+    /// Sends a request that only announces a commit. If it fails, the next heartbeat repeats the
+    /// commit index.
     fn announce(&self, request: Append) {
         let network = self.network.clone();
         let name = self.name.clone();
@@ -244,7 +248,8 @@ impl<M: Member> VoterConnection<M> {
         matches!(response, Ok(VoterResponse::Progress { last, .. }) if last < Some(synced))
     }
 
-    /// Sends entries. If other voters commit them first, announces that without waiting for this voter's response.
+    /// Sends entries. If other voters commit them first, announces that without waiting for this
+    /// voter's response.
     async fn replicate(
         &mut self,
         request: Append,
@@ -268,7 +273,8 @@ impl<M: Member> VoterConnection<M> {
                     entries: Vec::new(),
                     leader_commit: Some(last),
                 });
-                // It may overtake a large request, so it is repeated unless the next entry follows soon.
+                // It may overtake a large request, so it is repeated unless the next entry follows
+                // soon.
                 is_urgent = false;
             }
             std::future::pending().await
@@ -283,8 +289,9 @@ impl<M: Member> VoterConnection<M> {
         Ok((result?, Accepted { last, is_urgent }))
     }
 
-    /// Sends requests until one has a response for Raft. Waiting for the response to the announcement of a commit would
-    /// delay the next entry, and Raft would count an invented response toward the quorum of a read.
+    /// Sends requests until one has a response for Raft. Waiting for the response to the
+    /// announcement of a commit would delay the next entry, and Raft would count an invented
+    /// response toward the quorum of a read.
     async fn next_response(
         &mut self,
         requests: &mut (impl Stream<Item = Append> + Unpin),
@@ -339,7 +346,7 @@ impl<M: Member> VoterConnection<M> {
         match response? {
             VoterResponse::InstallSnapshot(theirs) if theirs == vote => {
                 self.update(vote, |follower| {
-                    follower.acknowledged = follower.acknowledged.max(last)
+                    follower.acknowledged = follower.acknowledged.max(last);
                 });
                 Ok(theirs)
             }

@@ -1,10 +1,11 @@
 //! Protection against a second log after all voters have lost their disks.
 //!
-//! Voters with empty disks start a log only if no member remembers an earlier log. But the voters may find each other
-//! before they find a member that remembers one, and that situation looks exactly like a new cluster. The check
-//! therefore continues until the log is first used: a member's first request waits until its signing keys have been
-//! compared, and voters that learn of an earlier log discard their unused log. They end up in the same state as if they
-//! had known from the start.
+//! Voters with empty disks start a log only if no member remembers an earlier log. But the voters
+//! may find each other before they find a member that remembers one, and that situation looks
+//! exactly like a new cluster. The check therefore continues until the log is first used: a
+//! member's first request waits until its signing keys have been compared, and voters that learn of
+//! an earlier log discard their unused log. They end up in the same state as if they had known from
+//! the start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,12 +28,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reason reported to members.
-pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; \
-    nothing is ordered until you recover them: see 'thane voters status'";
+pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; nothing is \
+     ordered until you recover them: see 'thane voters status'";
 
-/// Returns once an unused log turns out to have a predecessor. Never returns after any group has been used.
+/// Returns once an unused log turns out to have a predecessor. Never returns after any group has
+/// been used.
 pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> String {
-    // A new voter of a used log also looks unused, but only briefly, while it replays the first entries.
+    // A new voter of a used log also looks unused, but only briefly, while it replays the first
+    // entries.
     let mut was_suspected = false;
     while groups.iter().all(|group| group.is_unused()) {
         let mut is_suspected = false;
@@ -51,7 +54,8 @@ pub(crate) async fn discovered<M: Member>(groups: Vec<Arc<RaftGroup<M>>>) -> Str
 
 /// Deletes a stopped voter's log if it is unused and has a predecessor. Returns whether it did.
 ///
-/// This is always safe: the voter has acknowledged no request, and to the others it is a voter that lost its disk.
+/// This is always safe: the voter has acknowledged no request, and to the others it is a voter that
+/// lost its disk.
 pub(crate) async fn discard_unused_log<M: Member>(
     member: &M,
     folder: &Path,

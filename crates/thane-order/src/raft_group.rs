@@ -1,4 +1,5 @@
-//! One Raft group on this voter: elections, replication, and the proposals of members while this voter leads.
+//! One Raft group on this voter: elections, replication, and the proposals of members while this
+//! voter leads.
 
 mod access_control;
 mod callbacks;
@@ -59,8 +60,8 @@ use crate::types::{
 
 /// A follower campaigns after this long without a heartbeat.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(420);
-/// A follower grants a pre-vote after this long without a heartbeat. This is less than [`ELECTION_TIMEOUT`], because
-/// the candidate may have noticed first.
+/// A follower grants a pre-vote after this long without a heartbeat. This is less than
+/// [`ELECTION_TIMEOUT`], because the candidate may have noticed first.
 const PRE_VOTE_SILENCE: Duration = ELECTION_TIMEOUT.saturating_sub(TICK.saturating_mul(2));
 /// How often each voter checks whether it has to campaign, or to hand over the leadership.
 const TICK: Duration = Duration::from_millis(50);
@@ -70,7 +71,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 const REACHABLE_FOR: Duration = Duration::from_millis(1200);
 /// The timeout for short requests between voters.
 const RPC_TIMEOUT: Duration = Duration::from_millis(300);
-/// The timeout for openraft to handle a request. When it expires, the group is restarted unless the disk is the cause.
+/// The timeout for openraft to handle a request. When it expires, the group is restarted unless the
+/// disk is the cause.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests from other voters.
 const REQUESTS_MAX: usize = 256;
@@ -98,7 +100,8 @@ pub(crate) struct RaftGroup<M: Member> {
     waiting_callers: Mutex<BTreeMap<(Sender, u64), Vec<Respond>>>,
     /// A reference count: each uncommitted write holds a clone.
     pending_writes: Arc<()>,
-    /// Set during a leadership transfer: no new proposals, and no campaign to win the leadership back.
+    /// Set during a leadership transfer: no new proposals, and no campaign to win the leadership
+    /// back.
     successor: Mutex<Option<DiskId>>,
     floor: Mutex<Option<VotingFloor>>,
     /// Whether this disk has ever turned out to be an older copy.
@@ -123,12 +126,14 @@ fn config() -> Config {
     Config {
         cluster_name: "thane".to_owned(),
         heartbeat_interval: 100,
-        // Openraft would campaign an election timeout after the lease has expired, which doubles the time of a failover.
-        // `run_elections` decides when to campaign, so these two only set the lease, to just under `ELECTION_TIMEOUT`.
+        // Openraft would campaign an election timeout after the lease has expired, which doubles
+        // the time of a failover. `run_elections` decides when to campaign, so these two only set
+        // the lease, to just under `ELECTION_TIMEOUT`.
         enable_elect: false,
         election_timeout_min: 379,
         election_timeout_max: 380,
-        // A leader that gets no responses falls silent, so that the followers can elect one that they can reach.
+        // A leader that gets no responses falls silent, so that the followers can elect one that
+        // they can reach.
         quorum_loss_probe_interval: Some(760),
         broadcast_submitted_on_append: Some(true),
         // The defaults allocate megabytes for each group.
@@ -249,7 +254,8 @@ impl<M: Member> RaftGroup<M> {
 
     /// Waits until the group has failed. Returns the reason.
     pub(crate) async fn failed(&self) -> String {
-        // Unlike the full metrics, these do not change with every write. The channel closes when Raft stops.
+        // Unlike the full metrics, these do not change with every write. The channel closes when
+        // Raft stops.
         let mut server = self.raft.server_metrics();
         let mut given_up = self.given_up.subscribe();
         tokio::select! {
@@ -305,7 +311,8 @@ impl<M: Member> RaftGroup<M> {
         metrics.state.is_leader() && self.leader(metrics) == Some(self.own)
     }
 
-    /// The leader that this voter knows. Raft's metrics do not change while it waits for its disk to save a vote.
+    /// The leader that this voter knows. Raft's metrics do not change while it waits for its disk
+    /// to save a vote.
     fn leader(&self, metrics: &Metrics) -> Option<DiskId> {
         let later = self
             .network

@@ -1,4 +1,5 @@
-//! Recovery from the loss of a quorum: one of the remaining voters continues as the only one, like etcd with `--force-new-cluster`.
+//! Recovery from the loss of a quorum: one of the remaining voters continues as the only one, like
+//! etcd with `--force-new-cluster`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,8 +18,8 @@ use crate::service::{SETUP, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{DiskId, Entry, LogId, Membership, SnapshotMeta, Vote, leader_id};
 
-/// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any term that a lost
-/// voter may have started.
+/// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any
+/// term that a lost voter may have started.
 pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// The row with the ID of a disk that was restored from an older copy.
@@ -31,11 +32,11 @@ pub struct Recovered {
     pub last: Vec<u64>,
 }
 
-/// Makes the voter in this data directory the only voter of its groups. Its member must not be running. Entries that it
-/// does not have are lost.
+/// Makes the voter in this data directory the only voter of its groups. Its member must not be
+/// running. Entries that it does not have are lost.
 ///
-/// Voters that return with their old data stop as soon as they reach the recovered voter. Until then, two of them can
-/// form a quorum and continue the old log.
+/// Voters that return with their old data stop as soon as they reach the recovered voter. Until
+/// then, two of them can form a quorum and continue the old log.
 ///
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
@@ -69,8 +70,8 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
     Ok(Recovered { last })
 }
 
-/// Returns the name under which the Raft log in this data directory lists its own voter. Returns `None` if the log does
-/// not list it, or cannot be read; [`recover`] reports why.
+/// Returns the name under which the Raft log in this data directory lists its own voter. Returns
+/// `None` if the log does not list it, or cannot be read; [`recover`] reports why.
 pub fn voter_name(folder: &Path) -> Option<String> {
     // Opening a missing file would create it.
     let content = folder
@@ -98,8 +99,8 @@ pub fn voter_name(folder: &Path) -> Option<String> {
     })
 }
 
-/// Whether entries were purged without the snapshot that replaces them. This can happen after a crash of an earlier
-/// release, which did not purge and save the snapshot in one transaction.
+/// Whether entries were purged without the snapshot that replaces them. This can happen after a
+/// crash of an earlier release, which did not purge and save the snapshot in one transaction.
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
         let log_id = |name: &str| {
@@ -116,13 +117,15 @@ fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     Ok(false)
 }
 
-/// Returns the ID that this disk had when it turned out to be an older copy, if that has ever happened.
+/// Returns the ID that this disk had when it turned out to be an older copy, if that has ever
+/// happened.
 pub(crate) fn reverted_id(content: &Content) -> Option<DiskId> {
     wire::decode(content.state.get(&(0, REVERTED.to_owned()))?).ok()
 }
 
-/// Clears a disk that is [missing a snapshot](lacks_snapshot) or [was reverted](reverted_id), and gives it a new ID, so
-/// that it rejoins its groups as a new node. Such a disk never bootstraps a log.
+/// Clears a disk that is [missing a snapshot](lacks_snapshot) or [was reverted](reverted_id), and
+/// gives it a new ID, so that it rejoins its groups as a new node. Such a disk never bootstraps a
+/// log.
 pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>, DiskError> {
     let Some((own, groups)) = identity(content)? else {
         return Ok(Vec::new());
@@ -160,9 +163,8 @@ pub(crate) fn reset_incomplete_disk(content: &mut Content) -> Result<Vec<Write>,
     } else {
         "it stopped while writing them to disk"
     };
-    tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter is missing committed \
-         entries, because {cause}; waiting for the other voters to re-add it as a \
-         new voter");
+    tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter is missing committed entries, because {cause}; waiting for the other voters to \
+         re-add it as a new voter");
     Ok(writes)
 }
 
@@ -170,8 +172,8 @@ pub(crate) fn sole_member(own: DiskId, name: &str) -> Membership {
     BTreeMap::from([(own, BasicNode::new(name))]).into()
 }
 
-/// Returns the index of a group's last entry, and the writes that make this disk its only voter. Returns `None` if the
-/// log is empty.
+/// Returns the index of a group's last entry, and the writes that make this disk its only voter.
+/// Returns `None` if the log is empty.
 fn sole_voter(
     content: &Content,
     group: u32,

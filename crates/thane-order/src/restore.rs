@@ -1,6 +1,8 @@
-//! The replicated state of a restore: the backup that is being uploaded, and the step that replaces the keys with it.
+//! The replicated state of a restore: the backup that is being uploaded, and the step that replaces
+//! the keys with it.
 //!
-//! Only voters have this state. Other members never see the upload. They load the result as a snapshot, which every release can do.
+//! Only voters have this state. Other members never see the upload. They load the result as a
+//! snapshot, which every release can do.
 
 use bytes::Bytes;
 use thane::consistent::{ConsistentStore, Epoch, KeysBackup, RestoreStep, Why};
@@ -10,7 +12,8 @@ use thane_wire::wire::{Unbounded, wire};
 use crate::sequencer::Sequencer;
 use crate::types::LogCommand;
 
-/// How much larger than the store's capacity an upload may be. An encoded key is smaller than the size that it counts as.
+/// How much larger than the store's capacity an upload may be. An encoded key is smaller than the
+/// size that it counts as.
 const UPLOAD_HEADER_BYTES: u64 = 1024;
 /// An upload that has made no progress for this long is discarded.
 const ABANDONED_AFTER_MS: u64 = 10 * 60 * 1000;

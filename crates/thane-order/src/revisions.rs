@@ -1,13 +1,15 @@
-//! Where an epoch's revisions start, so that fencing tokens rise even if the voters have lost part of their history.
+//! Where an epoch's revisions start, so that fencing tokens rise even if the voters have lost part
+//! of their history.
 //!
-//! Revisions follow the leader's clock, which advances faster than commands use them up. A new cluster uses a scale on
-//! which revisions have at most 14 digits, the most that Lua clients can send back. Earlier releases counted
-//! microseconds, and a cluster that has ever issued such a revision stays on that scale.
+//! Revisions follow the leader's clock, which advances faster than commands use them up. A new
+//! cluster uses a scale on which revisions have at most 14 digits, the most that Lua clients can
+//! send back. Earlier releases counted microseconds, and a cluster that has ever issued such a
+//! revision stays on that scale.
 
 use thane::consistent::limits::LONG_REVISION_MIN;
 
-/// How far an epoch starts above the last known revision if the clock is not already ahead of that revision, in
-/// milliseconds. The gap covers commands that no member remembers.
+/// How far an epoch starts above the last known revision if the clock is not already ahead of that
+/// revision, in milliseconds. The gap covers commands that no member remembers.
 const GAP_MS: u64 = 135_000;
 /// The largest such gap, in revisions.
 pub(crate) const GAP_MAX: u64 = GAP_MS * Scale::LONG.per_ms;
@@ -49,10 +51,11 @@ pub(crate) enum History {
     Recovered,
 }
 
-/// Returns the revision above which an epoch starts. `known` is the highest revision that a voter or a member remembers.
+/// Returns the revision above which an epoch starts. `known` is the highest revision that a voter
+/// or a member remembers.
 pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> u64 {
-    // If nothing shows which scale the lost revisions had, only the microsecond scale is certain to be above
-    // them.
+    // If nothing shows which scale the lost revisions had, only the microsecond scale is certain to
+    // be above them.
     let is_scale_lost = matches!(history, History::Recovered) && known < SHORT_REVISION_MIN;
     let scale = if known >= LONG_REVISION_MIN || is_scale_lost {
         Scale::LONG
@@ -67,11 +70,11 @@ pub(crate) const fn epoch_floor(clock_ms: u64, known: u64, history: History) -> 
     }
 }
 
-/// Returns the revision above which numbering continues after a restore. `current` is the cluster's revision,
-/// and `above` is the minimum that the backup requires.
+/// Returns the revision above which numbering continues after a restore. `current` is the cluster's
+/// revision, and `above` is the minimum that the backup requires.
 ///
-/// Since the backup was taken, its cluster may have elected new leaders, and each of them moved the revision forward to
-/// its clock. A cluster on the same scale has made the same jumps.
+/// Since the backup was taken, its cluster may have elected new leaders, and each of them moved the
+/// revision forward to its clock. A cluster on the same scale has made the same jumps.
 pub(crate) fn restore_floor(clock_ms: u64, current: u64, above: u64) -> u64 {
     let changes_scale = current < LONG_REVISION_MIN && above >= LONG_REVISION_MIN;
     if changes_scale {

@@ -1,11 +1,12 @@
-//! The role that each request to a voter needs, in a cluster that requires [identities](thane::identity).
+//! The role that each request to a voter needs, in a cluster that requires
+//! [identities](thane::identity).
 
 use thane::Error;
 use thane::identity::Role;
 use thane::topics::authority::{KEYS_TOPIC, Question};
 
-/// Returns the lowest role that may send a request. A `question` of `None` stands for a step of a restore, or a request
-/// that cannot be decoded.
+/// Returns the lowest role that may send a request. A `question` of `None` stands for a step of a
+/// restore, or a request that cannot be decoded.
 pub(crate) fn needed(question: Option<&Question>, is_relayed: bool) -> Role {
     match question {
         _ if is_relayed => Role::Voter,
@@ -21,7 +22,8 @@ pub(crate) fn needed(question: Option<&Question>, is_relayed: bool) -> Role {
 pub(crate) fn require(caller: &str, role: Option<Role>, needed: Role) -> Result<(), Error> {
     match role {
         Some(role) if role < needed => Err(Error::denied(format!(
-            "{caller} has the role {role}, but this request requires the role {needed}; send it through an agent that has that role"
+            "{caller} has the role {role}, but this request requires the role {needed}; send it \
+             through an agent that has that role"
         ))),
         _ => Ok(()),
     }

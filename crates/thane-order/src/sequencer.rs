@@ -1,7 +1,9 @@
-//! The replicated state machine, which assigns sequence numbers and timestamps to messages and detects retries.
+//! The replicated state machine, which assigns sequence numbers and timestamps to messages and
+//! detects retries.
 //!
-//! Every voter applies the same commands in the same order, so it must be deterministic and cannot use clocks or
-//! randomness. The messages themselves are not part of its state: they go to the topics on all members.
+//! Every voter applies the same commands in the same order, so it must be deterministic and cannot
+//! use clocks or randomness. The messages themselves are not part of its state: they go to the
+//! topics on all members.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +19,11 @@ use crate::types::{KeySeed, LogCommand, Proposal};
 
 /// Maximum number of sessions tracked. Beyond that, the least recently used session is evicted.
 pub(crate) const SESSIONS_MAX: usize = 2048;
-/// Maximum number of topics whose next number is tracked. A cluster has at most 1,024 topics at a time, so most of the
-/// rest have been deleted.
+/// Maximum number of topics whose next number is tracked. A cluster has at most 1,024 topics at a
+/// time, so most of the rest have been deleted.
 pub(crate) const TOPICS_MAX: usize = 8192;
-/// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above twice this value.
+/// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above
+/// twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;
 /// Maximum number of topics in one proposal.
 pub(crate) const PROPOSAL_TOPICS_MAX: usize = 8;
@@ -34,13 +37,14 @@ pub(crate) enum Outcome {
     Forgotten,
 }
 
-/// A sender's last proposal and its result, which prevent a retry from being applied twice (section 6.3 of Ongaro's
-/// dissertation).
+/// A sender's last proposal and its result, which prevent a retry from being applied twice (section
+/// 6.3 of Ongaro's dissertation).
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Session {
     number: u64,
     time: u64,
-    /// The first sequence number in each topic. The topic's other messages are numbered consecutively.
+    /// The first sequence number in each topic. The topic's other messages are numbered
+    /// consecutively.
     firsts: Vec<(u64, u64)>,
     /// The log index of its entry, for eviction.
     entry: u64,
@@ -52,22 +56,23 @@ wire! {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sequencer {
-    /// The Unix time of the last messages, in milliseconds. It never decreases, regardless of the leaders' clocks.
+    /// The Unix time of the last messages, in milliseconds. It never decreases, regardless of the
+    /// leaders' clocks.
     time: u64,
     /// The next number of each topic, and the log index of its last message.
     topics: BTreeMap<u64, (u64, u64)>,
     sessions: BTreeMap<Sender, Session>,
     /// All signing keys, with the current key last.
     keys: Vec<(KeySeed, u64)>,
-    /// Numbers up to this one may have been assigned before a disaster, and are never reused, because fencing tokens
-    /// must not decrease.
+    /// Numbers up to this one may have been assigned before a disaster, and are never reused,
+    /// because fencing tokens must not decrease.
     reserved: u64,
 }
 
 /// The version of the encoding.
 const VERSION: u8 = 1;
-/// The encoding version with reserved numbers. A voter that ignored them would reuse them, so earlier versions must
-/// reject it.
+/// The encoding version with reserved numbers. A voter that ignored them would reuse them, so
+/// earlier versions must reject it.
 const VERSION_WITH_RESERVED: u8 = 2;
 
 impl Sequencer {
@@ -99,8 +104,8 @@ impl Sequencer {
             .map_or(self.reserved + 1, |(next, _)| *next)
     }
 
-    /// The number that follows a topic's last message. Reserved numbers do not count, because a reader would wait for
-    /// messages that a new topic never had.
+    /// The number that follows a topic's last message. Reserved numbers do not count, because a
+    /// reader would wait for messages that a new topic never had.
     pub(crate) fn end(&self, topic: u64) -> u64 {
         self.topics.get(&topic).map_or(1, |(next, _)| *next)
     }
@@ -113,7 +118,8 @@ impl Sequencer {
             .map(|session| session.again(proposal))
     }
 
-    /// Applies the command of an entry. Returns the results of its proposals, and the numbered messages by topic.
+    /// Applies the command of an entry. Returns the results of its proposals, and the numbered
+    /// messages by topic.
     pub(crate) fn apply(
         &mut self,
         group: u32,
@@ -173,7 +179,8 @@ impl Sequencer {
         }
     }
 
-    /// Records that the log entry `entry` has used this revision, which must not be below the next one.
+    /// Records that the log entry `entry` has used this revision, which must not be below the next
+    /// one.
     pub(crate) fn skip_to(&mut self, revision: u64, entry: u64) {
         self.topics.insert(KEYS_TOPIC, (revision + 1, entry));
     }
@@ -267,7 +274,8 @@ impl Sequencer {
                 return;
             };
             self.topics.remove(&oldest);
-            // The topic may still be in use, and members drop messages with numbers that they have already seen.
+            // The topic may still be in use, and members drop messages with numbers that they have
+            // already seen.
             self.reserved = self.reserved.max(next - 1);
         }
     }
@@ -442,7 +450,8 @@ mod tests {
         assert_eq!(restored, sequencer);
         let (second, batches) = apply(&mut restored, 3, 102, vec![again]);
         assert_eq!((&second, batches.len()), (&first, 0));
-        // A retry of an earlier proposal is too late, and a retry from an evicted sender may already have been applied.
+        // A retry of an earlier proposal is too late, and a retry from an evicted sender may
+        // already have been applied.
         apply(&mut restored, 4, 103, vec![proposal("a", 2, &[(7, 1)])]);
         let late = vec![
             proposal("a", 1, &[(7, 1)]),

@@ -1,4 +1,5 @@
-//! The lifecycle of a voter: it waits for an invitation, bootstraps or restores its Raft groups, and restarts them when the disk fails.
+//! The lifecycle of a voter: it waits for an invitation, bootstraps or restores its Raft groups,
+//! and restarts them when the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -77,7 +78,8 @@ pub(crate) fn random_disk_id(host: &Host) -> Result<DiskId, DiskError> {
     Ok(u64::from_be_bytes(host.random().map_err(DiskError::Random)?).max(ANY_DISK + 1))
 }
 
-/// Assigns the ID `new` to a new disk, and stores the number of groups on a disk that has not joined yet.
+/// Assigns the ID `new` to a new disk, and stores the number of groups on a disk that has not
+/// joined yet.
 pub(crate) fn init_disk(
     content: &mut Content,
     setup: &mut Setup,
@@ -160,8 +162,8 @@ pub(crate) async fn run<M: Member>(
     }
 }
 
-/// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns `None` if the member has
-/// stopped.
+/// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns
+/// `None` if the member has stopped.
 async fn wait_and_open<M: Member>(
     member: &M,
     folder: &Path,
@@ -295,24 +297,25 @@ impl PastOrder {
     }
 }
 
-/// Minimum count of numbers skipped after a disaster, because the last messages may not have reached any member. The
-/// result is rounded up to a multiple of this.
+/// Minimum count of numbers skipped after a disaster, because the last messages may not have
+/// reached any member. The result is rounded up to a multiple of this.
 const UNHEARD_MAX: u64 = 1_000_000;
 
-/// Advice for the operator when all voters have lost their disks. Only the operator can know whether one of the disks
-/// still exists.
+/// Advice for the operator when all voters have lost their disks. Only the operator can know
+/// whether one of the disks still exists.
 fn recovery_advice(name: &str, highest: u64) -> String {
     format!(
-        "the voters have lost their disks, and with them the cluster's Raft log. Ordering is suspended so that \
-         no message or sequence number is lost. If a voter's old -data-dir still exists, start the voter with \
-         it. If all are permanently lost, choose one voter, stop its agent, run 'thane voters recover \
-         -node={name} -above={} DIR' on its -data-dir, and start it again",
+        "the voters have lost their disks, and with them the cluster's Raft log. Ordering is \
+         suspended so that no message or sequence number is lost. If a voter's old -data-dir still \
+         exists, start the voter with it. If all are permanently lost, choose one voter, stop its \
+         agent, run 'thane voters recover -node={name} -above={} DIR' on its -data-dir, and start \
+         it again",
         (highest / UNHEARD_MAX + 2) * UNHEARD_MAX
     )
 }
 
-/// Returns the current voters if an operator has replaced all of the configured ones. In that case, their empty disks
-/// do not indicate a disaster.
+/// Returns the current voters if an operator has replaced all of the configured ones. In that case,
+/// their empty disks do not indicate a disaster.
 async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
     let Ok(Reply::Routes {
         card: Some(card), ..
@@ -326,9 +329,10 @@ async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
         .then(|| card.voters.join(","))
 }
 
-/// Bootstraps the uninitialized groups once all configured voters are reachable and have empty disks. A subset of the
-/// voters might start a second log alongside an existing one. No log is started if other members remember an earlier
-/// order, because the voters must then have lost their disks.
+/// Bootstraps the uninitialized groups once all configured voters are reachable and have empty
+/// disks. A subset of the voters might start a second log alongside an existing one. No log is
+/// started if other members remember an earlier order, because the voters must then have lost their
+/// disks.
 async fn bootstrap<M: Member>(
     member: M,
     own: DiskId,
@@ -341,8 +345,8 @@ async fn bootstrap<M: Member>(
     };
     let mut logged = String::new();
     let mut was_held = None;
-    // One round is not enough, because the order that other members remember may be the one that these voters have just
-    // bootstrapped.
+    // One round is not enough, because the order that other members remember may be the one that
+    // these voters have just bootstrapped.
     let mut remembers = false;
     loop {
         let is_open = |raft_group: &&Arc<RaftGroup<M>>| {
@@ -379,8 +383,8 @@ async fn bootstrap<M: Member>(
                     has_begun |= has_members;
                     if theirs != setup {
                         differing = Some(format!(
-                            "{name} has voters={} and order_groups={}, but this member has {} and {}; use \
-                             the same settings on all voters",
+                            "{name} has voters={} and order_groups={}, but this member has {} and \
+                             {}; use the same settings on all voters",
                             theirs.voters.join(","),
                             theirs.groups,
                             setup.voters.join(","),
@@ -407,7 +411,8 @@ async fn bootstrap<M: Member>(
             {
                 held = Some(match successors(&member, &setup).await {
                     Some(voters) => format!(
-                        "the cluster's voters are now {voters}, so this member does not start a new log; set -voters={voters} and restart it"
+                        "the cluster's voters are now {voters}, so this member does not start a \
+                         new log; set -voters={voters} and restart it"
                     ),
                     None => recovery_advice(&member.name(), highest),
                 });
@@ -424,7 +429,8 @@ async fn bootstrap<M: Member>(
         } else {
             let missing: Vec<&str> = missing.into_iter().collect();
             format!(
-                "nothing can be ordered yet: waiting for {}; all voters must be running for the first start",
+                "nothing can be ordered yet: waiting for {}; all voters must be running for the \
+                 first start",
                 missing.join(", ")
             )
         };
@@ -448,7 +454,8 @@ async fn bootstrap<M: Member>(
 
 /// Waits before the next attempt, reporting the problem in status responses in the meantime.
 async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
-    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in {RETRY_DELAY:?}");
+    tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in \
+         {RETRY_DELAY:?}");
     let until = Instant::now() + RETRY_DELAY;
     let mut answering = JoinSet::new();
     for group in 0..groups.max(1) {

@@ -1,6 +1,6 @@
-//! Deterministic simulation of voters and publishers in virtual time. The network drops, delays and duplicates messages
-//! and can be partitioned, and disks lose unflushed writes. A checker verifies the history against the guarantees of
-//! total order.
+//! Deterministic simulation of voters and publishers in virtual time. The network drops, delays and
+//! duplicates messages and can be partitioned, and disks lose unflushed writes. A checker verifies
+//! the history against the guarantees of total order.
 
 mod disks;
 mod doubt;
@@ -160,7 +160,8 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
     tokio::time::sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
 }
 
-/// The leader's entries reach only one follower, so its successor may either commit or overwrite them.
+/// The leader's entries reach only one follower, so its successor may either commit or overwrite
+/// them.
 async fn reach_one_follower(world: &Arc<World>, name: &str, duration: Duration) {
     let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
     let others: Vec<_> = world
@@ -184,7 +185,8 @@ async fn firewall_leader(world: &Arc<World>, duration: Duration) {
     }
 }
 
-/// A voter that is far behind receives a snapshot. The power can fail during any write of the snapshot.
+/// A voter that is far behind receives a snapshot. The power can fail during any write of the
+/// snapshot.
 async fn fail_during_snapshot(
     world: &Arc<World>,
     rng: &mut SimRng,
@@ -227,8 +229,8 @@ async fn leader(world: &Arc<World>) -> Option<(String, Vec<Voter>)> {
     None
 }
 
-/// Whether at least three voters have the whole log, and no membership change is in progress. Only then may a voter
-/// lose its disk, because a change that leaves two voters needs both to complete.
+/// Whether at least three voters have the whole log, and no membership change is in progress. Only
+/// then may a voter lose its disk, because a change that leaves two voters needs both to complete.
 async fn is_whole(world: &Arc<World>) -> bool {
     let has_all = |voter: &Voter| {
         let is_settled = world.disk(&voter.name).voter_sets().len() == 1;
@@ -239,7 +241,8 @@ async fn is_whole(world: &Arc<World>) -> bool {
         .is_some_and(|(_, voters)| voters.len() >= 3 && voters.iter().all(has_all))
 }
 
-/// Liveness: without faults, all voters catch up, no membership change stays half done, and each voter can lead and commit.
+/// Liveness: without faults, all voters catch up, no membership change stays half done, and each
+/// voter can lead and commit.
 async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
     let mut wanted = Vec::new();
     let mut wrong = Vec::new();
@@ -332,13 +335,14 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
     false
 }
 
-/// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces their entries.
+/// Isolates the leader while writes wait for slow disks, for long enough that a snapshot replaces
+/// their entries.
 async fn leaders_cut_off(world: &Arc<World>) -> bool {
     let slow = |extra| {
         world
             .members
             .iter()
-            .for_each(|name| world.disk(name).slow(extra))
+            .for_each(|name| world.disk(name).slow(extra));
     };
     for _ in 0..3 {
         tokio::time::sleep(FAULTS / 15).await;
@@ -437,8 +441,8 @@ fn in_virtual_time<T>(story: impl Future<Output = T>) -> T {
     runtime.expect("the runtime can be created").block_on(story)
 }
 
-/// The seeds to run, random by default. `THANE_SEEDS=1000` sets their number, and `THANE_SEEDS=1@12345` runs a single
-/// seed and prints its events.
+/// The seeds to run, random by default. `THANE_SEEDS=1000` sets their number, and
+/// `THANE_SEEDS=1@12345` runs a single seed and prints its events.
 fn seeds(default: u64) -> Range<u64> {
     let given = std::env::var("THANE_SEEDS").unwrap_or_default();
     let (count, base) = given
@@ -454,8 +458,8 @@ fn seeds(default: u64) -> Range<u64> {
 
 /// Runs the seeds on all CPUs, and yields each run as it finishes.
 ///
-/// The threads are detached, because nothing guarantees that a run with a planted bug finishes. Such a run must not
-/// delay a caller that has found what it was looking for in another run.
+/// The threads are detached, because nothing guarantees that a run with a planted bug finishes.
+/// Such a run must not delay a caller that has found what it was looking for in another run.
 fn simulate_all(seeds: Range<u64>, bug: Bug) -> impl Iterator<Item = (u64, Run)> {
     let threads = thread::available_parallelism()
         .map_or(1, usize::from)
@@ -765,7 +769,8 @@ fn voters_reject_raft_requests_from_non_voters() {
 
 #[test]
 fn a_returning_voter_follows_voters_that_it_does_not_know() {
-    // The voters in the receiver's configuration either vouch for the new voter, or have all been replaced.
+    // The voters in the receiver's configuration either vouch for the new voter, or have all been
+    // replaced.
     for are_replaced in [false, true] {
         in_virtual_time(async {
             let (world, mut publisher) = three_voters(Bug::None).await;

@@ -5,13 +5,16 @@ use thane::{Builder, Error, Node};
 use crate::{Order, Settings, StartError};
 
 impl Settings {
-    /// Starts a node with [locks](Builder::locks), and its voter if it is one. Every member can use the same code.
+    /// Starts a node with [locks](Builder::locks), and its voter if it is one. Every member can use
+    /// the same code.
     ///
-    /// With a [data directory](Settings::data_dir), which is created if necessary, the node persists its own state there too,
-    /// instead of in any [`Builder::storage`]. To keep another storage, start the node yourself and use [`Settings::start`].
+    /// With a [data directory](Settings::data_dir), which is created if necessary, the node
+    /// persists its own state there too, instead of in any [`Builder::storage`]. To keep another
+    /// storage, start the node yourself and use [`Settings::start`].
     ///
     /// # Errors
-    /// If the settings are invalid, the directory cannot be used, or the node cannot start. Nothing is left running.
+    /// If the settings are invalid, the directory cannot be used, or the node cannot start. Nothing
+    /// is left running.
     pub async fn start_node(self, builder: Builder) -> Result<(Node, Order), Error> {
         let builder = builder.locks(true);
         let node = match &self.folder {

@@ -1,5 +1,5 @@
-//! A group's state machine, as driven by openraft. It applies committed entries to the [`Sequencer`], passes the
-//! ordered messages to this member's topics layer, and manages snapshots.
+//! A group's state machine, as driven by openraft. It applies committed entries to the
+//! [`Sequencer`], passes the ordered messages to this member's topics layer, and manages snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -43,8 +43,8 @@ type Unpersisted = (LogId, Vec<(u64, u64)>);
 /// A copy of the state at one entry. It shares the memory of the values with the live state.
 type Capture = (SnapshotMeta, Arc<GroupState>);
 
-/// The contents of a snapshot from the leader. A voter's own snapshots have none: keeping them would double its memory, and
-/// it sends its current state instead.
+/// The contents of a snapshot from the leader. A voter's own snapshots have none: keeping them
+/// would double its memory, and it sends its current state instead.
 pub(crate) type SnapshotData = Option<ReceivedState>;
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -100,7 +100,8 @@ impl SharedState {
             .map(|(_, why)| why)
     }
 
-    /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member that follows this voter load a snapshot.
+    /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member
+    /// that follows this voter load a snapshot.
     fn restore_backup(&self, committed: Committed, entry: u64) {
         // Decoding takes long, so the sequencer must not stay locked.
         let id = committed.id;
@@ -174,7 +175,8 @@ impl SharedState {
         lock(&self.next_snapshot).is_some()
     }
 
-    /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns whether it can be saved.
+    /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns
+    /// whether it can be saved.
     pub(crate) async fn prepare_snapshot(self: &Arc<Self>, member: &impl Member) -> bool {
         if lock(&self.next_snapshot).is_none() {
             let capture = self.capture(member).await;
@@ -185,8 +187,8 @@ impl SharedState {
             .is_some_and(|capture| self.can_save(capture))
     }
 
-    /// Whether the topics layer has persisted the messages of all entries in this copy. Until then, a restart has to
-    /// apply those entries again.
+    /// Whether the topics layer has persisted the messages of all entries in this copy. Until then,
+    /// a restart has to apply those entries again.
     fn can_save(&self, (meta, _): &Capture) -> bool {
         lock(&self.unpersisted)
             .front()
@@ -264,15 +266,16 @@ impl<M: Member> StateMachine<M> {
         }
     }
 
-    /// Sends a request to this member's topics layer, and retries until it succeeds. Returns `None` if the member has
-    /// stopped.
+    /// Sends a request to this member's topics layer, and retries until it succeeds. Returns `None`
+    /// if the member has stopped.
     async fn tell(&self, request: Request) -> Option<Reply> {
         loop {
             match self.member.tell_topics(request.clone()).await {
                 Ok(reply) => return Some(reply),
                 Err(None) => return None,
                 Err(Some(problem)) => {
-                    tracing::warn!(target: "thane::order", kind = "order_not_told", "cannot deliver committed messages to this member's topics: {problem}; retrying");
+                    tracing::warn!(target: "thane::order", kind = "order_not_told", "cannot deliver committed messages to this member's topics: {problem}; \
+                         retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -431,7 +434,8 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
 impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
     type SnapshotData = SnapshotData;
 
-    /// Saves the [prepared](SharedState::prepare_snapshot) state, or else returns the previous snapshot.
+    /// Saves the [prepared](SharedState::prepare_snapshot) state, or else returns the previous
+    /// snapshot.
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let _one_at_a_time = self.saving.lock().await;
         let prepared = lock(&self.shared.next_snapshot)

@@ -19,8 +19,8 @@ use thane_wire::wire::{self, Last, Unbounded, Wire as _, Writer, wire};
 use crate::forms::{RaftForm, Unchecked};
 use crate::sequencer::Outcome;
 
-/// Raft's node ID. It identifies the disk rather than the member: a voter that has lost its disk has forgotten its
-/// votes, so it must return as a new node.
+/// Raft's node ID. It identifies the disk rather than the member: a voter that has lost its disk
+/// has forgotten its votes, so it must return as a new node.
 pub(crate) type DiskId = u64;
 /// The seed of an Ed25519 key that a group signs with.
 pub(crate) type KeySeed = [u8; 32];
@@ -94,8 +94,8 @@ pub(crate) enum LogCommand {
     },
     /// Sign with this key from now on.
     Key { seed: KeySeed, made: u64 },
-    /// Like [`LogCommand::Order`], but with commands for the consistent keys. Voters on earlier versions cannot read
-    /// it, which is intended because they would not apply the commands.
+    /// Like [`LogCommand::Order`], but with commands for the consistent keys. Voters on earlier
+    /// versions cannot read it, which is intended because they would not apply the commands.
     Decide {
         time: u64,
         proposals: Vec<Proposal>,
@@ -104,12 +104,14 @@ pub(crate) enum LogCommand {
         /// Revisions continue above this one.
         above: u64,
     },
-    /// A step in restoring the consistent keys from a backup. Voters before [`LOG_VERSION`] 2 cannot read it.
+    /// A step in restoring the consistent keys from a backup. Voters before [`LOG_VERSION`] 2
+    /// cannot read it.
     Restore { time: u64, step: RestoreStep },
-    /// Like [`LogCommand::Decide`], but with a large transaction. Voters before [`LOG_VERSION`] 3 cannot read it: they would refuse the
-    /// transaction, and so diverge from the others.
+    /// Like [`LogCommand::Decide`], but with a large transaction. Voters before [`LOG_VERSION`] 3
+    /// cannot read it: they would refuse the transaction, and so diverge from the others.
     DecideLarge { time: u64, proposals: Vec<Proposal> },
-    /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`] 4 cannot read it.
+    /// The leader's command that starts an epoch with a new capacity. Voters before [`LOG_VERSION`]
+    /// 4 cannot read it.
     Resize { time: u64, own: Bytes, above: u64 },
 }
 
@@ -162,8 +164,8 @@ impl LogCommand {
     }
 }
 
-/// Messages that a member wants to publish. The sender and the number identify retries, so that each proposal is
-/// applied exactly once.
+/// Messages that a member wants to publish. The sender and the number identify retries, so that
+/// each proposal is applied exactly once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(crate) sender: Sender,
@@ -218,11 +220,13 @@ pub(crate) enum VoterRequest {
         meta: SnapshotMeta,
         state: Bytes,
     },
-    /// Shows that the leader is alive. Leaders of earlier releases send it instead of frequent empty appends.
+    /// Shows that the leader is alive. Leaders of earlier releases send it instead of frequent
+    /// empty appends.
     Heartbeat {
         term: u64,
     },
-    /// Would the receiver vote for a candidate with this last entry? (Section 9.6 of Ongaro's dissertation.)
+    /// Would the receiver vote for a candidate with this last entry? (Section 9.6 of Ongaro's
+    /// dissertation.)
     PreVote {
         last: Option<LogId>,
     },
@@ -233,7 +237,8 @@ pub(crate) enum VoterRequest {
     },
     /// Leadership transfer: campaign once the leader lease has expired, and keep trying.
     TimeoutNow,
-    /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject it.
+    /// Leadership transfer: start one election immediately. (Section 3.10.) Earlier releases reject
+    /// it.
     Campaign,
     /// Leadership transfer: end the lease of this term's leader. Only Thane 0.1.1 sends it.
     EndLease {
@@ -243,11 +248,13 @@ pub(crate) enum VoterRequest {
     CallBack,
     /// How long is the receiver's log? Earlier releases reject it.
     Progress,
-    /// The receiver has lost entries that it had acknowledged, so it must give up its disk ID. Earlier releases reject it.
+    /// The receiver has lost entries that it had acknowledged, so it must give up its disk ID.
+    /// Earlier releases reject it.
     Retire,
     /// Is the receiver saving a large snapshot? Earlier releases reject it.
     IsSaving,
-    /// Like `Progress`, but the receiver responds only once the reported entries are on its disk. Earlier releases reject it.
+    /// Like `Progress`, but the receiver responds only once the reported entries are on its disk.
+    /// Earlier releases reject it.
     Synced,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
@@ -303,7 +310,8 @@ pub(crate) struct Setup {
     pub(crate) groups: u32,
 }
 
-/// The version of the log entries that this release can apply. All voters must know the entries that are used.
+/// The version of the log entries that this release can apply. All voters must know the entries
+/// that are used.
 pub(crate) const LOG_VERSION: u32 = 4;
 /// The first [`LOG_VERSION`] with [commands](Command) for consistent keys.
 pub(crate) const COMMANDS: u32 = 1;
@@ -314,8 +322,8 @@ pub(crate) const LARGE_TRANSACTIONS: u32 = 3;
 /// The first [`LOG_VERSION`] in which the consistent keys can be resized.
 pub(crate) const CAPACITIES: u32 = 4;
 
-/// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not respond in place of
-/// the old one.
+/// Addresses a voter by its name alone. Other requests name the disk, so that a new disk does not
+/// respond in place of the old one.
 pub(crate) const ANY_DISK: DiskId = 0;
 
 wire! {
@@ -421,8 +429,8 @@ mod tests {
         Membership::new(vec![[7].into(), [7, 8].into()], nodes).unwrap()
     }
 
-    /// Requests and responses as the first version encoded them, in hexadecimal. All later versions must read and write
-    /// the same bytes.
+    /// Requests and responses as the first version encoded them, in hexadecimal. All later versions
+    /// must read and write the same bytes.
     const FIRST: [&str; 17] = [
         "09000307c3c09303070194930307010093030702019291079207089207a361646108a362656e93030703020991a36164610102c391010092c40161c4009303070403c420070707070707070707070707070707070707070707070707070707070707070701",
         "09010307c393030701",

@@ -1,4 +1,5 @@
-//! Checks on Raft's requests. Openraft trusts its peers, and panics or corrupts its log if a request breaks these rules.
+//! Checks on Raft's requests. Openraft trusts its peers, and panics or corrupts its log if a
+//! request breaks these rules.
 
 use openraft::LogIdOptionExt as _;
 use openraft::entry::EntryPayload;

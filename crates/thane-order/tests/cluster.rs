@@ -283,7 +283,8 @@ async fn a_voter_can_be_removed_immediately_after_the_leader() {
     }
 }
 
-/// Starts three voters with empty disks, and returns them with the only member that remembers their earlier log.
+/// Starts three voters with empty disks, and returns them with the only member that remembers their
+/// earlier log.
 async fn reinstalled_voters(net: &Network, settings: &Settings) -> ([Member; 3], Member) {
     let voters = three(net, settings).await;
     let witness = Member::start(net, "d", settings, Some(&voters[0].node)).await;
@@ -517,7 +518,8 @@ async fn a_rolled_back_publisher_continues_with_a_new_identity() {
         .await
         .unwrap();
     let before = a.node.topic("ledger").publish("1").await.unwrap();
-    // Simulate a proposal that this member sent before its virtual machine was rolled back to a snapshot.
+    // Simulate a proposal that this member sent before its virtual machine was rolled back to a
+    // snapshot.
     let sender = before.sender.clone();
     let later = Question::Publish {
         sender,
@@ -596,7 +598,8 @@ async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
         .unwrap();
     let topic = member.node.topic("batch");
     topic.publish("work").await.unwrap();
-    // The deletion takes effect after the reader has looked up the topic, and before the voter has responded.
+    // The deletion takes effect after the reader has looked up the topic, and before the voter has
+    // responded.
     let (caught_up, deleted) =
         tokio::join!(biased; topic.catch_up(), member.node.delete_topic("batch"));
     deleted.unwrap();
@@ -605,7 +608,8 @@ async fn a_reader_does_not_wait_for_the_messages_of_a_deleted_topic() {
     member.stop().await;
 }
 
-/// Creates a totally ordered topic, checks that a subscriber receives exactly its new messages, and deletes it.
+/// Creates a totally ordered topic, checks that a subscriber receives exactly its new messages, and
+/// deletes it.
 async fn use_and_delete(node: &Node, name: &str, payload: &'static str) {
     node.create_topic(name, [("order", "total")]).await.unwrap();
     let topic = node.topic(name);

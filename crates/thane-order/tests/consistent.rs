@@ -357,7 +357,8 @@ async fn a_large_transaction_reaches_every_replica_and_an_earlier_release_gets_a
     let d = other(&net, "d", &members[0].node).await;
     let kv = d.consistent_kv().await.unwrap();
     kv.put("before", "").await.unwrap();
-    // Like an earlier release, `ask_authority` does not announce that it can apply large transactions.
+    // Like an earlier release, `ask_authority` does not announce that it can apply large
+    // transactions.
     let poll = async |position| {
         d.ask_authority(
             0,
@@ -412,7 +413,8 @@ async fn fencing_tokens_have_14_digits_until_a_backup_with_longer_ones_is_restor
     let a = Member::start(&net, "a", &settings, None).await;
     let first = Lock::acquire(&a.node, "first").await.unwrap().fence();
     assert!(first < 10_u64.pow(14), "{first}");
-    // The cluster of an earlier release could issue tokens up to its clock in microseconds after the backup.
+    // The cluster of an earlier release could issue tokens up to its clock in microseconds after
+    // the backup.
     let lost = a.node.host().unix_ms() * 1000;
     let kv = a.node.consistent_kv().await.unwrap();
     kv.restore(&kv.backup(), lost - 86_400_000_000, drop)

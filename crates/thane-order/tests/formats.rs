@@ -12,7 +12,8 @@ use thane::Node;
 use thane::topics::{Delivery, PublicKey, StartAt};
 use thane_order::{Order, StartError, recover};
 
-/// Written by the first version, with `thane agent -node=first -order-voters=first -data-dir=...`. "v1", "v2" and "v3" were published to the topic `ledger`.
+/// Written by the first version, with `thane agent -node=first -order-voters=first -data-dir=...`.
+/// "v1", "v2" and "v3" were published to the topic `ledger`.
 const FIRST: &[u8] = include_bytes!("data/first-version.redb");
 /// The public half of its signing key.
 const KEY: PublicKey = [

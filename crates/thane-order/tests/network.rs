@@ -200,7 +200,8 @@ async fn a_lock_without_voters_fails_when_its_wait_ends() {
     }
 }
 
-/// Runs competing leaders through loss, a partition and a restart. Returns everything that they saw, with its time.
+/// Runs competing leaders through loss, a partition and a restart. Returns everything that they
+/// saw, with its time.
 fn history(seed: u64) -> Vec<(Duration, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()

@@ -1,4 +1,5 @@
-//! Measures the cost of a thousand HTTP checks in one agent: `cargo run --release -p thane-services --example thousand_checks`.
+//! Measures the cost of a thousand HTTP checks in one agent: `cargo run --release -p thane-services
+//! --example thousand_checks`.
 //!
 //! The servers run in a separate process, so that only the checks are measured.
 

@@ -1,6 +1,7 @@
 //! Health checks: their schedule, their probes and their states.
 //!
-//! [`schedule`] and [`state`] make the decisions, without IO and with the time as an argument. [`driver`] carries them out.
+//! [`schedule`] and [`state`] make the decisions, without IO and with the time as an argument.
+//! [`driver`] carries them out.
 
 pub mod children;
 pub(crate) mod driver;

@@ -1,6 +1,7 @@
 //! Definitions of services and checks, from files and from requests.
 //!
-//! Files and requests share one table of keys for services and one for checks. Only the spelling of the keys differs.
+//! Files and requests share one table of keys for services and one for checks. Only the spelling of
+//! the keys differs.
 
 mod address;
 pub(crate) mod check;
@@ -43,7 +44,8 @@ pub struct CheckDefinition {
     pub notes: String,
     /// The service that the check belongs to, or `None` for a node check.
     pub service_id: Option<String>,
-    /// The status until the first result. It is serialized as a string, so that later releases can add values.
+    /// The status until the first result. It is serialized as a string, so that later releases can
+    /// add values.
     #[serde(with = "health")]
     pub initial: Health,
     /// The probe that determines its state.

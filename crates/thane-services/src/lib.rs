@@ -1,8 +1,10 @@
 //! A member's registered services and their health checks.
 //!
 //! * [`definition`] parses service and check definitions from files and requests.
-//! * [`Registry`] holds this member's registrations. It announces them through [`thane::services`], and restores them after a restart.
-//! * [`document`] is re-exported from `thane-config`, which parses the JSON, TOML and HCL that definitions are written in.
+//! * [`Registry`] holds this member's registrations. It announces them through [`thane::services`],
+//!   and restores them after a restart.
+//! * [`document`] is re-exported from `thane-config`, which parses the JSON, TOML and HCL that
+//!   definitions are written in.
 
 mod checks;
 pub mod definition;

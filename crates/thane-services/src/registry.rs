@@ -38,7 +38,8 @@ use self::outputs::Outputs;
 use crate::checks::{Schedule, driver, shortened};
 use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceDefinition, ServiceSpec};
 
-/// Maximum time for a change to reach the node's memory. This takes microseconds unless the process is starved of CPU.
+/// Maximum time for a change to reach the node's memory. This takes microseconds unless the process
+/// is starved of CPU.
 const MEMORY_MAX: Duration = Duration::from_millis(500);
 
 /// The origin of a registration.
@@ -59,7 +60,8 @@ pub enum ExistingChecks {
     Replace,
 }
 
-/// The reason that a registration or status update failed. Nothing was changed, unless the error says otherwise.
+/// The reason that a registration or status update failed. Nothing was changed, unless the error
+/// says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum RegistryError {
@@ -76,14 +78,17 @@ pub enum RegistryError {
         "the check {0:?} has no TTL: this agent determines its status, so clients cannot set it"
     )]
     NotReported(String),
-    /// A client tried to register a script check. Allowing that would let any API client run arbitrary commands.
+    /// A client tried to register a script check. Allowing that would let any API client run
+    /// arbitrary commands.
     #[error(
-        "the check {0:?} runs a command: define it in a file in the configuration directory of this agent"
+        "the check {0:?} runs a command: define it in a file in the configuration directory of \
+         this agent"
     )]
     ScriptFromProgram(String),
     /// Other members may not change the tags of this service.
     #[error(
-        "the service {0:?} does not allow tag changes through the catalog: register it with EnableTagOverride"
+        "the service {0:?} does not allow tag changes through the catalog: register it with \
+         EnableTagOverride"
     )]
     TagsAreFixed(String),
     /// The definition is invalid.
@@ -91,7 +96,8 @@ pub enum RegistryError {
     Invalid(String),
     /// A previous run persisted data that this release cannot read.
     #[error(
-        "cannot read the persisted state of the service {service:?}: {reason}; run the Thane version that wrote it"
+        "cannot read the persisted state of the service {service:?}: {reason}; run the Thane \
+         version that wrote it"
     )]
     Unreadable {
         /// The ID of the service, or empty for the node's checks.
@@ -99,8 +105,9 @@ pub enum RegistryError {
         /// A description of the problem.
         reason: String,
     },
-    /// With [`WriteError::NotKept`], the change is applied and replicated, but would not survive a restart yet. The
-    /// registry retries until it is persisted. With any other error, nothing was changed.
+    /// With [`WriteError::NotKept`], the change is applied and replicated, but would not survive a
+    /// restart yet. The registry retries until it is persisted. With any other error, nothing was
+    /// changed.
     #[error(transparent)]
     NotWritten(#[from] WriteError),
 }
@@ -131,7 +138,8 @@ pub struct OwnCheck {
     pub service: Option<Arc<Service>>,
 }
 
-/// This member's services and checks. Clones are cheap. The checks run until the last clone is dropped or the node stops.
+/// This member's services and checks. Clones are cheap. The checks run until the last clone is
+/// dropped or the node stops.
 #[derive(Debug, Clone)]
 pub struct Registry(Arc<Running>);
 
@@ -153,7 +161,8 @@ impl Drop for Running {
 #[derive(Debug)]
 pub(crate) struct Shared {
     node: thane::Node,
-    /// Held while a change is drafted and applied, so that records are written in the order of the changes.
+    /// Held while a change is drafted and applied, so that records are written in the order of the
+    /// changes.
     changing: Arc<tokio::sync::Mutex<()>>,
     state: Mutex<State>,
     /// Wakes the driver when the schedule has changed.
@@ -187,16 +196,18 @@ fn own_node() -> RecordId {
     RecordId::default()
 }
 
-/// Whether a record of this member belongs to the registry. External nodes and the agent's own API do not.
+/// Whether a record of this member belongs to the registry. External nodes and the agent's own API
+/// do not.
 fn is_registered(write: &Write) -> bool {
     write.id.node.is_empty()
         && !matches!(&write.record, Some(Record::Service(service)) if service.is_agent_api())
 }
 
 impl Registry {
-    /// Starts a node's registry and restores the registrations of the previous run. Each check resumes with its last
-    /// status, and runs within a second. A TTL continues to run while the process is down. Call [`Registry::load`]
-    /// afterward, even if there are no definition files, to remove services whose files are gone.
+    /// Starts a node's registry and restores the registrations of the previous run. Each check
+    /// resumes with its last status, and runs within a second. A TTL continues to run while the
+    /// process is down. Call [`Registry::load`] afterward, even if there are no definition files,
+    /// to remove services whose files are gone.
     ///
     /// # Errors
     /// If this release cannot read the persisted registrations.
@@ -217,8 +228,8 @@ impl Registry {
                 if entry.start_ttls(SystemTime::now()) {
                     shared.state().renewed.insert(id.clone());
                 }
-                // An earlier release may have accepted an invalid address. Refusing to start would take down every
-                // other service too.
+                // An earlier release may have accepted an invalid address. Refusing to start would
+                // take down every other service too.
                 if let Some(Err(invalid)) =
                     entry.service().map(|service| validate_addresses(service))
                 {
@@ -261,8 +272,8 @@ impl Registry {
             .cloned()
     }
 
-    /// Returns this member's checks, ordered by ID. They have their latest output, which other members receive with the
-    /// next status change.
+    /// Returns this member's checks, ordered by ID. They have their latest output, which other
+    /// members receive with the next status change.
     pub fn checks(&self) -> Vec<OwnCheck> {
         let state = self.0.shared.state();
         let own = |(_, entry): (_, &Arc<Entry>)| {
@@ -290,24 +301,26 @@ impl Registry {
         }
     }
 
-    /// Watches this member's services and checks. The value changes once the methods above return the new state.
+    /// Watches this member's services and checks. The value changes once the methods above return
+    /// the new state.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.shared.applied.subscribe()
     }
 
-    /// Watches for failures of this member's checks. The value changes whenever a check turns critical, or is removed
-    /// while it is not critical.
+    /// Watches for failures of this member's checks. The value changes whenever a check turns
+    /// critical, or is removed while it is not critical.
     pub fn failures(&self) -> watch::Receiver<FailureMark> {
         self.0.shared.state().failures.subscribe()
     }
 
-    /// Whether a check is critical or missing, or has been at any moment after `mark`, however briefly.
+    /// Whether a check is critical or missing, or has been at any moment after `mark`, however
+    /// briefly.
     pub fn has_failed_since(&self, id: &str, mark: FailureMark) -> bool {
         self.0.shared.state().failures.has_failed_since(id, mark)
     }
 
-    /// Waits until a client has registered something. Without a disk, such registrations are lost when the process exits,
-    /// so the agent uses this to log a warning.
+    /// Waits until a client has registered something. Without a disk, such registrations are lost
+    /// when the process exits, so the agent uses this to log a warning.
     pub async fn registered_by_program(&self) {
         // The sender lives as long as this handle.
         _ = self
@@ -319,11 +332,12 @@ impl Registry {
             .await;
     }
 
-    /// Registers a service with its checks, or replaces the one with the same ID. Unchanged checks keep their status. If
-    /// nothing has changed, nothing is written.
+    /// Registers a service with its checks, or replaces the one with the same ID. Unchanged checks
+    /// keep their status. If nothing has changed, nothing is written.
     ///
     /// # Errors
-    /// If the definition is invalid, a client tries to register a script check, or the service cannot be written.
+    /// If the definition is invalid, a client tries to register a script check, or the service
+    /// cannot be written.
     pub async fn register_service(
         &self,
         definition: impl Into<ServiceSpec>,
@@ -385,7 +399,8 @@ impl Registry {
     /// Registers a check for the node or for an existing service.
     ///
     /// # Errors
-    /// If the service does not exist, a client tries to register a script check, or the check cannot be written.
+    /// If the service does not exist, a client tries to register a script check, or the check
+    /// cannot be written.
     pub async fn register_check(
         &self,
         definition: impl Into<CheckSpec>,
@@ -442,15 +457,16 @@ impl Registry {
             })
             .await?;
         if let Some(record) = renewed {
-            // The driver saves the expiries of many checks together, so that a heartbeat does not wait for the disk.
+            // The driver saves the expiries of many checks together, so that a heartbeat does not
+            // wait for the disk.
             self.0.shared.state().renewed.insert(record);
             self.0.shared.rescheduled.notify_one();
         }
         Ok(())
     }
 
-    /// Overrides the tags of a service. The override lasts until the service is registered with tags that differ from its
-    /// previous registration.
+    /// Overrides the tags of a service. The override lasts until the service is registered with
+    /// tags that differ from its previous registration.
     ///
     /// # Errors
     /// If the service does not exist, or was registered without `enable_tag_override`.
@@ -458,7 +474,8 @@ impl Registry {
         self.change(|draft| draft.override_tags(id, tags)).await
     }
 
-    /// Applies a client's change. Definition files bypass this, so that an agent that is shut out can still start and reload.
+    /// Applies a client's change. Definition files bypass this, so that an agent that is shut out
+    /// can still start and reload.
     async fn change(
         &self,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
@@ -494,7 +511,8 @@ impl Shared {
         _ = self.node.stopped().await;
     }
 
-    /// Like [`Shared::change`], but an unresponsive disk does not block the caller. The entries are written again later.
+    /// Like [`Shared::change`], but an unresponsive disk does not block the caller. The entries are
+    /// written again later.
     pub(crate) async fn change_soon(
         self: &Arc<Self>,
         change: impl FnOnce(&mut Draft<'_>) -> Result<(), RegistryError>,
@@ -502,7 +520,8 @@ impl Shared {
         self.change(Disk::Later, change).await
     }
 
-    /// Makes a change atomically: writes the records whose contents differ, applies the change, and waits for the disk if told to.
+    /// Makes a change atomically: writes the records whose contents differ, applies the change, and
+    /// waits for the disk if told to.
     async fn change(
         self: &Arc<Self>,
         disk: Disk,
@@ -520,7 +539,8 @@ impl Shared {
             self.state().behind.extend(changes.unsaved);
             return Ok(());
         }
-        // A client that disconnects drops this future, but anything already written must still be applied.
+        // A client that disconnects drops this future, but anything already written must still be
+        // applied.
         let shared = Arc::clone(self);
         let writing = tokio::spawn(async move { shared.write(changes, disk, order).await });
         writing
@@ -541,8 +561,8 @@ impl Shared {
         } = changes;
         let written: BTreeSet<_> = writes.iter().map(|write| write.id.clone()).collect();
         let mut writing = std::pin::pin!(self.announce(writes));
-        // The records reach the node's memory immediately. Only the disk can be slow, and the next change need not wait for
-        // it.
+        // The records reach the node's memory immediately. Only the disk can be slow, and the next
+        // change need not wait for it.
         let result = timeout(MEMORY_MAX, &mut writing).await;
         if let Ok(Err(error)) = &result
             && !matches!(error, WriteError::NotKept { .. })
@@ -571,7 +591,8 @@ impl Shared {
         Ok(result?)
     }
 
-    /// Writes records to the node. If they exceed one of its limits, the outputs of their checks are shortened until they fit.
+    /// Writes records to the node. If they exceed one of its limits, the outputs of their checks
+    /// are shortened until they fit.
     async fn announce(&self, writes: Vec<Write>) -> Result<(), WriteError> {
         let services = self.node.services();
         let mut outputs = Outputs::Full;
@@ -594,7 +615,8 @@ impl Shared {
             if outputs != Outputs::Full
                 && let Some(suppressed) = self.state().outputs_cut.record(self.now())
             {
-                tracing::warn!(target: "thane::services", suppressed, "check outputs exceed a limit of the catalog: other members receive shortened outputs");
+                tracing::warn!(target: "thane::services", suppressed, "check outputs exceed a limit of the catalog: other members receive shortened \
+                     outputs");
             }
             return result;
         }
@@ -609,14 +631,16 @@ impl Shared {
         .await
     }
 
-    /// Saves the expiries that reports have renewed. They are private, so nothing is sent to other members.
+    /// Saves the expiries that reports have renewed. They are private, so nothing is sent to other
+    /// members.
     pub(crate) async fn save_expiries(self: &Arc<Self>) {
         let renewed = std::mem::take(&mut self.state().renewed);
         let saving = self.change_soon(|draft| {
             draft.rewrite(renewed);
             Ok(())
         });
-        // Entries that fail to reach the disk are marked as behind. `catch_up` retries them, and logs the failure.
+        // Entries that fail to reach the disk are marked as behind. `catch_up` retries them, and
+        // logs the failure.
         _ = saving.await;
     }
 

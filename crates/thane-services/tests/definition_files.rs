@@ -159,7 +159,8 @@ fn every_definition_form_is_interpreted_as_in_consul() {
     );
 }
 
-/// Files that `consul validate` accepts, but that Consul's agent rejects at startup or that Thane reads as its own settings.
+/// Files that `consul validate` accepts, but that Consul's agent rejects at startup or that Thane
+/// reads as its own settings.
 const STRICTER: [&str; 3] = [
     "",
     r#"{"service": {"port": 1}}"#,
@@ -204,17 +205,21 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.json",
             r#"{"service": {"name": "w", "enableTagOverride": true}}"#,
-            "a.json:1:27: service.enableTagOverride: unknown key; did you mean enable_tag_override?",
+            "a.json:1:27: service.enableTagOverride: unknown key; did you mean \
+             enable_tag_override?",
         ),
         (
             "a.hcl",
-            "service {\n  name = \"w\"\n  check {\n    script = \"/bin/true\"\n    interval = \"10s\"\n  }\n}",
-            "a.hcl:4:14: service.check.script: this key has been replaced by args: write args = [\"PROGRAM\", \"ARGUMENT\"]",
+            "service {\n  name = \"w\"\n  check {\n    script = \"/bin/true\"\n    interval = \
+             \"10s\"\n  }\n}",
+            "a.hcl:4:14: service.check.script: this key has been replaced by args: write args = \
+             [\"PROGRAM\", \"ARGUMENT\"]",
         ),
         (
             "a.hcl",
             "service \"w\" { port = 1 }",
-            "a.hcl:1:9: service.w: this block cannot have a label; to name it, put name = \"w\" inside it",
+            "a.hcl:1:9: service.w: this block cannot have a label; to name it, put name = \"w\" \
+             inside it",
         ),
         (
             "a.toml",
@@ -229,12 +234,14 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.json",
             r#"{"service": {"name": "w"}, "bind": "1.2.3.4"}"#,
-            "a.json:1:28: bind: a definition file can contain only service, services, check and checks; put Thane settings in a separate file",
+            "a.json:1:28: bind: a definition file can contain only service, services, check and \
+             checks; put Thane settings in a separate file",
         ),
         (
             "a.json",
             "{\"name\": \"w\"}",
-            "a.json:1:2: name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }",
+            "a.json:1:2: name: a service must be nested under its own key: write { \"service\": { \
+             \"name\": ... } }",
         ),
         (
             "a.hcl",
@@ -244,12 +251,14 @@ fn a_problem_names_line_key_and_remedy() {
         (
             "a.json",
             r#"{"check": {"name": "c", "ttl": "1h"}, "service": {"name": "w", "check": {"id": "c", "ttl": "1h"}}}"#,
-            "a.json:1:11: the check c has the same ID as the check at a.json:1:50: give it a unique ID",
+            "a.json:1:11: the check c has the same ID as the check at a.json:1:50: give it a \
+             unique ID",
         ),
         (
             "a.json",
             r#"{"services": [{"name": "w"}, {"name": "w", "port": 1}]}"#,
-            "a.json:1:30: the service w is defined again here, which overrides the definition at a.json:1:15",
+            "a.json:1:30: the service w is defined again here, which overrides the definition at \
+             a.json:1:15",
         ),
     ] {
         let folder = Folder::new("problem", [(file, text.as_bytes())]);
@@ -271,7 +280,8 @@ fn agent_settings_are_allowed_alongside_definitions() {
     assert!(validate(&folder.0.join("missing.json"))[0].is_error);
 }
 
-/// The forms in which editors and shells save files: Windows line endings, tabs, a byte order mark, UTF-16, and no final newline.
+/// The forms in which editors and shells save files: Windows line endings, tabs, a byte order mark,
+/// UTF-16, and no final newline.
 fn saved(text: &str) -> [(&'static str, Vec<u8>); 6] {
     let windows = text.replace('\n', "\r\n");
     let marked = format!("\u{feff}{windows}");
@@ -340,7 +350,8 @@ fn files_mean_the_same_however_they_are_saved() {
     );
 }
 
-/// Formats a value with this separator between keys and values. With `=`, the result is valid in both TOML and HCL.
+/// Formats a value with this separator between keys and values. With `=`, the result is valid in
+/// both TOML and HCL.
 fn written(value: &Value, assign: &str) -> String {
     match value {
         Value::Array(elements) => {

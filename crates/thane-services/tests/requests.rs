@@ -75,11 +75,13 @@ fn a_refusal_names_the_field_and_the_remedy() {
         ),
         (
             r#"{"Name": "x", "Checks": [{"TTL": "1s"}, {"TTL": "5"}]}"#,
-            "Checks[1].TTL: the unit is missing: write a number with its unit, such as 30s, 1m30s or 24h",
+            "Checks[1].TTL: the unit is missing: write a number with its unit, such as 30s, 1m30s \
+             or 24h",
         ),
         (
             r#"{"Name": "x", "Check": {"Interval": "1s"}}"#,
-            "Check: the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
+            "Check: the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or \
+             alias_service",
         ),
         (
             r#"{"Name": "x", "Namespace": "team"}"#,
@@ -91,7 +93,8 @@ fn a_refusal_names_the_field_and_the_remedy() {
         ),
         (
             "{\"Name\":\n \"x\",}",
-            "the body is not valid JSON: invalid character '}' looking for beginning of object key string, line 2, column 6",
+            "the body is not valid JSON: invalid character '}' looking for beginning of object key \
+             string, line 2, column 6",
         ),
     ] {
         assert_eq!(

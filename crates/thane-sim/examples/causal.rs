@@ -1,5 +1,6 @@
-//! Measures the cost of causal order. `causal MEMBERS RATE` has random members publish `RATE` messages per second, and
-//! reports how many dependencies each message lists and how long messages wait for their dependencies.
+//! Measures the cost of causal order. `causal MEMBERS RATE` has random members publish `RATE`
+//! messages per second, and reports how many dependencies each message lists and how long messages
+//! wait for their dependencies.
 #![allow(clippy::print_stdout, reason = "this example prints its measurements")]
 
 use std::process::ExitCode;
@@ -106,7 +107,8 @@ fn main() -> ExitCode {
         at(&names, 1.0)
     );
     println!(
-        "{:.1} % of all messages waited for a dependency: median {:.1} ms, p99 {:.1} ms; a round trip takes {:.1} ms",
+        "{:.1} % of all messages waited for a dependency: median {:.1} ms, p99 {:.1} ms; a round \
+         trip takes {:.1} ms",
         100.0 * waits.len() as f64 / taken,
         at(&waits, 0.5) * 1e3,
         at(&waits, 0.99) * 1e3,

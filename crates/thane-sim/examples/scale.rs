@@ -1,7 +1,7 @@
 //! Measures the simulator's own run time and memory with large clusters.
 //!
-//! `scale bootstrap 10000` joins 10,000 nodes through one seed, then crashes ten. `scale idle 10000 600` runs an
-//! already formed cluster of 10,000 nodes for 600 seconds.
+//! `scale bootstrap 10000` joins 10,000 nodes through one seed, then crashes ten.
+//! `scale idle 10000 600` runs an already formed cluster of 10,000 nodes for 600 seconds.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
@@ -69,8 +69,8 @@ impl Stage {
             .sum();
         let bytes = resident();
         println!(
-            "{:<10} {real:8.2} s real, {passed:8.2} s virtual ({:.0} times real time), {inputs} inputs \
-             ({:.0}/s, {:.0} ns each), {:.0} MiB, {:.1} bytes per pair",
+            "{:<10} {real:8.2} s real, {passed:8.2} s virtual ({:.0} times real time), {inputs} \
+             inputs ({:.0}/s, {:.0} ns each), {:.0} MiB, {:.1} bytes per pair",
             self.name,
             passed / real,
             inputs as f64 / real,

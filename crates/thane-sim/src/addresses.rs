@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::world::HostId;
 
-/// Hosts by address. Most worlds assign consecutive addresses, in which case a host's index can be computed
-/// from its address.
+/// Hosts by address. Most worlds assign consecutive addresses, in which case a host's index can be
+/// computed from its address.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
     by_host: Vec<SocketAddr>,
@@ -25,8 +25,8 @@ impl Addresses {
         self.by_addr.insert(addr, host).is_none()
     }
 
-    /// Changes a host's address. The old address becomes unreachable. Returns false if another host has the new
-    /// address.
+    /// Changes a host's address. The old address becomes unreachable. Returns false if another host
+    /// has the new address.
     pub(crate) fn change(&mut self, host: HostId, addr: SocketAddr) -> bool {
         if self.find(addr).is_some() {
             return false;

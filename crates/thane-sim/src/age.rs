@@ -1,12 +1,13 @@
 //! Years of member churn, which show whether a cluster loses data, and how its cost grows.
 //!
-//! Four *residents* with disks stay, three of them as voters. Short-lived *visitors* with new names join, publish, count,
-//! write, register a service, get a token, and then leave or crash. A visitor is gone before it has copied the cluster's
-//! state, because 200,000 full copies would take hours. Every few days a *guest* with a disk copies everything, and stays
-//! for a day. Once a month the guest is cut off and killed instead, and returns months later, sometimes with a wrong clock.
+//! Four *residents* with disks stay, three of them as voters. Short-lived *visitors* with new names
+//! join, publish, count, write, register a service, get a token, and then leave or crash. A visitor
+//! is gone before it has copied the cluster's state, because 200,000 full copies would take hours.
+//! Every few days a *guest* with a disk copies everything, and stays for a day. Once a month the
+//! guest is cut off and killed instead, and returns months later, sometimes with a wrong clock.
 //!
-//! The cluster runs for a few virtual minutes four times a day, and [skips](World::skip) the hours in between. Raft does not
-//! run: the simulation hands the voters their decisions.
+//! The cluster runs for a few virtual minutes four times a day, and [skips](World::skip) the hours
+//! in between. Raft does not run: the simulation hands the voters their decisions.
 
 mod hosts;
 mod ledger;
@@ -36,8 +37,8 @@ const SHIFTS_PER_DAY: u32 = 4;
 const SHIFT: Duration = Duration::from_secs(24 * 3600 / SHIFTS_PER_DAY as u64);
 /// The number of days between two guests.
 const GUEST_DAYS: u32 = 6;
-/// The number of months for which a killed guest stays away. The absent guests' disks take memory, so their number must stop
-/// growing with the warm-up.
+/// The number of months for which a killed guest stays away. The absent guests' disks take memory,
+/// so their number must stop growing with the warm-up.
 const AWAY_MONTHS: usize = WARM_UP_MONTHS;
 /// How far the clock of a returning guest may be ahead, in milliseconds.
 const CLOCK_ERRORS: [i64; 3] = [0, 10 * YEAR_MS, -30 * YEAR_MS];
@@ -100,8 +101,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Returns by how many percent a figure deviates at most from its mean, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if
-/// the run was too short to tell.
+/// Returns by how many percent a figure deviates at most from its mean, ignoring the
+/// [`WARM_UP_MONTHS`]. Returns `None` if the run was too short to tell.
 pub fn spread(monthly: &[u64]) -> Option<f64> {
     let settled = monthly
         .get(WARM_UP_MONTHS..)
@@ -113,8 +114,8 @@ pub fn spread(monthly: &[u64]) -> Option<f64> {
         .reduce(f64::max)
 }
 
-/// Returns by how much a figure grows in a year, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if the run was too short
-/// to tell.
+/// Returns by how much a figure grows in a year, ignoring the [`WARM_UP_MONTHS`]. Returns `None` if
+/// the run was too short to tell.
 pub fn growth_per_year(monthly: &[u64]) -> Option<u64> {
     let [first, later @ .., last] = monthly.get(WARM_UP_MONTHS..)? else {
         return None;
@@ -273,7 +274,8 @@ impl Aging {
         self.wait_until_gone(&[guest])
     }
 
-    /// Kills a guest that has a valid token, and acknowledged writes that no other member has seen. The token is then revoked.
+    /// Kills a guest that has a valid token, and acknowledged writes that no other member has seen.
+    /// The token is then revoked.
     fn kill_guest(&mut self, guest: HostId) -> Result<(), Violation> {
         self.issue_lasting_token(guest)?;
         self.wait_until_complete(guest)?;
@@ -300,7 +302,8 @@ impl Aging {
         Ok(())
     }
 
-    /// Crashes and restarts one of the residents. The first is spared, because the subscribers read from it.
+    /// Crashes and restarts one of the residents. The first is spared, because the subscribers read
+    /// from it.
     fn restart_resident(&mut self) -> Result<(), Violation> {
         let index = 1 + self.rng.below(RESIDENTS - 1);
         let host = self.residents[index];
@@ -329,7 +332,8 @@ impl Aging {
         (sent(self) - before) * 60 / IDLE.as_secs() / RESIDENTS as u64
     }
 
-    /// Runs the world until `problem` returns `None`. If that takes too long, the last problem is the violation.
+    /// Runs the world until `problem` returns `None`. If that takes too long, the last problem is
+    /// the violation.
     fn settle(
         &mut self,
         mut problem: impl FnMut(&mut Self) -> Result<Option<String>, Violation>,

@@ -1,8 +1,10 @@
-//! Upper bounds on how long a cluster takes to converge once faults stop, derived from its settings.
+//! Upper bounds on how long a cluster takes to converge once faults stop, derived from its
+//! settings.
 //!
-//! Serf's recovery is randomized: a node picks at random which member to retry and which to exchange state with. The
-//! bounds are therefore probabilistic, and each term is so large that it is exceeded in fewer than one in 10^9 runs.
-//! Most clusters converge much sooner; see [`typical_healing`].
+//! Serf's recovery is randomized: a node picks at random which member to retry and which to
+//! exchange state with. The bounds are therefore probabilistic, and each term is so large that it
+//! is exceeded in fewer than one in 10^9 runs. Most clusters converge much sooner; see
+//! [`typical_healing`].
 
 use std::time::Duration;
 
@@ -11,29 +13,36 @@ use thane_core::Config;
 use crate::healing::Division;
 use crate::portable::{exp, ln};
 
-/// −ln(10⁻⁹). A step that succeeds with probability p per round takes at most `LN_FAILURE_ODDS / p` rounds.
+/// −ln(10⁻⁹). A step that succeeds with probability p per round takes at most `LN_FAILURE_ODDS / p`
+/// rounds.
 const LN_FAILURE_ODDS: f64 = 20.8;
 
-/// Maximum time from the end of the last fault until all views agree, in a cluster of up to `n` members.
+/// Maximum time from the end of the last fault until all views agree, in a cluster of up to `n`
+/// members.
 ///
 /// This is the sum of the steps that may have to happen in sequence:
 ///
-/// 1. **Old streams time out.** A stream that was already hanging can take `tcp_timeout` in each of its three stages.
-/// 2. **Detection.** A permanently dead member is probed within one pass of the probe ring. That is `n` probes, each of
-///    which takes up to `probe_interval × awareness_max_multiplier` on a node that considers itself unhealthy. The
-///    longest suspicion follows: `suspicion_max_timeout_mult × suspicion_mult × max(1, log10 n) × probe_interval`. A
-///    failure reported in a state exchange also starts a suspicion, so this term counts twice.
-/// 3. **Reconnection.** Every `reconnect_interval`, with probability `min(1, failed / alive)`, a node retries one of
-///    its failed members, chosen uniformly. Any given member is therefore retried with probability `≥ 1 / n`. If both
-///    sides consider each other dead, the first contact only raises their incarnations, and the second delivers the
-///    update. Each of the two contacts takes at most `n × LN_FAILURE_ODDS` rounds.
-/// 4. **Anti-entropy.** Updates that are no longer gossiped spread by push/pull. Once half of the members have an
-///    update, at least half of the rest receive it in each round. That gives `log2 n` doublings followed by
-///    `LN_FAILURE_ODDS / ln 2` halvings, each taking one (scaled) `push_pull_interval`.
+/// 1. **Old streams time out.** A stream that was already hanging can take `tcp_timeout` in each of
+///    its three stages.
+/// 2. **Detection.** A permanently dead member is probed within one pass of the probe ring. That is
+///    `n` probes, each of which takes up to `probe_interval × awareness_max_multiplier` on a node
+///    that considers itself unhealthy. The longest suspicion follows: `suspicion_max_timeout_mult ×
+///    suspicion_mult × max(1, log10 n) × probe_interval`. A failure reported in a state exchange
+///    also starts a suspicion, so this term counts twice.
+/// 3. **Reconnection.** Every `reconnect_interval`, with probability `min(1, failed / alive)`, a
+///    node retries one of its failed members, chosen uniformly. Any given member is therefore
+///    retried with probability `≥ 1 / n`. If both sides consider each other dead, the first contact
+///    only raises their incarnations, and the second delivers the update. Each of the two contacts
+///    takes at most `n × LN_FAILURE_ODDS` rounds.
+/// 4. **Anti-entropy.** Updates that are no longer gossiped spread by push/pull. Once half of the
+///    members have an update, at least half of the rest receive it in each round. That gives
+///    `log2 n` doublings followed by `LN_FAILURE_ODDS / ln 2` halvings, each taking one (scaled)
+///    `push_pull_interval`.
 /// 5. **Gossip** of the resulting updates: twice the time for which a message is retransmitted.
-/// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials (tests of a member that
-///    responds only intermittently) finish. The resulting complaints stay valid for 60 probe intervals, and another 60
-///    intervals must pass without two complaints. (thane-core: `node/detector/steady.rs`.)
+/// 6. **Steadiness**, if [`thane_core::Detector::unsteady`] is enabled. The last trials (tests of a
+///    member that responds only intermittently) finish. The resulting complaints stay valid for 60
+///    probe intervals, and another 60 intervals must pass without two complaints. (thane-core:
+///    `node/detector/steady.rs`.)
 pub fn convergence_bound(config: &Config, n: usize) -> Duration {
     let names = n.max(2) as f64;
     let streams = config.tcp_timeout * 3;
@@ -56,40 +65,46 @@ pub fn convergence_bound(config: &Config, n: usize) -> Duration {
         }
 }
 
-/// The number of probe intervals until an unsteady member that responds again is considered steady everywhere: one
-/// trial, plus twice the lifetime of a complaint.
+/// The number of probe intervals until an unsteady member that responds again is considered steady
+/// everywhere: one trial, plus twice the lifetime of a complaint.
 const UNSTEADY_INTERVALS: u32 = 10 + 2 * 60;
-/// The number of reconnect intervals between attempts to reach failed members that were reaped. (thane-core:
-/// `node/serf/rejoin.rs`.)
+/// The number of reconnect intervals between attempts to reach failed members that were reaped.
+/// (thane-core: `node/serf/rejoin.rs`.)
 const LOST_INTERVALS: f64 = 4.0;
-/// Maximum number of reaped members that a node contacts per attempt. (thane-core: `node/serf/rejoin.rs`.)
+/// Maximum number of reaped members that a node contacts per attempt. (thane-core:
+/// `node/serf/rejoin.rs`.)
 const LOST_PER_ROUND_MAX: f64 = 8.0;
 
-/// Maximum time from the end of a partition of any length until its two sides merge, under constant packet loss.
+/// Maximum time from the end of a partition of any length until its two sides merge, under constant
+/// packet loss.
 ///
 /// This is the sum of the steps that may have to happen in sequence:
 ///
-/// 1. **Old streams time out**, and probes in progress finish: `3 × tcp_timeout` plus the longest possible probe.
-/// 2. **Contact.** Let one side have `a` live members and the other `b`, and let `d` be the number of dead members that
-///    both remember. Every `reconnect_interval`, with probability `min(1, (b + d) / a)`, each member of the first side
-///    retries one of the `b + d` members that it considers failed. Together they reach the other side
-///    `min(a, b + d) × b / (b + d)` times per interval, and likewise in the other direction. Each contact takes two
-///    streams, one to identify the peer and one for the exchange, and a stream succeeds despite packet loss with a
-///    probability of at least `(1 - loss)²`. Two contacts are needed, because the first only raises the incarnations of
-///    the members that are considered dead. Each contact takes `LN_FAILURE_ODDS` divided by the contact rate. If the partition
-///    lasted `reconnect_timeout`, the two sides have reaped each other. Every fourth interval, each member then pings
-///    `(b + d) / a` of the reaped members, up to eight. One contact is enough in that case, because no member is still
-///    considered dead.
-/// 3. **The longest suspicion**, because a failure reported in a state exchange starts a suspicion. This counts twice,
-///    since one second-hand report may follow another.
+/// 1. **Old streams time out**, and probes in progress finish: `3 × tcp_timeout` plus the longest
+///    possible probe.
+/// 2. **Contact.** Let one side have `a` live members and the other `b`, and let `d` be the number
+///    of dead members that both remember. Every `reconnect_interval`, with probability
+///    `min(1, (b + d) / a)`, each member of the first side retries one of the `b + d` members that
+///    it considers failed. Together they reach the other side `min(a, b + d) × b / (b + d)` times
+///    per interval, and likewise in the other direction. Each contact takes two streams, one to
+///    identify the peer and one for the exchange, and a stream succeeds despite packet loss with a
+///    probability of at least `(1 - loss)²`. Two contacts are needed, because the first only raises
+///    the incarnations of the members that are considered dead. Each contact takes
+///    `LN_FAILURE_ODDS` divided by the contact rate. If the partition lasted `reconnect_timeout`,
+///    the two sides have reaped each other. Every fourth interval, each member then pings
+///    `(b + d) / a` of the reaped members, up to eight. One contact is enough in that case, because
+///    no member is still considered dead.
+/// 3. **The longest suspicion**, because a failure reported in a state exchange starts a suspicion.
+///    This counts twice, since one second-hand report may follow another.
 /// 4. **Gossip** of the updates from the contact, counted twice and slowed by loss.
-/// 5. **Anti-entropy** for the fraction of members that gossip misses. That fraction is `q = e^(-R (1 - q))` if each
-///    recipient forwards a message `R = (1 - loss) × retransmit limit` times (the final size of an epidemic). A member
-///    that missed the message exchanges state with a member that has it within `1 + LN_FAILURE_ODDS / ln(1 / q)` push/pull
-///    intervals.
+/// 5. **Anti-entropy** for the fraction of members that gossip misses. That fraction is
+///    `q = e^(-R (1 - q))` if each recipient forwards a message `R = (1 - loss) × retransmit limit`
+///    times (the final size of an epidemic). A member that missed the message exchanges state with
+///    a member that has it within `1 + LN_FAILURE_ODDS / ln(1 / q)` push/pull intervals.
 ///
-/// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50 and 11
-/// min for 500. After a three-day partition with 30% loss, it is 96 min for two nodes and 16 min for 500.
+/// With the LAN profile, no loss and an even split, the bound is 16 min for two nodes, 7 min for 50
+/// and 11 min for 500. After a three-day partition with 30% loss, it is 96 min for two nodes and 16
+/// min for 500.
 pub fn healing_bound(config: &Config, division: &Division) -> Duration {
     let n = division.hosts;
     let delivered = (1.0 - division.loss).max(0.1);
@@ -118,7 +133,8 @@ pub fn healing_bound(config: &Config, division: &Division) -> Duration {
         + anti_entropy_after_gossip(config, n, delivered)
 }
 
-/// The time that anti-entropy needs to reach the members that gossip missed. `delivered` is the packet delivery rate.
+/// The time that anti-entropy needs to reach the members that gossip missed. `delivered` is the
+/// packet delivery rate.
 fn anti_entropy_after_gossip(config: &Config, n: usize, delivered: f64) -> Duration {
     let passed_on = delivered * transmits(config, n);
     // Iterate toward the final size of an epidemic, from above.
@@ -132,16 +148,18 @@ fn transmits(config: &Config, n: usize) -> f64 {
     f64::from(config.retransmit_mult) * ((n + 1) as f64).log10().ceil()
 }
 
-/// The time within which most clusters converge once faults stop. At least half of all runs must meet it.
+/// The time within which most clusters converge once faults stop. At least half of all runs must
+/// meet it.
 ///
-/// If each side considers the other dead, the smaller side retries at every reconnect interval, and two contacts are
-/// needed. A suspicion and two state exchanges follow.
+/// If each side considers the other dead, the smaller side retries at every reconnect interval, and
+/// two contacts are needed. A suspicion and two state exchanges follow.
 pub fn typical_healing(config: &Config, n: usize) -> Duration {
     config.reconnect_interval * 3 + suspicion_max(config, n) + push_pull_interval(config, n) * 2
 }
 
-/// Maximum time until every member has delivered a user event, in a converged cluster without faults. Gossip reaches
-/// all or nearly all members, and anti-entropy reaches the rest (see [`convergence_bound`]).
+/// Maximum time until every member has delivered a user event, in a converged cluster without
+/// faults. Gossip reaches all or nearly all members, and anti-entropy reaches the rest (see
+/// [`convergence_bound`]).
 pub fn event_spread_bound(config: &Config, n: usize) -> Duration {
     gossip_time(config, n) * 2 + anti_entropy(config, n)
 }
@@ -164,8 +182,8 @@ pub fn push_pull_interval(config: &Config, n: usize) -> Duration {
     config.push_pull_interval.mul_f64(stretch)
 }
 
-/// How long a message keeps being gossiped: one round per retransmission, for each of the `log2 n` generations of
-/// recipients.
+/// How long a message keeps being gossiped: one round per retransmission, for each of the `log2 n`
+/// generations of recipients.
 fn gossip_time(config: &Config, n: usize) -> Duration {
     config
         .gossip_interval

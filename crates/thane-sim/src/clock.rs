@@ -9,16 +9,16 @@ use crate::span;
 
 const MILLION: i128 = 1_000_000;
 
-/// The clock that a host's processes read, defined by an offset and a rate. It is monotonic, and no process can read
-/// another host's clock.
+/// The clock that a host's processes read, defined by an offset and a rate. It is monotonic, and no
+/// process can read another host's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clock {
     /// Its reading when the world began.
     #[serde(with = "span")]
     pub offset: Duration,
-    /// Its drift in parts per million. At -100,000, it advances nine hours for every ten real hours. The minimum is
-    /// -900,000.
+    /// Its drift in parts per million. At -100,000, it advances nine hours for every ten real
+    /// hours. The minimum is -900,000.
     pub drift_ppm: i32,
 }
 

@@ -1,10 +1,11 @@
 //! A host's disk: the snapshot and keyring that survive a restart, and write faults.
 //!
-//! Writes follow the same schedule as in the `thane` crate (`snapshot.rs`): lines are buffered for up to half a second,
-//! failed writes are retried with backoff, and a file that grows too long is compacted.
+//! Writes follow the same schedule as in the `thane` crate (`snapshot.rs`): lines are buffered for
+//! up to half a second, failed writes are retried with backoff, and a file that grows too long is
+//! compacted.
 //!
-//! A process crash preserves everything that was written. A machine crash loses data that the kernel had not yet
-//! flushed, which can leave a partial line or trailing zeros.
+//! A process crash preserves everything that was written. A machine crash loses data that the
+//! kernel had not yet flushed, which can leave a partial line or trailing zeros.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -59,8 +60,8 @@ pub(crate) struct Disk {
     keyring: Option<Vec<u8>>,
     /// The rows of the built-in layers. They are always written with fsync.
     pub(crate) rows: Rows,
-    /// The time of each append that may not be on disk yet, and the snapshot's length after it. Everything before the
-    /// first of these appends is on disk.
+    /// The time of each append that may not be on disk yet, and the snapshot's length after it.
+    /// Everything before the first of these appends is on disk.
     unsynced: VecDeque<(Time, usize)>,
     /// The length that is known to be on disk.
     synced: usize,
@@ -244,8 +245,8 @@ impl Disk {
 }
 
 impl<O: Observer> World<O> {
-    /// Adds a disk on which the host's processes persist a snapshot and their keyring. Only [`World::restart`] passes
-    /// these files to the next process.
+    /// Adds a disk on which the host's processes persist a snapshot and their keyring. Only
+    /// [`World::restart`] passes these files to the next process.
     pub fn add_disk(&mut self, host: HostId, rejoin_after_leave: bool) {
         let rng = SimRng::new(self.seed, "disk", u64::from(host.0));
         let it = &mut self.hosts[host.index()];
@@ -253,8 +254,9 @@ impl<O: Observer> World<O> {
         it.config.persist_keyring = true;
     }
 
-    /// Starts a process with the previous process's files. It loads the keyring file and rejoins the members in the
-    /// snapshot. Equivalent to [`World::start`] if the host has no disk or the disk is empty.
+    /// Starts a process with the previous process's files. It loads the keyring file and rejoins
+    /// the members in the snapshot. Equivalent to [`World::start`] if the host has no disk or the
+    /// disk is empty.
     ///
     /// # Panics
     /// If a process is already running on the host.
@@ -266,7 +268,8 @@ impl<O: Observer> World<O> {
         self.start_process(host)
     }
 
-    /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a host without a disk.
+    /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a
+    /// host without a disk.
     pub fn break_disk(&mut self, host: HostId, fault: DiskFault, span: Duration) {
         let Some(disk) = &mut self.hosts[host.index()].disk else {
             return;

@@ -1,5 +1,5 @@
-//! Drives a node in virtual time. The driver strictly follows the core's contract: after every input it drains all
-//! outputs, and then waits for more input or for the node's deadline.
+//! Drives a node in virtual time. The driver strictly follows the core's contract: after every
+//! input it drains all outputs, and then waits for more input or for the node's deadline.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,9 +16,11 @@ use crate::world::{Carried, Ending, Happening, HostId, Observer, ProcessId, Worl
 const TIMER_SLACK: Duration = Duration::from_millis(1);
 /// Capacity of the socket buffer of a process that is not reading. Roughly the Linux default.
 const SOCKET_BUFFER_PACKETS: usize = 256;
-/// Maximum number of wake-ups at the same instant. A node that requests more would hang a real driver.
+/// Maximum number of wake-ups at the same instant. A node that requests more would hang a real
+/// driver.
 const SPINS_MAX: u32 = 1000;
-/// Maximum number of hosts for which reordering is counted, since that takes one counter per pair of hosts.
+/// Maximum number of hosts for which reordering is counted, since that takes one counter per pair
+/// of hosts.
 const REORDER_WATCH_HOSTS_MAX: usize = 256;
 
 /// An input from the world to a process.
@@ -149,7 +151,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Fires the node's timers if they are due. The deadline may have moved since the wake-up was scheduled.
+    /// Fires the node's timers if they are due. The deadline may have moved since the wake-up was
+    /// scheduled.
     pub(crate) fn due_timers(&mut self, host: HostId) {
         let it = &mut self.hosts[host.index()];
         let now = it.clock.shows(self.now);
@@ -208,7 +211,8 @@ impl<O: Observer> World<O> {
             return;
         }
         let waiting = std::mem::take(&mut it.deferred);
-        // A real event loop may check either its timers or its sockets first, so both orders must work.
+        // A real event loop may check either its timers or its sockets first, so both orders must
+        // work.
         let timers_first = self.rng.chance(0.5);
         if timers_first {
             self.timers_late(process);
@@ -238,7 +242,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Delivers an input to the process on a host, or queues it if the process cannot handle it yet.
+    /// Delivers an input to the process on a host, or queues it if the process cannot handle it
+    /// yet.
     pub(crate) fn give(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host.index()];
         if it.paused_until.is_some() {
@@ -291,8 +296,8 @@ impl<O: Observer> World<O> {
                     node.handle_stream_connected(now, stream);
                 }
             }
-            // A stream accepted during a pause gets its ID only when the pause ends. Until then, the connection ID
-            // identifies it.
+            // A stream accepted during a pause gets its ID only when the pause ends. Until then,
+            // the connection ID identifies it.
             Input::Data {
                 stream,
                 conn,
@@ -364,7 +369,8 @@ impl<O: Observer> World<O> {
             }
         }
         if !node.keyring().is_empty() {
-            // Machines are never cloned here, so it is safe to draw the entropy for the next input in advance.
+            // Machines are never cloned here, so it is safe to draw the entropy for the next input
+            // in advance.
             node.handle_entropy(self.entropy.entropy());
         }
         self.hosts[host.index()].saboteur = saboteur;
@@ -420,7 +426,8 @@ impl<O: Observer> World<O> {
                 self.schedule(self.now, Happening::TopicNews { process });
             }
             Output::Told { .. } | Output::Keep { .. } => self.serve_layer(process, output),
-            // The remaining outputs are for the application and the operator, which the observer represents.
+            // The remaining outputs are for the application and the operator, which the observer
+            // represents.
             _ => {}
         }
     }
@@ -490,8 +497,9 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ensures that a wake-up is scheduled for the node's deadline. If an earlier wake-up is already scheduled, it is
-    /// kept, and it rechecks the deadline when it fires. That way, the queue never fills up with obsolete wake-ups.
+    /// Ensures that a wake-up is scheduled for the node's deadline. If an earlier wake-up is
+    /// already scheduled, it is kept, and it rechecks the deadline when it fires. That way, the
+    /// queue never fills up with obsolete wake-ups.
     fn schedule_wake(&mut self, host: HostId) {
         let now = self.now;
         let it = &mut self.hosts[host.index()];

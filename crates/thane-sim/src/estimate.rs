@@ -27,7 +27,8 @@ impl Estimate {
         }
     }
 
-    /// Whether a published figure is within three standard errors of the mean, allowing for the figure's rounding.
+    /// Whether a published figure is within three standard errors of the mean, allowing for the
+    /// figure's rounding.
     pub fn agrees_with(self, published: f64, rounded_by: f64) -> bool {
         (self.mean - published).abs() <= 3.0 * self.error + rounded_by
     }

@@ -1,4 +1,5 @@
-//! A fleet of [cells](thane_core::cells) in one world. Calls between cells are ordinary streams on its network.
+//! A fleet of [cells](thane_core::cells) in one world. Calls between cells are ordinary streams on
+//! its network.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -49,8 +50,8 @@ pub struct Shape {
 pub struct Fleet {
     /// The hosts and their network, for faults and planted bugs.
     pub world: World<Auditor>,
-    /// Whether a warm start staggers the ages of the summaries that cells publish about themselves, so that the
-    /// summaries are renewed at a steady rate.
+    /// Whether a warm start staggers the ages of the summaries that cells publish about themselves,
+    /// so that the summaries are renewed at a steady rate.
     pub is_aged: bool,
     shape: Shape,
     seeds: Vec<SocketAddr>,
@@ -68,8 +69,8 @@ fn cell_numbered(cell: usize) -> Option<Cell> {
 }
 
 impl Fleet {
-    /// Creates the hosts without starting processes. `configure` receives each host's settings and its index in its
-    /// cell.
+    /// Creates the hosts without starting processes. `configure` receives each host's settings and
+    /// its index in its cell.
     pub fn new(seed: u64, shape: Shape, configure: impl Fn(&mut Config, usize)) -> Self {
         let mut world = World::observed(seed, Quality::good(), Auditor::default());
         for index in 0..shape.cells * shape.members {
@@ -99,7 +100,8 @@ impl Fleet {
         }
     }
 
-    /// Starts all members in a converged state: each member has its cell's member list and the directory of cells.
+    /// Starts all members in a converged state: each member has its cell's member list and the
+    /// directory of cells.
     pub fn start_warm(&mut self, mut progress: impl FnMut(usize)) {
         self.world.shared_at_start = Some(self.directory_of_all());
         for cell in 0..self.shape.cells {
@@ -259,8 +261,8 @@ impl Fleet {
         }
     }
 
-    /// Runs until every member lists exactly the live members of its cell, and knows a live contact in every cell that
-    /// still has a live contact.
+    /// Runs until every member lists exactly the live members of its cell, and knows a live contact
+    /// in every cell that still has a live contact.
     ///
     /// # Errors
     /// If that takes longer than `within`, or another guarantee is violated first.
@@ -342,7 +344,8 @@ impl Fleet {
         });
     }
 
-    /// Runs until all members have this value for a shared key. `None` means that the key is absent.
+    /// Runs until all members have this value for a shared key. `None` means that the key is
+    /// absent.
     ///
     /// # Errors
     /// If that takes more than ten seconds, or another guarantee is violated first.

@@ -1,21 +1,24 @@
 //! A gate between a process and the network, which models the fault used in the Lifeguard paper.
 //!
-//! While a host is blocked, its process runs and its timers fire, but its messages are held "immediately before sending
-//! or after receiving any protocol message" (Dadgar, Phillips, Currey, DSN 2018, section 5). Outgoing packets and
-//! stream writes queue at the gate in order. The core is notified that its packets are not being sent
-//! ([`Node::handle_sends_held`]), as it would be by any driver with a full socket. Incoming packets wait in the socket
-//! buffer, which can overflow. Connection events (opened, refused or lost) are not messages, and are not held.
+//! While a host is blocked, its process runs and its timers fire, but its messages are held
+//! "immediately before sending or after receiving any protocol message" (Dadgar, Phillips, Currey,
+//! DSN 2018, section 5). Outgoing packets and stream writes queue at the gate in order. The core is
+//! notified that its packets are not being sent ([`Node::handle_sends_held`]), as it would be by
+//! any driver with a full socket. Incoming packets wait in the socket buffer, which can overflow.
+//! Connection events (opened, refused or lost) are not messages, and are not held.
 //!
-//! When the block ends, the queued output is sent and the core resumes. memberlist reads packets in one task, and each
-//! stream in a separate task. Data from streams is therefore handled immediately, while packets are handled one at a
-//! time, each taking the time set by [`World::set_catch_up`]. The first packet takes no time, because the process had
-//! already read it. A new block interrupts this catch-up. As in the paper, a member that is blocked repeatedly with
-//! only short breaks falls behind, and acts on stale information until a state exchange updates it.
+//! When the block ends, the queued output is sent and the core resumes. memberlist reads packets in
+//! one task, and each stream in a separate task. Data from streams is therefore handled
+//! immediately, while packets are handled one at a time, each taking the time set by
+//! [`World::set_catch_up`]. The first packet takes no time, because the process had already read
+//! it. A new block interrupts this catch-up. As in the paper, a member that is blocked repeatedly
+//! with only short breaks falls behind, and acts on stale information until a state exchange
+//! updates it.
 //!
-//! Stream deadlines keep running during a block, as in memberlist. If an exchange is abandoned while a write is still
-//! held at the gate, that write is never sent. An incoming request is buffered by the kernel, so the reader's deadline
-//! does not run while it waits. The requester may have given up by the time the reply is sent, but the state in its
-//! request is merged anyway.
+//! Stream deadlines keep running during a block, as in memberlist. If an exchange is abandoned
+//! while a write is still held at the gate, that write is never sent. An incoming request is
+//! buffered by the kernel, so the reader's deadline does not run while it waits. The requester may
+//! have given up by the time the reply is sent, but the state in its request is merged anyway.
 //!
 //! [`Node::handle_sends_held`]: thane_core::Node::handle_sends_held
 
@@ -29,8 +32,8 @@ use crate::drive::Input;
 use crate::streams::ConnId;
 use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
 
-/// The size of the socket's receive buffer, as measured by [`buffered`]. memberlist requests a larger buffer, but this
-/// is the maximum that Linux grants by default.
+/// The size of the socket's receive buffer, as measured by [`buffered`]. memberlist requests a
+/// larger buffer, but this is the maximum that Linux grants by default.
 const SOCKET_BUFFER_BYTES: usize = 2 * 212_992;
 
 /// Messages held back in both directions.
@@ -56,8 +59,8 @@ impl Gate {
         self.streams.iter().any(|input| matches!(input, Input::Accept { conn: of, .. } | Input::Data { conn: of, .. } if *of == conn))
     }
 
-    /// Drops the held writes to a stream that the node is closing, except for writes made at this instant. Returns
-    /// whether any writes to the stream remain.
+    /// Drops the held writes to a stream that the node is closing, except for writes made at this
+    /// instant. Returns whether any writes to the stream remain.
     fn give_up(&mut self, now: Time, closed: StreamId) -> bool {
         let is_of =
             |output: &Output| matches!(output, Output::Write { stream, .. } if *stream == closed);
@@ -67,8 +70,8 @@ impl Gate {
     }
 }
 
-/// The space that a packet occupies in a socket buffer. Linux charges for the whole allocation: the payload, headers
-/// and kernel metadata, in blocks whose size is a power of two.
+/// The space that a packet occupies in a socket buffer. Linux charges for the whole allocation: the
+/// payload, headers and kernel metadata, in blocks whose size is a power of two.
 fn buffered(packet: &Bytes) -> usize {
     const HEADERS: usize = 60;
     const NOTES_INSIDE: usize = 320;
@@ -137,8 +140,9 @@ impl Host {
 }
 
 impl<O: Observer> World<O> {
-    /// Blocks the process's network I/O in both directions for `span`, while its timers keep running (see the module
-    /// documentation). Blocking a blocked process can extend the block. Does nothing if no process is running.
+    /// Blocks the process's network I/O in both directions for `span`, while its timers keep
+    /// running (see the module documentation). Blocking a blocked process can extend the block.
+    /// Does nothing if no process is running.
     pub fn block(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
         let it = &mut self.hosts[host.index()];
@@ -158,7 +162,8 @@ impl<O: Observer> World<O> {
         self.schedule(until, Happening::Unblock { process, until });
     }
 
-    /// Sets how long a process on this host takes to handle each held input after a block. The default is zero.
+    /// Sets how long a process on this host takes to handle each held input after a block. The
+    /// default is zero.
     pub fn set_catch_up(&mut self, host: HostId, each: Duration) {
         self.hosts[host.index()].catch_up_each = each;
     }

@@ -1,7 +1,8 @@
 //! Measures how long a cluster takes to heal after a partition of any length.
 //!
-//! A [`Division`] is one experiment. A cluster forms, is partitioned, and may lose its seeds. The network is restored
-//! seconds or days later, and the cluster must then merge within [`crate::bounds::healing_bound`], without an operator.
+//! A [`Division`] is one experiment. A cluster forms, is partitioned, and may lose its seeds. The
+//! network is restored seconds or days later, and the cluster must then merge within
+//! [`crate::bounds::healing_bound`], without an operator.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -22,8 +23,8 @@ const LONGEST: Duration = Duration::from_secs(72 * 3600);
 const LARGEST: usize = 500;
 /// How often the cluster's state is checked.
 const LOOK: Duration = Duration::from_secs(1);
-/// The cluster counts as healed once all members have listed each other for this long. Waiting matters
-/// because a short partition may end before any member has noticed it.
+/// The cluster counts as healed once all members have listed each other for this long. Waiting
+/// matters because a short partition may end before any member has noticed it.
 const STEADY: Duration = Duration::from_secs(10);
 
 /// An experiment in which a cluster is temporarily partitioned.
@@ -39,12 +40,13 @@ pub struct Division {
     pub lasting: Duration,
     /// The packet loss rate throughout the run, from 0 to 1.
     pub loss: f64,
-    /// The number of machines that die permanently when the partition begins, starting with the first host (the seed).
-    /// At least one host on that side survives.
+    /// The number of machines that die permanently when the partition begins, starting with the
+    /// first host (the seed). At least one host on that side survives.
     pub dead_seeds: usize,
-    /// The factor by which failure detection and gossip are slower than in the LAN profile. With many members,
-    /// simulating days at LAN speed takes minutes of real time and reveals nothing new. The factor does not affect how
-    /// long members are remembered or how often they are retried.
+    /// The factor by which failure detection and gossip are slower than in the LAN profile. With
+    /// many members, simulating days at LAN speed takes minutes of real time and reveals nothing
+    /// new. The factor does not affect how long members are remembered or how often they are
+    /// retried.
     pub pace: u32,
 }
 
@@ -74,8 +76,8 @@ impl fmt::Display for Division {
         let there = self.hosts - self.here;
         write!(
             f,
-            "seed {}: {} + {there} hosts, partitioned for {:.0} s, {:.0} % loss, {} dead seed hosts, pace \
-             {}",
+            "seed {}: {} + {there} hosts, partitioned for {:.0} s, {:.0} % loss, {} dead seed \
+             hosts, pace {}",
             self.seed,
             self.here,
             self.lasting.as_secs_f64(),
@@ -87,8 +89,9 @@ impl fmt::Display for Division {
 }
 
 impl Division {
-    /// Generates an experiment: 2 to 500 hosts, a partition of 1 s to 72 h, up to 30% loss, and live or dead seeds.
-    /// Size and duration are log-uniform. The pace is chosen so that the run costs at most about `inputs` inputs.
+    /// Generates an experiment: 2 to 500 hosts, a partition of 1 s to 72 h, up to 30% loss, and
+    /// live or dead seeds. Size and duration are log-uniform. The pace is chosen so that the run
+    /// costs at most about `inputs` inputs.
     pub fn draw(seed: u64, inputs: u64) -> Self {
         let mut rng = SimRng::new(seed, "division", 0);
         let hosts = (logarithmic(&mut rng, 2.0, LARGEST as f64 + 1.0) as usize).clamp(2, LARGEST);
@@ -171,8 +174,8 @@ impl Division {
         })
     }
 
-    /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns the time at which membership
-    /// became complete, or `None` if it is still incomplete at the deadline.
+    /// Runs until membership has been complete for [`STEADY`], scaled by the pace. Returns the time
+    /// at which membership became complete, or `None` if it is still incomplete at the deadline.
     fn one_since(&self, world: &mut World, hosts: &[HostId], deadline: Time) -> Option<Time> {
         let pace = self.pace.max(1);
         let mut since = None;
@@ -183,8 +186,8 @@ impl Division {
                 if now.since(since) >= STEADY * pace {
                     return Some(since);
                 }
-                // Each check compares all pairs of members, so check less often at a slow pace, when little
-                // changes.
+                // Each check compares all pairs of members, so check less often at a slow pace,
+                // when little changes.
                 world.run_for(LOOK * pace);
                 continue;
             }
@@ -239,8 +242,8 @@ impl Division {
             .filter(|node| node.stats().live > running.len())
             .count();
         format!(
-            "{} pairs of members are disconnected, including {}; {too_many} members list a member that is \
-             not running",
+            "{} pairs of members are disconnected, including {}; {too_many} members list a member \
+             that is not running",
             apart.len(),
             apart.iter().take(5).cloned().collect::<Vec<_>>().join("; ")
         )
@@ -303,7 +306,8 @@ fn until(world: &mut World, within: Duration, condition: impl Fn(&World) -> bool
     true
 }
 
-/// Runs experiments in parallel, and returns the results in input order. `progress` receives the number completed.
+/// Runs experiments in parallel, and returns the results in input order. `progress` receives the
+/// number completed.
 pub fn heal_all(
     divisions: &[Division],
     threads: usize,

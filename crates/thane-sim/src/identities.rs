@@ -1,8 +1,8 @@
 //! Simulates the driver's share of the work for member identities, without real cryptography.
 //!
-//! A TLS handshake is modeled as two extra round trips on the stream, in which each side sends its public key. A
-//! datagram has its real header and size, but is not encrypted, and a hash replaces its authentication tag. Everything
-//! that the core does, including its signatures, is real.
+//! A TLS handshake is modeled as two extra round trips on the stream, in which each side sends its
+//! public key. A datagram has its real header and size, but is not encrypted, and a hash replaces
+//! its authentication tag. Everything that the core does, including its signatures, is real.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -50,8 +50,8 @@ pub enum TransportBug {
 pub(crate) struct SecureDriver {
     key: PublicKey,
     bug: Option<TransportBug>,
-    /// Handshakes in progress, keyed by connection. The dialer's key also includes its stream, because a node may dial
-    /// itself.
+    /// Handshakes in progress, keyed by connection. The dialer's key also includes its stream,
+    /// because a node may dial itself.
     handshakes: BTreeMap<(ConnId, Option<StreamId>), Handshake>,
     /// The hello messages for outbound streams that are not connected yet.
     hellos: BTreeMap<StreamId, Bytes>,
@@ -154,13 +154,14 @@ impl SecureDriver {
 }
 
 impl<O: Observer> World<O> {
-    /// Sets the identity for processes that start on this host from now on. `None` turns identities off.
+    /// Sets the identity for processes that start on this host from now on. `None` turns identities
+    /// off.
     pub fn set_identity(&mut self, host: HostId, identity: Option<HostIdentity>) {
         self.hosts[host.index()].identity = identity.map(Box::new);
     }
 
-    /// Switches the running process and all later processes between the optional and the required identity mode, as a
-    /// reload does.
+    /// Switches the running process and all later processes between the optional and the required
+    /// identity mode, as a reload does.
     ///
     /// # Panics
     /// If the host has no identity.
@@ -174,8 +175,8 @@ impl<O: Observer> World<O> {
         });
     }
 
-    /// Sends a packet that the host's node did not write, as an intruder on that machine could. It uses the newest
-    /// datagram keys that the host shares with the receiver, if there are any.
+    /// Sends a packet that the host's node did not write, as an intruder on that machine could. It
+    /// uses the newest datagram keys that the host shares with the receiver, if there are any.
     pub fn forge_packet(&mut self, host: HostId, to: HostId, packet: &[u8]) {
         let sealed = self.hosts[host.index()].secure.as_mut().and_then(|driver| {
             let (keys, _) = driver.keys.iter().rfind(|(_, keys)| keys.peer == to)?;
@@ -236,7 +237,8 @@ impl<O: Observer> World<O> {
         assert_eq!(answer, Answer::Identity(Ok(())), "{}", it.config.name);
     }
 
-    /// Executes the outputs that concern identities. Returns the network output that remains to be executed.
+    /// Executes the outputs that concern identities. Returns the network output that remains to be
+    /// executed.
     ///
     /// # Panics
     /// If the node breaks its contract by naming keys that the driver does not have.
@@ -301,7 +303,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Handles the inputs that belong to a handshake. Returns any other input, which is for the node.
+    /// Handles the inputs that belong to a handshake. Returns any other input, which is for the
+    /// node.
     pub(crate) fn secure_input(&mut self, host: HostId, input: Input) -> Option<Input> {
         let it = &mut self.hosts[host.index()];
         let Some(driver) = it.secure.as_mut().filter(|_| it.node.is_some()) else {
@@ -370,7 +373,7 @@ impl<O: Observer> World<O> {
                         });
                     }
                     Stage::Peeking { .. } | Stage::Accepting { .. } => {
-                        self.hang_up(conn, Side::Acceptor)
+                        self.hang_up(conn, Side::Acceptor);
                     }
                 }
             }
@@ -379,7 +382,8 @@ impl<O: Observer> World<O> {
         None
     }
 
-    /// Advances a handshake. Once the handshake is complete, returns the stream bytes that follow it.
+    /// Advances a handshake. Once the handshake is complete, returns the stream bytes that follow
+    /// it.
     fn continue_handshake(
         &mut self,
         host: HostId,

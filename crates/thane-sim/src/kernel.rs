@@ -1,4 +1,5 @@
-//! What lies between a process and the network: a kernel that takes time to close its sockets, proxies and firewalls.
+//! What lies between a process and the network: a kernel that takes time to close its sockets,
+//! proxies and firewalls.
 
 use std::time::Duration;
 
@@ -13,14 +14,16 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Kernel {
-    /// The time from a crash until the connections close. A process frees its memory first, which takes about 275 ms
-    /// for 2 GiB.
+    /// The time from a crash until the connections close. A process frees its memory first, which
+    /// takes about 275 ms for 2 GiB.
     pub close_delay: Duration,
-    /// How much longer the listener stays open. It resets the connections that it accepts in the meantime.
+    /// How much longer the listener stays open. It resets the connections that it accepts in the
+    /// meantime.
     pub listener_delay: Duration,
     /// Whether a proxy completes every handshake, even if the host is down.
     pub is_proxied: bool,
-    /// Whether a firewall refuses connections from and to this host while their link is cut, instead of dropping them.
+    /// Whether a firewall refuses connections from and to this host while their link is cut,
+    /// instead of dropping them.
     pub rejects: bool,
 }
 
@@ -36,13 +39,14 @@ impl<O: Observer> World<O> {
         self.crash(host, Crash::Process);
     }
 
-    /// Makes a host's address disappear after `delay`, unless a process is running by then. That happens when a
-    /// container is removed.
+    /// Makes a host's address disappear after `delay`, unless a process is running by then. That
+    /// happens when a container is removed.
     pub fn remove_address(&mut self, host: HostId, delay: Duration) {
         self.schedule(self.now + delay, Happening::AddressGone { host });
     }
 
-    /// Freezes a whole machine for `span`, like a suspended VM. Neither its process nor its kernel responds.
+    /// Freezes a whole machine for `span`, like a suspended VM. Neither its process nor its kernel
+    /// responds.
     pub fn freeze(&mut self, host: HostId, span: Duration) {
         let cut = LinkFault::between(Hosts::Only(vec![host]), Hosts::All, Effect::Cut);
         self.fault_for(
@@ -55,8 +59,8 @@ impl<O: Observer> World<O> {
         self.pause(host, span);
     }
 
-    /// Makes a firewall forget all connections of a host. Nothing passes through them any more, and each dialer's next
-    /// keepalive is reset.
+    /// Makes a firewall forget all connections of a host. Nothing passes through them any more, and
+    /// each dialer's next keepalive is reset.
     pub fn expire_connections(&mut self, host: HostId) {
         let mut expired = Vec::new();
         for (conn, connection) in &mut self.conns {

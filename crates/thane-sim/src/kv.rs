@@ -37,8 +37,8 @@ impl<O: Observer> World<O> {
         Some(answer.map_err(|refused| refused.to_string()))
     }
 
-    /// Sets the offset of a host's wall clock, in milliseconds; a negative offset sets the clock back. This clock
-    /// timestamps writes to the store.
+    /// Sets the offset of a host's wall clock, in milliseconds; a negative offset sets the clock
+    /// back. This clock timestamps writes to the store.
     pub fn set_wall_clock(&mut self, host: HostId, ahead: i64) {
         self.hosts[host.index()].wall_ahead = ahead;
     }
@@ -87,8 +87,8 @@ impl<O: Observer> World<O> {
         self.shared_store(host).memory()
     }
 
-    /// Rolls the store on this host back to an earlier in-memory state, as when a virtual machine is restored from a
-    /// snapshot. The rest of the process is unaffected.
+    /// Rolls the store on this host back to an earlier in-memory state, as when a virtual machine
+    /// is restored from a snapshot. The rest of the process is unaffected.
     ///
     /// # Panics
     /// If the host has no store.

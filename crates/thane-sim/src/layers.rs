@@ -1,4 +1,5 @@
-//! Layers on simulated nodes: their creation for each process, and the records that persist across restarts.
+//! Layers on simulated nodes: their creation for each process, and the records that persist across
+//! restarts.
 
 use std::fmt;
 use std::time::Duration;
@@ -40,8 +41,8 @@ impl fmt::Debug for HostLayers {
 }
 
 impl<O: Observer> World<O> {
-    /// Sets the layers for processes that start on this host from now on. `make` is called for each process, with the
-    /// records that earlier processes persisted.
+    /// Sets the layers for processes that start on this host from now on. `make` is called for each
+    /// process, with the records that earlier processes persisted.
     pub fn set_layers(
         &mut self,
         host: HostId,

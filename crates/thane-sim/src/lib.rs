@@ -1,11 +1,11 @@
 //! A deterministic cluster simulator with virtual time, fault injection and invariant checks.
 //!
-//! A [`World`] runs many [`thane_core::Node`]s on virtual hosts, using the same code that runs in production.
-//! Time jumps from one event to the next. The [`Network`] delays, drops, duplicates and reorders packets, and
-//! cuts links. Hosts start processes, crash, pause, slow down, have skewed clocks ([`Clock`]), write to full
-//! disks ([`DiskFault`]) and restart with or without their files. Some peers misbehave on purpose
-//! ([`Byzantine`]). All randomness derives from one seed, which reproduces a run bit for bit
-//! ([`World::trace_hash`]).
+//! A [`World`] runs many [`thane_core::Node`]s on virtual hosts, using the same code that runs in
+//! production. Time jumps from one event to the next. The [`Network`] delays, drops, duplicates and
+//! reorders packets, and cuts links. Hosts start processes, crash, pause, slow down, have skewed
+//! clocks ([`Clock`]), write to full disks ([`DiskFault`]) and restart with or without their files.
+//! Some peers misbehave on purpose ([`Byzantine`]). All randomness derives from one seed, which
+//! reproduces a run bit for bit ([`World::trace_hash`]).
 //!
 //! ```
 //! use std::time::Duration;
@@ -25,10 +25,10 @@
 //! assert!(joined);
 //! ```
 //!
-//! The remaining modules use the world to find bugs. [`check`] verifies the invariants after every step, and
-//! [`bounds`] computes how long the cluster may take to converge once faults stop. A [`Scenario`] is a mix of
-//! faults that is generated from a seed and run under all checkers. [`sweep`] runs the scenarios of many
-//! seeds.
+//! The remaining modules use the world to find bugs. [`check`] verifies the invariants after every
+//! step, and [`bounds`] computes how long the cluster may take to converge once faults stop. A
+//! [`Scenario`] is a mix of faults that is generated from a seed and run under all checkers.
+//! [`sweep`] runs the scenarios of many seeds.
 //!
 //! # Modules
 //!

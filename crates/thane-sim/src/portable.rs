@@ -1,5 +1,6 @@
-//! Logarithm and exponential, computed with basic arithmetic only. The standard library uses the system's versions,
-//! which may differ in the last bit between machines and would make simulations irreproducible.
+//! Logarithm and exponential, computed with basic arithmetic only. The standard library uses the
+//! system's versions, which may differ in the last bit between machines and would make simulations
+//! irreproducible.
 
 use std::f64::consts::{LN_2, SQRT_2};
 

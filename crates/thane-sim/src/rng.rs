@@ -6,8 +6,8 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 use thane_core::{Entropy, Seed};
 
-/// A seeded random number generator. Each purpose has a separate stream, so drawing more numbers for the network, for
-/// example, does not change the fault plan.
+/// A seeded random number generator. Each purpose has a separate stream, so drawing more numbers
+/// for the network, for example, does not change the fault plan.
 #[derive(Debug, Clone)]
 pub struct SimRng(ChaCha8Rng);
 
@@ -66,7 +66,8 @@ impl SimRng {
         }
     }
 
-    /// Returns true with this probability. Consumes no randomness for 0 and 1, so disabled faults cost nothing.
+    /// Returns true with this probability. Consumes no randomness for 0 and 1, so disabled faults
+    /// cost nothing.
     pub fn chance(&mut self, probability: f64) -> bool {
         if probability <= 0.0 {
             false

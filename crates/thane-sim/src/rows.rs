@@ -1,4 +1,5 @@
-//! The rows that the built-in layers persist on a host's disk. As in a database, each record is written atomically.
+//! The rows that the built-in layers persist on a host's disk. As in a database, each record is
+//! written atomically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,8 +48,8 @@ impl Rows {
         self.change(layer, changes(record).unwrap_or_default());
     }
 
-    /// Prepares the rows for the cell in which a process is starting, as the library does. Rows that belong to another
-    /// fleet are left unchanged.
+    /// Prepares the rows for the cell in which a process is starting, as the library does. Rows
+    /// that belong to another fleet are left unchanged.
     pub(crate) fn claim_for_cell(&mut self, config: &Config) {
         let plan = Plan::new(config, None, |layer| Ok(self.all(layer))).unwrap_or_default();
         for (layer, changes) in plan.changes {
@@ -79,7 +80,8 @@ impl Rows {
 }
 
 impl<O: Observer> World<O> {
-    /// The rows on a host's disk. Use this to take a backup, or to restore one while no process is running.
+    /// The rows on a host's disk. Use this to take a backup, or to restore one while no process is
+    /// running.
     ///
     /// # Panics
     /// If the host has no disk.
@@ -102,7 +104,8 @@ impl<O: Observer> World<O> {
         );
     }
 
-    /// Completes the write of a record, which may fail. Nothing is written if the process has exited.
+    /// Completes the write of a record, which may fail. Nothing is written if the process has
+    /// exited.
     pub(crate) fn rows_persisted(
         &mut self,
         process: ProcessId,

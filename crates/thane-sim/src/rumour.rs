@@ -1,19 +1,21 @@
 //! Models the spread of one message under a topic's stop rule, to measure its coverage and cost.
 //!
-//! This is a simple round-based model rather than a [`crate::World`], so thousands of runs take seconds. It uses the
-//! same [`Rule`] implementations as real members. In each round:
+//! This is a simple round-based model rather than a [`crate::World`], so thousands of runs take
+//! seconds. It uses the same [`Rule`] implementations as real members. In each round:
 //!
-//! * Every member that has the message and has not stopped consults its rule once. Members act in the order in which
-//!   they received the message, starting in the round after they received it.
-//! * The rule determines how many distinct peers the member contacts. They are chosen uniformly at random.
+//! * Every member that has the message and has not stopped consults its rule once. Members act in
+//!   the order in which they received the message, starting in the round after they received it.
+//! * The rule determines how many distinct peers the member contacts. They are chosen uniformly at
+//!   random.
 //! * A duplicate counts as soon as it arrives, even in the same round as the first copy.
-//! * A member that is offered a message that it does not have requests the message, and receives it in the same round.
-//!   The offer, the request and the message take one packet each. If any of them is lost, the member needs another
-//!   offer.
+//! * A member that is offered a message that it does not have requests the message, and receives it
+//!   in the same round. The offer, the request and the message take one packet each. If any of them
+//!   is lost, the member needs another offer.
 //!
-//! Once all members have stopped, anti-entropy begins. In each period, every member in turn compares its state with one
-//! peer, and whichever of the two is missing the message receives it. This takes one packet in each direction, and
-//! fails if either packet is lost. Anti-entropy continues until every member has the message.
+//! Once all members have stopped, anti-entropy begins. In each period, every member in turn
+//! compares its state with one peer, and whichever of the two is missing the message receives it.
+//! This takes one packet in each direction, and fails if either packet is lost. Anti-entropy
+//! continues until every member has the message.
 
 mod compared;
 mod figures;
@@ -48,7 +50,8 @@ pub struct Run {
     pub rounds: Vec<Round>,
     /// The number of members that gossip did not reach.
     pub missed: usize,
-    /// The number of anti-entropy periods until every member had the message, or `None` if it takes more than 1,000.
+    /// The number of anti-entropy periods until every member had the message, or `None` if it takes
+    /// more than 1,000.
     pub periods: Option<u32>,
     /// The number of copies that anti-entropy sent.
     pub compared: u64,
@@ -200,7 +203,8 @@ impl Rumour {
             .count()
     }
 
-    /// Runs anti-entropy until every member has the message. Returns the number of periods and of copies sent.
+    /// Runs anti-entropy until every member has the message. Returns the number of periods and of
+    /// copies sent.
     fn compare(&mut self) -> (Option<u32>, u64) {
         let mut lacking: usize = self.lacking();
         let mut sent: u64 = 0;

@@ -8,13 +8,14 @@ use thane_core::{Node, Output, Time};
 
 use crate::world::ProcessId;
 
-/// Simulates a buggy core by intercepting the inputs, outputs and state of one host's processes. The rest of the run is
-/// unchanged, so the bug has its natural consequences.
+/// Simulates a buggy core by intercepting the inputs, outputs and state of one host's processes.
+/// The rest of the run is unchanged, so the bug has its natural consequences.
 ///
-/// Every method does nothing by default. Methods are called in simulation order, so a deterministic saboteur keeps the
-/// run deterministic. See [`crate::World::sabotage`].
+/// Every method does nothing by default. Methods are called in simulation order, so a deterministic
+/// saboteur keeps the run deterministic. See [`crate::World::sabotage`].
 pub trait Saboteur: fmt::Debug + Send {
-    /// Intercepts a packet before the node receives it, and may modify it. Returning false drops the packet.
+    /// Intercepts a packet before the node receives it, and may modify it. Returning false drops
+    /// the packet.
     fn hears(
         &mut self,
         at: Time,
@@ -32,7 +33,8 @@ pub trait Saboteur: fmt::Debug + Send {
         vec![output]
     }
 
-    /// Called after each input, before the outputs are drained. It may inject further inputs or replace the node.
+    /// Called after each input, before the outputs are drained. It may inject further inputs or
+    /// replace the node.
     fn meddles(&mut self, at: Time, process: ProcessId, node: &mut Node) {
         let _ = (at, process, node);
     }

@@ -1,9 +1,10 @@
 //! The event queue.
 //!
-//! This is a radix heap. It requires that no event is scheduled earlier than the event that was last removed from the
-//! queue, which holds because time is monotonic. Each entry moves a few times between short buckets that are scanned
-//! sequentially, whereas a binary heap of the same size would access scattered memory. Ties are deterministic: events
-//! are ordered by time, then by the order in which they were scheduled.
+//! This is a radix heap. It requires that no event is scheduled earlier than the event that was
+//! last removed from the queue, which holds because time is monotonic. Each entry moves a few times
+//! between short buckets that are scanned sequentially, whereas a binary heap of the same size
+//! would access scattered memory. Ties are deterministic: events are ordered by time, then by the
+//! order in which they were scheduled.
 
 use std::time::Duration;
 
@@ -77,10 +78,10 @@ impl<T> Schedule<T> {
     /// Takes the next event, unless it is later than `until`.
     pub(crate) fn take(&mut self, until: Time) -> Option<(Time, T)> {
         let until = nanos(until) << 64 | u128::from(u64::MAX);
-        // Entries whose keys differ from `last` only in lower bits come before entries that differ in a higher bit.
+        // Entries whose keys differ from `last` only in lower bits come before entries that differ
+        // in a higher bit.
         let list = self.lists.get(self.filled.trailing_zeros() as usize)?;
         let (at, first) = list.iter().enumerate().min_by_key(|(_, entry)| entry.key)?;
-        let at = at;
         let first = *first;
         if first.key > until {
             return None;
@@ -95,7 +96,8 @@ impl<T> Schedule<T> {
         ))
     }
 
-    /// Removes the entry that was just taken from a bucket, and redistributes the rest relative to its key.
+    /// Removes the entry that was just taken from a bucket, and redistributes the rest relative to
+    /// its key.
     fn take_apart(&mut self, list: usize, last: usize) {
         let mut entries = std::mem::take(&mut self.lists[list]);
         entries.swap_remove(last);

@@ -1,10 +1,10 @@
-//! Shrinks a failing scenario before it is reported, so that it has fewer hosts, fewer steps, simpler
-//! settings and a shorter run.
+//! Shrinks a failing scenario before it is reported, so that it has fewer hosts, fewer steps,
+//! simpler settings and a shorter run.
 //!
-//! Each smaller candidate is run, and replaces the current scenario if it still violates the same rule. A
-//! candidate that fails differently is discarded, because it shows a different bug. Shrinking uses neither
-//! randomness nor a clock, so a failure always shrinks to the same result. The work is bounded by limits on
-//! runs and inputs.
+//! Each smaller candidate is run, and replaces the current scenario if it still violates the same
+//! rule. A candidate that fails differently is discarded, because it shows a different bug.
+//! Shrinking uses neither randomness nor a clock, so a failure always shrinks to the same result.
+//! The work is bounded by limits on runs and inputs.
 
 use std::fmt;
 
@@ -16,10 +16,11 @@ use crate::world::HostId;
 
 /// Maximum number of candidates to run.
 const RUNS_MAX: usize = 250;
-/// Maximum number of inputs for all candidates together, about 30 s of work. If the failing run was expensive, the
-/// limit is four times that run's inputs instead.
+/// Maximum number of inputs for all candidates together, about 30 s of work. If the failing run was
+/// expensive, the limit is four times that run's inputs instead.
 const INPUTS_MAX: u64 = 6_000_000;
-/// The number of seeds to try for a smaller cluster, since removing hosts changes the network's random draws.
+/// The number of seeds to try for a smaller cluster, since removing hosts changes the network's
+/// random draws.
 const SEEDS_TRIED: u64 = 3;
 
 /// A failure, and the smallest equivalent failure found.
@@ -40,7 +41,8 @@ impl fmt::Display for Shrunk {
         let seed = from.parameters.seed;
         writeln!(
             f,
-            "seed {seed} FAILED at {}; {} hosts and {} steps, shrunk to {} hosts and {} steps in {} runs:",
+            "seed {seed} FAILED at {}; {} hosts and {} steps, shrunk to {} hosts and {} steps in \
+             {} runs:",
             self.original.at,
             from.parameters.hosts,
             from.plan.len(),
@@ -58,7 +60,8 @@ impl fmt::Display for Shrunk {
     }
 }
 
-/// Shrinks a failure. `prepare` must be the function that the failing run used ([`Scenario::run_with`]).
+/// Shrinks a failure. `prepare` must be the function that the failing run used
+/// ([`Scenario::run_with`]).
 pub fn shrink(failure: Box<Failure>, prepare: &Prepare<'_>) -> Shrunk {
     let inputs_max = INPUTS_MAX.max(4 * failure.tally.inputs);
     let mut shrinking = Shrinking {
@@ -202,7 +205,8 @@ impl Shrinking<'_> {
         }
     }
 
-    /// Tries ending the faults at the last step, rounding times to whole seconds, and halving all times.
+    /// Tries ending the faults at the last step, rounding times to whole seconds, and halving all
+    /// times.
     fn shorter(&mut self) {
         let stop_with_the_last = |scenario: &mut Scenario| {
             let last = scenario
@@ -220,7 +224,7 @@ impl Shrinking<'_> {
             });
         };
         let halve = |scenario: &mut Scenario| {
-            map_times(scenario, |at| Time::from_start(at.since_start() / 2))
+            map_times(scenario, |at| Time::from_start(at.since_start() / 2));
         };
         self.try_changed(stop_with_the_last);
         for _ in 0..4 {
@@ -263,7 +267,8 @@ fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
     Scenario { parameters, plan }
 }
 
-/// Whether two runs failed in the same way: the same rule, the same subject, or the same panic apart from numbers.
+/// Whether two runs failed in the same way: the same rule, the same subject, or the same panic
+/// apart from numbers.
 fn is_same(one: &FailureCause, other: &FailureCause) -> bool {
     match (one, other) {
         (FailureCause::Violation(one), FailureCause::Violation(other)) => one.rule == other.rule,

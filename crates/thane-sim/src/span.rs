@@ -1,4 +1,5 @@
-//! Human-readable durations such as `200us`, `1.5s` and `2h45m`, as used in TOML and JSON scenarios.
+//! Human-readable durations such as `200us`, `1.5s` and `2h45m`, as used in TOML and JSON
+//! scenarios.
 
 use std::fmt;
 use std::time::Duration;
@@ -18,7 +19,8 @@ const UNITS: [(&str, u64); 6] = [
 /// Days are accepted as input only. [`text`] writes hours, to match stored plans.
 const DAY: (&str, u64) = ("d", 86_400_000_000_000);
 
-/// Parses a duration: a sequence of numbers with units (`d`, `h`, `m`, `s`, `ms`, `us` or `µs`, `ns`), or a bare `0`.
+/// Parses a duration: a sequence of numbers with units (`d`, `h`, `m`, `s`, `ms`, `us` or `µs`,
+/// `ns`), or a bare `0`.
 ///
 /// # Errors
 /// Returns a sentence that describes the problem.
@@ -31,7 +33,8 @@ const DAY: (&str, u64) = ("d", 86_400_000_000_000);
 pub fn parse(text: &str) -> Result<Duration, String> {
     let wrong = || {
         format!(
-            "invalid duration {text:?}; use a number and a unit, such as 200us, 20ms, 1.5s, 2m or 1h30m"
+            "invalid duration {text:?}; use a number and a unit, such as 200us, 20ms, 1.5s, 2m or \
+             1h30m"
         )
     };
     let mut rest = text.trim();

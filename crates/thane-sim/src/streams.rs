@@ -1,4 +1,5 @@
-//! Simulated TCP streams. Connections can be refused or break midway, and data arrives in order, in arbitrary chunks.
+//! Simulated TCP streams. Connections can be refused or break midway, and data arrives in order, in
+//! arbitrary chunks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -11,11 +12,13 @@ use crate::drive::Input;
 use crate::network::HEADER_BYTES;
 use crate::world::{Carried, Crash, Ending, Happening, HostId, Observer, ProcessId, World};
 
-/// The initial retransmission delay for a segment. It doubles with each attempt, up to [`RETRY_MAX`].
+/// The initial retransmission delay for a segment. It doubles with each attempt, up to
+/// [`RETRY_MAX`].
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum retransmission delay on a link that is cut.
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// The initial delay before a connection request is retried. It doubles with each attempt, as in Linux.
+/// The initial delay before a connection request is retried. It doubles with each attempt, as in
+/// Linux.
 const SYN_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of connections that the kernel queues for a process that is not accepting.
 const BACKLOG: usize = 1025;
@@ -183,14 +186,16 @@ impl<O: Observer> World<O> {
         self.forget_if_over(conn);
     }
 
-    /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too many streams.
+    /// Handles a node's response to an incoming connection: a stream ID, or `None` if it has too
+    /// many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
         if let Some(stream) = stream {
             self.hosts[host.index()]
                 .streams
                 .insert(stream, (conn, Side::Acceptor));
         }
-        // Without an end, the connection broke before the process accepted it. The failure is already in the process's queue.
+        // Without an end, the connection broke before the process accepted it. The failure is
+        // already in the process's queue.
         let Some(end) = self.end_of(conn, Side::Acceptor) else {
             return;
         };
@@ -410,7 +415,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Injects a fault: a possibly empty prefix of these bytes arrives, and then the stream fails at both ends.
+    /// Injects a fault: a possibly empty prefix of these bytes arrives, and then the stream fails
+    /// at both ends.
     fn break_in_the_middle(&mut self, conn: ConnId, from: Side, bytes: &Bytes) {
         let arrive = self.rng.below(bytes.len().max(1));
         if arrive > 0 {
@@ -453,8 +459,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Ends all connections of a process. If the machine is still up, its kernel closes them, or resets those that
-    /// the process had not accepted yet. If the machine is down, they go silent.
+    /// Ends all connections of a process. If the machine is still up, its kernel closes them, or
+    /// resets those that the process had not accepted yet. If the machine is down, they go silent.
     pub(crate) fn drop_streams(&mut self, host: HostId, ending: Ending) {
         let it = &mut self.hosts[host.index()];
         let close_delay = it.kernel.close_delay;

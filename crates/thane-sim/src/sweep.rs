@@ -98,7 +98,8 @@ impl fmt::Display for Summary {
         )?;
         writeln!(
             f,
-            "healing after the last fault: median {:.1?}, 90 % {:.1?}, slowest {:.1?}; {} within the typical time",
+            "healing after the last fault: median {:.1?}, 90 % {:.1?}, slowest {:.1?}; {} within \
+             the typical time",
             self.healing_quantile(0.5),
             self.healing_quantile(0.9),
             self.healing_quantile(1.0),
@@ -136,14 +137,17 @@ pub fn seeds(base: u64, count: usize) -> Vec<u64> {
 /// The progress of a sweep.
 #[derive(Debug)]
 pub enum News<'a> {
-    /// A run violated a rule. This is reported before shrinking, which can take far longer than the run.
+    /// A run violated a rule. This is reported before shrinking, which can take far longer than the
+    /// run.
     Failed(&'a Failure),
-    /// The number of runs that have finished so far. A failed run counts as finished only after it has been shrunk.
+    /// The number of runs that have finished so far. A failed run counts as finished only after it
+    /// has been shrunk.
     Done(usize),
 }
 
-/// Runs the standard fault mix ([`Scenario::draw`]) for each seed, and shrinks the failures. `progress` is called
-/// concurrently from several threads. The number of threads does not affect the result of any run.
+/// Runs the standard fault mix ([`Scenario::draw`]) for each seed, and shrinks the failures.
+/// `progress` is called concurrently from several threads. The number of threads does not affect
+/// the result of any run.
 pub fn sweep(seeds: &[u64], threads: usize, progress: impl Fn(News<'_>) + Sync) -> Summary {
     sweep_with(seeds, threads, &|_| {}, progress)
 }

@@ -3,7 +3,8 @@
 /// Defines a counter and a display name for each entry.
 macro_rules! tally {
     ($($(#[$what:meta])* $count:ident = $name:literal,)+) => {
-        /// Counters of what actually happened. Tests use them to prove that a requested fault took place.
+        /// Counters of what actually happened. Tests use them to prove that a requested fault took
+        /// place.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
         pub struct Tally {
             $($(#[$what])* pub $count: u64,)+
@@ -40,9 +41,11 @@ tally! {
     packets_cut = "packets cut",
     /// Packets that were delivered a second time.
     packets_duplicated = "packets duplicated",
-    /// Packets that were overtaken by a later packet from the same sender (counted in worlds of up to 256 hosts).
+    /// Packets that were overtaken by a later packet from the same sender (counted in worlds of up
+    /// to 256 hosts).
     packets_reordered = "packets reordered",
-    /// Packets for a process that was not running, or whose buffer was full while it was paused or slow.
+    /// Packets for a process that was not running, or whose buffer was full while it was paused or
+    /// slow.
     packets_unheard = "packets unheard",
     /// Streams that were connected.
     streams_opened = "streams opened",

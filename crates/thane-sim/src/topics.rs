@@ -1,4 +1,5 @@
-//! Topics on simulated nodes. The simulated application gives each process a signing key, and reads a topic.
+//! Topics on simulated nodes. The simulated application gives each process a signing key, and reads
+//! a topic.
 
 use thane_core::topics::NUMBER;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
@@ -16,8 +17,8 @@ pub(crate) struct Reader {
 }
 
 impl<O: Observer> World<O> {
-    /// Makes the application on this host read a topic from now on, and report the deliveries to the observer. Each
-    /// process starts from the oldest message.
+    /// Makes the application on this host read a topic from now on, and report the deliveries to
+    /// the observer. Each process starts from the oldest message.
     pub fn read_topic(&mut self, host: HostId, topic: &str) {
         self.hosts[host.index()].reader = Some(Reader {
             topic: topic.to_owned(),

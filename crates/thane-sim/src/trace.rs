@@ -20,12 +20,13 @@ impl TraceHash {
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     hash: TraceHash,
-    /// The latest stream writes and their hashes. An idle cluster keeps sending the same member list from the same
-    /// buffer, and rehashing it would dominate the run time.
+    /// The latest stream writes and their hashes. An idle cluster keeps sending the same member
+    /// list from the same buffer, and rehashing it would dominate the run time.
     written: VecDeque<(Bytes, u64)>,
 }
 
-/// The number of remembered writes. The two ends of an exchange may order the same list differently.
+/// The number of remembered writes. The two ends of an exchange may order the same list
+/// differently.
 const WRITTEN: usize = 4;
 
 impl Tracer {

@@ -10,15 +10,17 @@ use thane_wire::stream::{PushPull, Role};
 use crate::world::{HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
-    /// Starts processes on these hosts as an already formed cluster. Joining through a seed would take a large cluster
-    /// minutes of virtual time, and far longer to simulate.
+    /// Starts processes on these hosts as an already formed cluster. Joining through a seed would
+    /// take a large cluster minutes of virtual time, and far longer to simulate.
     ///
-    /// Each node learns about its peers from an ordinary incoming state exchange. The bytes are exactly what a member
-    /// that knows them all would send, and the node validates them as usual. Only the network is bypassed: the
-    /// exchanges are instant and lossless, and the nodes' replies are discarded.
+    /// Each node learns about its peers from an ordinary incoming state exchange. The bytes are
+    /// exactly what a member that knows them all would send, and the node validates them as usual.
+    /// Only the network is bypassed: the exchanges are instant and lossless, and the nodes' replies
+    /// are discarded.
     ///
     /// # Panics
-    /// In the same cases as [`World::start`], and if a node rejects the exchange because labels or keys differ.
+    /// In the same cases as [`World::start`], and if a node rejects the exchange because labels or
+    /// keys differ.
     pub fn start_as_cluster(&mut self, hosts: &[HostId]) {
         for host in hosts {
             self.start(*host);
@@ -26,8 +28,8 @@ impl<O: Observer> World<O> {
         self.introduce(hosts);
     }
 
-    /// The second half of [`World::start_as_cluster`]: introduces the processes already running on these hosts to each
-    /// other.
+    /// The second half of [`World::start_as_cluster`]: introduces the processes already running on
+    /// these hosts to each other.
     ///
     /// # Panics
     /// If a node rejects the exchange (see [`World::start_as_cluster`]).
@@ -50,8 +52,8 @@ impl<O: Observer> World<O> {
         }
     }
 
-    /// Opens a state exchange with the process on a host, from an address outside this world. The node's reply is
-    /// dropped.
+    /// Opens a state exchange with the process on a host, from an address outside this world. The
+    /// node's reply is dropped.
     fn tell_state(&mut self, host: HostId, state: &Bytes) {
         let now = self.now;
         // An address reserved for documentation, which no host uses.
@@ -75,7 +77,8 @@ impl<O: Observer> World<O> {
         self.drain(host);
     }
 
-    /// Drains the outputs of the exchange. They are traced, observed and persisted as usual, but not sent.
+    /// Drains the outputs of the exchange. They are traced, observed and persisted as usual, but
+    /// not sent.
     fn drain_silently(&mut self, now: Time, process: ProcessId) {
         let next = |world: &mut Self| {
             world.hosts[process.host.index()]

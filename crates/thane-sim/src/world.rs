@@ -34,8 +34,8 @@ use crate::tally::Tally;
 use crate::topics::Reader;
 use crate::trace::{TraceHash, Tracer};
 
-/// Minimum number of hosts for which nodes share state in memory. In smaller worlds each node has its own copy, as
-/// agents do.
+/// Minimum number of hosts for which nodes share state in memory. In smaller worlds each node has
+/// its own copy, as agents do.
 const SHARING_HOSTS_MIN: usize = 64;
 
 /// A machine with an address. It runs at most one process at a time.
@@ -44,7 +44,8 @@ const SHARING_HOSTS_MIN: usize = 64;
 pub struct HostId(pub(crate) u32);
 
 impl HostId {
-    /// Returns the ID for a zero-based index, in the order in which hosts are added. The host need not exist yet.
+    /// Returns the ID for a zero-based index, in the order in which hosts are added. The host need
+    /// not exist yet.
     pub fn numbered(index: usize) -> Self {
         Self(index as u32)
     }
@@ -74,7 +75,8 @@ impl fmt::Display for ProcessId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Crash {
-    /// Only the process crashes. Its host closes its open connections, and refuses new connections to the port.
+    /// Only the process crashes. Its host closes its open connections, and refuses new connections
+    /// to the port.
     Process,
     /// The whole machine crashes, so connections to it time out.
     Machine,
@@ -147,7 +149,8 @@ impl Observer for Unobserved {}
 /// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Happening {
-    /// A node's deadline is reached. `deadline` distinguishes a current wake-up from an outdated one.
+    /// A node's deadline is reached. `deadline` distinguishes a current wake-up from an outdated
+    /// one.
     Wake { process: ProcessId, deadline: Time },
     /// A packet arrives.
     Packet {
@@ -263,7 +266,8 @@ pub(crate) struct Host {
     pub(crate) reader: Option<Reader>,
     /// The store of its process, if it has one.
     pub(crate) store: Option<View>,
-    /// The store that is shared between cells, as held by the host's last process, if that process belonged to a cell.
+    /// The store that is shared between cells, as held by the host's last process, if that process
+    /// belonged to a cell.
     pub(crate) shared: Option<View>,
     /// The key-value layer itself, so that its state can be rolled back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
@@ -296,7 +300,8 @@ pub struct World<O = Unobserved> {
     pub(crate) byzantine: Vec<Peer>,
     pub(crate) trace: Tracer,
     pub(crate) tally: Tally,
-    /// Shares member announcements between all nodes of a large world. If `None`, each node keeps its own copy.
+    /// Shares member announcements between all nodes of a large world. If `None`, each node keeps
+    /// its own copy.
     interner: Option<Interner>,
     /// The initial contents of shared stores.
     pub(crate) shared_at_start: Option<Memory>,
@@ -402,8 +407,8 @@ impl<O: Observer> World<O> {
             .collect()
     }
 
-    /// Disables state sharing for nodes that start from now on. Each node then encodes and decodes every state exchange
-    /// in full, as an agent does, which takes far more time and memory.
+    /// Disables state sharing for nodes that start from now on. Each node then encodes and decodes
+    /// every state exchange in full, as an agent does, which takes far more time and memory.
     pub fn share_nothing(&mut self) {
         self.interner = None;
     }
@@ -419,8 +424,8 @@ impl<O: Observer> World<O> {
         self.start_process(host)
     }
 
-    /// Like [`World::start`], but the process advertises a private address that is unreachable. Its outbound
-    /// connections work, and so do replies to the source address of its packets.
+    /// Like [`World::start`], but the process advertises a private address that is unreachable. Its
+    /// outbound connections work, and so do replies to the source address of its packets.
     pub fn start_behind_nat(&mut self, host: HostId, private: SocketAddr) -> ProcessId {
         let public = std::mem::replace(&mut self.hosts[host.index()].config.advertise, private);
         let process = self.start(host);
@@ -484,8 +489,8 @@ impl<O: Observer> World<O> {
         process
     }
 
-    /// Kills the process without notifying its peers. A machine crash takes the host down even if no process is
-    /// running.
+    /// Kills the process without notifying its peers. A machine crash takes the host down even if
+    /// no process is running.
     pub fn crash(&mut self, host: HostId, crash: Crash) {
         if self.hosts[host.index()].node.is_some() {
             self.tally.crashes += 1;
@@ -494,8 +499,9 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].machine_down |= crash == Crash::Machine;
     }
 
-    /// Pauses the process for `span`, as if it were stopped or starved of CPU. Packets wait in its socket buffer, and
-    /// stream data waits in the kernel. Pausing a paused process can extend the pause.
+    /// Pauses the process for `span`, as if it were stopped or starved of CPU. Packets wait in its
+    /// socket buffer, and stream data waits in the kernel. Pausing a paused process can extend the
+    /// pause.
     pub fn pause(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
         let it = &mut self.hosts[host.index()];
@@ -511,8 +517,9 @@ impl<O: Observer> World<O> {
         self.schedule(until, Happening::Resume { process, until });
     }
 
-    /// Slows a machine down for `span`. Its process handles inputs and timers one at a time, spending the duration
-    /// `each` on every input, while further input waits in the socket buffer. A later call replaces an earlier call.
+    /// Slows a machine down for `span`. Its process handles inputs and timers one at a time,
+    /// spending the duration `each` on every input, while further input waits in the socket buffer.
+    /// A later call replaces an earlier call.
     pub fn slow(&mut self, host: HostId, each: Duration, span: Duration) {
         let it = &mut self.hosts[host.index()];
         it.each_takes = each;
@@ -535,8 +542,8 @@ impl<O: Observer> World<O> {
         it.clock = clock;
     }
 
-    /// Moves a host to an unused address, like a re-created container. The old address becomes unreachable. The host
-    /// keeps its name and its disk.
+    /// Moves a host to an unused address, like a re-created container. The old address becomes
+    /// unreachable. The host keeps its name and its disk.
     ///
     /// # Panics
     /// If a process is running on the host.
@@ -548,7 +555,8 @@ impl<O: Observer> World<O> {
         self.change_address(host)
     }
 
-    /// Gives a host an unused address, like a new DHCP lease. A running process notices the change immediately.
+    /// Gives a host an unused address, like a new DHCP lease. A running process notices the change
+    /// immediately.
     ///
     /// # Panics
     /// If the host's process is paused.
@@ -559,7 +567,8 @@ impl<O: Observer> World<O> {
         addr
     }
 
-    /// Gives the address of `owner` to `heir`, which may belong to another cluster. `owner` gets an unused address.
+    /// Gives the address of `owner` to `heir`, which may belong to another cluster. `owner` gets an
+    /// unused address.
     ///
     /// # Panics
     /// If a process on either host is paused.
@@ -583,8 +592,8 @@ impl<O: Observer> World<O> {
         self.command(host, |node, now| node.handle_address_changed(now, addr));
     }
 
-    /// Runs a command on the node, as its application would, and processes the outputs. Returns `None` if no process is
-    /// running or the process is paused.
+    /// Runs a command on the node, as its application would, and processes the outputs. Returns
+    /// `None` if no process is running or the process is paused.
     pub fn command<R>(
         &mut self,
         host: HostId,
@@ -685,7 +694,8 @@ impl<O: Observer> World<O> {
 
     // ---- time ----
 
-    /// Runs the next event. Returns false if there are no more events, or the observer has halted the world.
+    /// Runs the next event. Returns false if there are no more events, or the observer has halted
+    /// the world.
     pub fn step(&mut self) -> bool {
         if self.observer.halted() {
             return false;
@@ -718,7 +728,8 @@ impl<O: Observer> World<O> {
         self.run_to(self.now + span);
     }
 
-    /// Lets `span` pass at no cost, by pausing all processes. Their clocks advance, so whatever was due expires at once.
+    /// Lets `span` pass at no cost, by pausing all processes. Their clocks advance, so whatever was
+    /// due expires at once.
     pub fn skip(&mut self, span: Duration) {
         for host in self.hosts() {
             self.pause(host, span);
@@ -726,8 +737,8 @@ impl<O: Observer> World<O> {
         self.run_for(span);
     }
 
-    /// Runs until the condition holds or `at_most` has elapsed, and returns whether it holds. The condition is checked
-    /// every 50 ms of virtual time.
+    /// Runs until the condition holds or `at_most` has elapsed, and returns whether it holds. The
+    /// condition is checked every 50 ms of virtual time.
     pub fn run_until(
         &mut self,
         at_most: Duration,
@@ -791,7 +802,8 @@ impl<O: Observer> World<O> {
         self.hosts[host.index()].was_stopped
     }
 
-    /// Sets the keys for processes that start on the host from now on. A keyring file on its disk takes precedence.
+    /// Sets the keys for processes that start on the host from now on. A keyring file on its disk
+    /// takes precedence.
     pub fn set_keyring(&mut self, host: HostId, keyring: Keyring) {
         self.hosts[host.index()].config.keyring = keyring;
     }

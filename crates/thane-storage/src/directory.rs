@@ -32,7 +32,8 @@ pub(crate) trait Directory: fmt::Debug + Send + Sync {
     /// Identifies the directory within this process.
     fn key(&self) -> PathBuf;
 
-    /// Opens or creates a file, and drops it from the page cache, so that reads show what is on disk.
+    /// Opens or creates a file, and drops it from the page cache, so that reads show what is on
+    /// disk.
     fn open(&self, which: Which) -> io::Result<Opened>;
 
     /// Creates an empty file that will replace this one.
@@ -150,7 +151,8 @@ impl Directory for DiskDirectory {
     }
 
     fn remove_replacement(&self, which: Which) {
-        // The file may not exist. If it exists and cannot be removed, the next attempt to create it reports the error.
+        // The file may not exist. If it exists and cannot be removed, the next attempt to create it
+        // reports the error.
         _ = fs::remove_file(self.replacement_path(which));
     }
 
@@ -213,8 +215,8 @@ fn take_after(file: &File, old: &fs::Metadata) -> io::Result<()> {
 
     let new = file.metadata()?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-        // Only root may change the owner, and only root needs to: after a run as root, the node may run as its usual
-        // user again.
+        // Only root may change the owner, and only root needs to: after a run as root, the node may
+        // run as its usual user again.
         _ = fchown(file, Some(old.uid()), Some(old.gid()));
     }
     file.set_permissions(old.permissions())
@@ -227,8 +229,9 @@ fn take_after(_file: &File, _old: &fs::Metadata) -> io::Result<()> {
 
 /// Drops the file from the page cache.
 ///
-/// After a failed fsync, the page cache may hold data that is not on disk but is marked clean. An earlier process may
-/// have left such pages. Anything built on them would be lost at the next reboot.
+/// After a failed fsync, the page cache may hold data that is not on disk but is marked clean. An
+/// earlier process may have left such pages. Anything built on them would be lost at the next
+/// reboot.
 fn forget_pages(file: &File) {
     // Write back dirty pages first. If that fails they are lost, as after a power loss.
     _ = file.sync_data();

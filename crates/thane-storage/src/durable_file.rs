@@ -1,9 +1,10 @@
 //! Files that survive a failed fsync.
 //!
-//! After a failed fsync, the kernel may mark dirty pages as clean. Readers still see them, but neither another fsync
-//! nor rewriting the same data is guaranteed to persist them. These files therefore keep everything written since the
-//! last successful fsync in memory. After a failed fsync, a file is never written again: its complete contents are
-//! copied to a new file, which replaces it.
+//! After a failed fsync, the kernel may mark dirty pages as clean. Readers still see them, but
+//! neither another fsync nor rewriting the same data is guaranteed to persist them. These files
+//! therefore keep everything written since the last successful fsync in memory. After a failed
+//! fsync, a file is never written again: its complete contents are copied to a new file, which
+//! replaces it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -21,7 +22,8 @@ use crate::directory::{Directory, FileId, Opened, Which};
 const BLOCK: usize = 4096;
 /// The number of bytes copied at a time.
 const COPY_BYTES: usize = 1 << 20;
-/// Maximum number of bytes that a long write adds between two fsyncs. A larger backlog would hold up the fsyncs of other files.
+/// Maximum number of bytes that a long write adds between two fsyncs. A larger backlog would hold
+/// up the fsyncs of other files.
 pub(crate) const UNSYNCED_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { 4 << 20 };
 /// Free disk space that must remain after a file is copied.
 const SPARE: u64 = 16 << 20;
@@ -35,8 +37,8 @@ pub(crate) struct DurableFile {
     memory: Arc<Mutex<Memory>>,
 }
 
-/// An open file with its locks. The locks are held for as long as the file is in use, so that no other process opens it
-/// before it is replaced.
+/// An open file with its locks. The locks are held for as long as the file is in use, so that no
+/// other process opens it before it is replaced.
 #[derive(Debug)]
 struct Open {
     file: Box<dyn StorageBackend>,
@@ -162,8 +164,8 @@ impl DurableFile {
     /// Whether some data may not be on disk.
     fn is_unsure(&self) -> bool {
         let memory = lock(&self.memory);
-        // A write may have failed for lack of space. If all other writes are synced, the file is in the same state as
-        // after a crash.
+        // A write may have failed for lack of space. If all other writes are synced, the file is in
+        // the same state as after a crash.
         let is_settled = !memory.has_lost && memory.blocks.is_empty();
         drop(memory);
         !is_settled && self.sync_data().is_err()
@@ -177,7 +179,8 @@ impl DurableFile {
         Ok(())
     }
 
-    /// Replaces the file with a new copy of its contents. The old file stays unchanged until that has succeeded.
+    /// Replaces the file with a new copy of its contents. The old file stays unchanged until that
+    /// has succeeded.
     fn renewed(&self, directory: &dyn Directory, which: Which) -> io::Result<Self> {
         let length = self.len().map_err(io_error)?;
         let needed = length + SPARE;
@@ -190,7 +193,8 @@ impl DurableFile {
         }
         let new = Self::new(directory.create_replacement(which)?);
         let copied = self.copy_to(&new, length).and_then(|()| {
-            // Keep the new file open and locked, so that any process that opens this name finds it in use.
+            // Keep the new file open and locked, so that any process that opens this name finds it
+            // in use.
             lock(&self.memory).heir = Some(Arc::clone(&new.open));
             directory.replace(which)
         });
@@ -307,7 +311,8 @@ impl StorageBackend for DurableFile {
 }
 
 impl DurableFile {
-    /// Like [`StorageBackend::write`], but keeps `data` itself until the next sync, instead of a copy.
+    /// Like [`StorageBackend::write`], but keeps `data` itself until the next sync, instead of a
+    /// copy.
     pub(crate) fn write_owned(&self, offset: u64, data: &Bytes) -> Result<(), BackendError> {
         self.write_in_parts(
             offset,
@@ -399,8 +404,8 @@ impl DurableFile {
     }
 }
 
-/// The files of a database. If this value is dropped while some data may not be on disk, the process keeps the files
-/// and that data in memory, and the next open reuses them.
+/// The files of a database. If this value is dropped while some data may not be on disk, the
+/// process keeps the files and that data in memory, and the next open reuses them.
 #[derive(Debug)]
 pub(crate) struct Files {
     directory: Arc<dyn Directory>,

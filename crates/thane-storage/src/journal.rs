@@ -1,10 +1,11 @@
 //! A database behind a write-ahead log (journal), so that a commit costs one short fsync.
 //!
-//! On its own, the database syncs several pages for each commit, so changes are appended to a preallocated journal
-//! instead. The journal has two halves: when one is full, a checkpoint applies it to the database in the background,
-//! while the other half receives new records.
+//! On its own, the database syncs several pages for each commit, so changes are appended to a
+//! preallocated journal instead. The journal has two halves: when one is full, a checkpoint applies
+//! it to the database in the background, while the other half receives new records.
 //!
-//! At every start, including after a crash, the records that are missing from the database are replayed.
+//! At every start, including after a crash, the records that are missing from the database are
+//! replayed.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,11 +28,11 @@ use crate::durable_file::{DurableFile, Files, UNSYNCED_BYTES_MAX, io_error};
 /// The magic bytes at the start of the journal.
 const MARK: [u8; 8] = *b"thanejnl";
 const VERSION: u32 = 1;
-/// Records are aligned to blocks, so that appending a record never rewrites a durable one. The first block is the
-/// header.
+/// Records are aligned to blocks, so that appending a record never rewrites a durable one. The
+/// first block is the header.
 const BLOCK: usize = 4096;
-/// The size of a record header: the journal's ID, the record's number, length and checksum, and a checksum of the
-/// header.
+/// The size of a record header: the journal's ID, the record's number, length and checksum, and a
+/// checksum of the header.
 const HEAD: usize = 28;
 
 /// The table in which the database tracks its journal.
@@ -41,14 +42,16 @@ const ID: &str = "id";
 /// The key of the last record that a checkpoint has applied.
 const LAST: &str = "last";
 
-/// Approximate maximum number of bytes that a checkpoint applies in one transaction. Larger transactions would delay
-/// other users of the disk.
+/// Approximate maximum number of bytes that a checkpoint applies in one transaction. Larger
+/// transactions would delay other users of the disk.
 const CHECKPOINT_BYTES: usize = 256 << 10;
-/// The same limit while commits are catching up with the checkpoint. Larger transactions need fewer syncs.
+/// The same limit while commits are catching up with the checkpoint. Larger transactions need fewer
+/// syncs.
 const URGENT_CHECKPOINT_BYTES: usize = 2 << 20;
 /// The pause after each transaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 3;
-/// A database is compacted when it opens if it has at least this size, and less than this share of it is in use.
+/// A database is compacted when it opens if it has at least this size, and less than this share of
+/// it is in use.
 const COMPACTED_BYTES_MIN: u64 = 16 << 20;
 const COMPACTED_SHARE: u64 = 8;
 /// Maximum size of a database whose creation was interrupted.
@@ -66,23 +69,25 @@ pub type TakeOver = Checkpoint;
 ///
 /// # When the disk fails
 ///
-/// After an error, all calls fail. Drop the journal and [open](Journal::open) it again in the same process, retrying as
-/// often as necessary. Any data that a failed fsync may have lost is still in this process's memory. Reopening writes
-/// that data to new files that replace the old ones, after which the database has everything that was committed. While
-/// there is not enough space for that, opening fails and leaves the old files unchanged.
+/// After an error, all calls fail. Drop the journal and [open](Journal::open) it again in the same
+/// process, retrying as often as necessary. Any data that a failed fsync may have lost is still in
+/// this process's memory. Reopening writes that data to new files that replace the old ones, after
+/// which the database has everything that was committed. While there is not enough space for that,
+/// opening fails and leaves the old files unchanged.
 ///
-/// The change whose commit failed may or may not be present afterward. Callers that keep their state in memory, as a
-/// Raft voter does with its log, commit it again.
+/// The change whose commit failed may or may not be present afterward. Callers that keep their
+/// state in memory, as a Raft voter does with its log, commit it again.
 ///
-/// If the process exits first, the disk still has everything that was committed. The page cache may differ, so it is
-/// dropped when the files are opened.
+/// If the process exits first, the disk still has everything that was committed. The page cache may
+/// differ, so it is dropped when the files are opened.
 #[derive(Debug)]
 pub struct Journal {
     shared: Arc<Shared>,
     /// The number of the last record.
     last: u64,
     half: usize,
-    /// The records in the current half that no checkpoint has been given yet. The next record follows them.
+    /// The records in the current half that no checkpoint has been given yet. The next record
+    /// follows them.
     fresh: Range<usize>,
     /// The latest checkpoint, which runs after all earlier ones.
     checkpointing: Option<JoinHandle<Result<(), redb::Error>>>,
@@ -90,7 +95,8 @@ pub struct Journal {
     checkpoint_delay: Duration,
     /// Whether commits wait for checkpoints.
     pub(crate) waits: bool,
-    /// Set if the disk accepts no writes. The journal is left unchanged, and commits fail with this error.
+    /// Set if the disk accepts no writes. The journal is left unchanged, and commits fail with this
+    /// error.
     read_only: Option<io::Error>,
     /// Whether a commit or checkpoint has failed, in which case neither half may be overwritten.
     has_failed: bool,
@@ -106,7 +112,8 @@ struct Shared {
     id: u64,
     /// The size of each half, in bytes.
     size: usize,
-    /// Set if a commit is waiting for the checkpoint or soon will be. The checkpoint then skips its pauses.
+    /// Set if a commit is waiting for the checkpoint or soon will be. The checkpoint then skips its
+    /// pauses.
     is_urgent: AtomicBool,
 }
 
@@ -196,7 +203,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Reads the record with this number, which must start at `part.start`, and removes it from `part`.
+    /// Reads the record with this number, which must start at `part.start`, and removes it from
+    /// `part`.
     fn read_next(&self, part: &mut Range<usize>, number: u64) -> Result<Vec<u8>, redb::Error> {
         let differs = || {
             redb::Error::Corrupted(
@@ -224,8 +232,8 @@ impl Shared {
         }
     }
 
-    /// Applies the records in a part of the journal. They are read one at a time, because the allocator would keep a
-    /// buffer for the whole part long after it was freed.
+    /// Applies the records in a part of the journal. They are read one at a time, because the
+    /// allocator would keep a buffer for the whole part long after it was freed.
     fn take(&self, mut part: Range<usize>, last: u64) -> Result<(), redb::Error> {
         let applied = known(&self.database)?.map_or(0, |(_, applied)| applied);
         let mut piece = Vec::new();
@@ -255,9 +263,9 @@ impl Shared {
 }
 
 impl Journal {
-    /// Opens or creates the database at this path. The journal is stored next to it with the extension `journal`, and
-    /// each of its halves has `half` bytes. Both files are readable only by their owner. The database caches up to
-    /// `cache` bytes.
+    /// Opens or creates the database at this path. The journal is stored next to it with the
+    /// extension `journal`, and each of its halves has `half` bytes. Both files are readable only
+    /// by their owner. The database caches up to `cache` bytes.
     ///
     /// If the disk accepts no writes, reads still work but commits fail.
     ///
@@ -303,8 +311,8 @@ impl Journal {
             })
         };
         let open = || {
-            // An earlier process may have created or replaced a file, and crashed before the directory was
-            // synced.
+            // An earlier process may have created or replaced a file, and crashed before the
+            // directory was synced.
             files.sync_names()?;
             start(files.database.clone(), files.journal.clone())
         };
@@ -349,8 +357,8 @@ impl Journal {
         })
     }
 
-    /// Postpones each checkpoint by this long, unless commits are about to need the space. This saves work if records soon
-    /// become obsolete.
+    /// Postpones each checkpoint by this long, unless commits are about to need the space. This
+    /// saves work if records soon become obsolete.
     pub fn delay_checkpoints(&mut self, delay: Duration) {
         self.checkpoint_delay = delay;
     }
@@ -369,14 +377,16 @@ impl Journal {
         self.unless_failed(|journal| journal.write(write))
     }
 
-    /// Applies a large change straight to the database, without delaying later commits. It takes effect in order, but until
-    /// `done` receives the result, a crash may lose it and keep later records.
+    /// Applies a large change straight to the database, without delaying later commits. It takes
+    /// effect in order, but until `done` receives the result, a crash may lose it and keep later
+    /// records.
     pub fn commit_in_background(
         &mut self,
         change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error> + Send + 'static,
         done: impl FnOnce(Result<(), redb::Error>) + Send + 'static,
     ) {
-        // Switching halves leaves the most room for later commits, but must not wait for the other half.
+        // Switching halves leaves the most room for later commits, but must not wait for the other
+        // half.
         let turns = self
             .checkpointing
             .as_ref()
@@ -531,7 +541,8 @@ impl Journal {
         if !self.fresh.is_empty() {
             self.shared.take(self.fresh.clone(), self.last)?;
         }
-        // The next record may skip a number, and a replay reads only consecutive numbers from the start of a half.
+        // The next record may skip a number, and a replay reads only consecutive numbers from the
+        // start of a half.
         self.begin_half(self.half);
         Ok(())
     }
@@ -583,8 +594,8 @@ fn known(database: &Database) -> Result<Option<(u64, u64)>, redb::Error> {
     Ok(number(ID)?.zip(number(LAST)?))
 }
 
-/// Whether a power loss or a full disk interrupted the creation of the database. In that case, everything except its
-/// first page is empty, and it has no journal.
+/// Whether a power loss or a full disk interrupted the creation of the database. In that case,
+/// everything except its first page is empty, and it has no journal.
 fn is_unfinished(files: &Files) -> Result<bool, JournalError> {
     let length = files.database.len().map_err(failed)?;
     if length > UNFINISHED_MAX || files.journal.len().map_err(failed)? > 0 {
@@ -713,7 +724,8 @@ impl Shared {
         }
         if first[..8] != MARK || first[12..20] != self.id.to_le_bytes() {
             return damaged(
-                "its journal, which holds the latest writes, is missing or belongs to a different database",
+                "its journal, which holds the latest writes, is missing or belongs to a different \
+                 database",
             );
         }
         if first[8..12] != VERSION.to_le_bytes() {
@@ -732,8 +744,8 @@ impl Shared {
             self.transact(&new, last + new.len() as u64)?;
         }
         let last = last + new.len() as u64;
-        // Once glibc has seen a large buffer freed, it keeps twice that much unused memory for each thread. A buffer that
-        // shrinks first does not have that effect.
+        // Once glibc has seen a large buffer freed, it keeps twice that much unused memory for each
+        // thread. A buffer that shrinks first does not have that effect.
         halves.clear();
         halves.shrink_to(1);
         Ok(last)

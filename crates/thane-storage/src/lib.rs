@@ -1,6 +1,8 @@
-//! Durable storage for a node: its topics and their messages, its key-value store, and its signing key.
+//! Durable storage for a node: its topics and their messages, its key-value store, and its signing
+//! key.
 //!
-//! This is a separate crate, so that applications that only embed membership do not have to build a database.
+//! This is a separate crate, so that applications that only embed membership do not have to build a
+//! database.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -71,7 +73,8 @@ pub struct DataDir {
 #[non_exhaustive]
 pub enum OpenError {
     /// An operating system error, which may be temporary. The data is not damaged.
-    #[error("the data directory {} cannot be used: {error}; it must exist, have free space, and be writable by this user", .path.display())]
+    #[error("the data directory {} cannot be used: {error}; it must exist, have free space, and be \
+             writable by this user", .path.display())]
     Folder {
         /// The directory.
         path: PathBuf,
@@ -80,15 +83,16 @@ pub enum OpenError {
         error: io::Error,
     },
     /// Another node has locked the directory.
-    #[error("the data directory {} is in use by another member; give each member its own data directory", .path.display())]
+    #[error("the data directory {} is in use by another member; give each member its own data \
+             directory", .path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
     },
     /// The file is damaged, or was not written by Thane.
-    #[error("{} cannot be read: {problem}; move the data directory aside, and the member will start with a new \
-         key and copy the data from the other members. A member that is not a voter can instead start from a \
-         copy of its whole directory", .path.display())]
+    #[error("{} cannot be read: {problem}; move the data directory aside, and the member will \
+             start with a new key and copy the data from the other members. A member that is not a \
+             voter can instead start from a copy of its whole directory", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -98,8 +102,8 @@ pub enum OpenError {
 }
 
 impl DataDir {
-    /// Opens or creates a data directory. The directory holds the member's private key, so it is readable only by the
-    /// user that owns it.
+    /// Opens or creates a data directory. The directory holds the member's private key, so it is
+    /// readable only by the user that owns it.
     ///
     /// # Errors
     /// If the directory cannot be used. The error explains how to fix it.
@@ -139,8 +143,8 @@ impl DataDir {
         if let Some(id) = journal.id()
             && *self.id.get_or_insert(id) != id
         {
-            // The node writes only changes, so if the files were swapped for different ones, older rows would be
-            // missing after its next start.
+            // The node writes only changes, so if the files were swapped for different ones, older
+            // rows would be missing after its next start.
             let problem = "this member's files were replaced while it was running; restart it";
             return Err(self.refused(JournalError::Io(io::Error::other(problem))));
         }
@@ -223,7 +227,8 @@ impl Storage for DataDir {
         })
     }
 
-    /// Creates the data directory `set-aside/LABEL.N` inside this one. A voter's files are moved there too.
+    /// Creates the data directory `set-aside/LABEL.N` inside this one. A voter's files are moved
+    /// there too.
     fn set_aside(&mut self, label: &str) -> Result<String, String> {
         set_aside::set_aside(self, label)
             .map(|path| path.display().to_string())

@@ -1,8 +1,9 @@
 //! Fault injection: a simulated disk with power losses and failed fsyncs.
 //!
-//! After a power loss, each sector that was written since the last fsync has either its old or its new
-//! contents. After a failed fsync some sectors never reach the disk, whatever is written and synced later,
-//! but readers still see them until the page cache is dropped. Linux behaves like this with ext4.
+//! After a power loss, each sector that was written since the last fsync has either its old or its
+//! new contents. After a failed fsync some sectors never reach the disk, whatever is written and
+//! synced later, but readers still see them until the page cache is dropped. Linux behaves like
+//! this with ext4.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -318,7 +319,8 @@ impl StorageBackend for File {
     }
 }
 
-/// Returns the changes of the numbered write, which stores its number under a few keys, and removes older keys.
+/// Returns the changes of the numbered write, which stores its number under a few keys, and removes
+/// older keys.
 fn change(number: u64) -> Changes {
     let key = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let value = vec![number as u8; 10 + (number as usize * 37) % 3000].into();
@@ -425,7 +427,7 @@ fn acknowledged_writes_survive_failed_syncs_full_disks_restarts_and_power_losses
                             "seed {seed}: {problem}"
                         );
                         has_failed = true;
-                        failures = failures + 1;
+                        failures += 1;
                     }
                 }
             }
@@ -520,7 +522,7 @@ fn a_background_commit_is_atomic_and_loses_nothing_when_the_disk_or_the_power_fa
                 );
                 let apply = move |transaction: &_| crate::checkpoint(transaction, &[&record]);
                 journal.commit_in_background(apply, move |result| {
-                    _ = done.send((last, result.is_ok()))
+                    _ = done.send((last, result.is_ok()));
                 });
             }
         }
@@ -564,7 +566,8 @@ fn damage(file: &mut Content, rng: &mut SimRng) {
     file.synced.clone_from(&file.now);
 }
 
-/// Maximum number of records that damage at the end of the journal can hide. Each record takes at least a block.
+/// Maximum number of records that damage at the end of the journal can hide. Each record takes at
+/// least a block.
 const LOST_MAX: u64 = 9;
 
 #[test]
@@ -591,7 +594,8 @@ fn any_damage_is_an_error_that_names_the_file_or_does_no_harm() {
         }
         match disk.try_open() {
             Ok(mut storage) => {
-                // Damage at the end of the journal looks like records that were incomplete at a power loss.
+                // Damage at the end of the journal looks like records that were incomplete at a
+                // power loss.
                 assert!(
                     (last.saturating_sub(LOST_MAX)..=last).contains(&newest(&mut storage, seed)),
                     "seed {seed}"

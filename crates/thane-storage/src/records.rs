@@ -75,7 +75,8 @@ pub(crate) fn checkpoint(
 
 fn apply_all(table: &mut Table<'_>, mut changes: &[Recorded<'_>]) -> Result<(), redb::Error> {
     while changes.len() >= RUN_MIN {
-        // A run may end at any row, so the next few changes are applied separately before another attempt.
+        // A run may end at any row, so the next few changes are applied separately before another
+        // attempt.
         let rest = &changes[insert_run(table, changes)?..];
         let (separate, rest) = rest.split_at(RUN_MIN.min(rest.len()));
         separate
@@ -86,7 +87,8 @@ fn apply_all(table: &mut Table<'_>, mut changes: &[Recorded<'_>]) -> Result<(), 
     changes.iter().try_for_each(|change| apply(table, *change))
 }
 
-/// Inserts leading rows for as long as they are new and adjacent in the table, as in a bulk copy. Returns their number.
+/// Inserts leading rows for as long as they are new and adjacent in the table, as in a bulk copy.
+/// Returns their number.
 fn insert_run(table: &mut Table<'_>, changes: &[Recorded<'_>]) -> Result<usize, redb::Error> {
     let Some(Recorded::Put { key: first, .. }) = changes.first() else {
         return Ok(0);

@@ -1,7 +1,7 @@
 //! Copies of a data directory, made before its member moves to another cell.
 //!
-//! Each copy is a complete data directory. It gets its final name only when it is complete, and the original rows are
-//! deleted after that, so a crash at any point loses nothing.
+//! Each copy is a complete data directory. It gets its final name only when it is complete, and the
+//! original rows are deleted after that, so a crash at any point loses nothing.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -28,7 +28,8 @@ pub(crate) fn set_aside(data: &mut DataDir, label: &str) -> Result<PathBuf, Erro
         Error::internal(format!("cannot write to {}: {error}", copies.display()))
     };
     make_directory(&partial).map_err(failed)?;
-    // An interrupted attempt may have left rows, which are copied again, and voter files, which must stay.
+    // An interrupted attempt may have left rows, which are copied again, and voter files, which
+    // must stay.
     for file in with_journal(FILE) {
         ignore_missing(fs::remove_file(partial.join(file))).map_err(failed)?;
     }

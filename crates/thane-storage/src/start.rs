@@ -6,8 +6,8 @@ use thane::{Builder, Error, Node};
 
 use crate::{DataDir, OpenError};
 
-/// Starts a node that persists its state in this directory, which is created if necessary. The node has
-/// [typed errors](Builder::typed_errors).
+/// Starts a node that persists its state in this directory, which is created if necessary. The node
+/// has [typed errors](Builder::typed_errors).
 ///
 /// # Errors
 /// If the directory cannot be used, or the node cannot start.

@@ -1,5 +1,5 @@
-//! A node whose disk accepts no writes keeps running, and reports the failure immediately. A slow disk delays
-//! acknowledgments.
+//! A node whose disk accepts no writes keeps running, and reports the failure immediately. A slow
+//! disk delays acknowledgments.
 
 #![allow(
     clippy::unwrap_used,

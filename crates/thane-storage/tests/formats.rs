@@ -17,8 +17,9 @@ use thane::storage::{Change, Changes, Storage as _};
 use thane::topics::{Cursor, Delivery, MemberKey, Messages, PublicKey, StartAt};
 use thane_storage::DataDir;
 
-/// Written by the first version that supported `thane agent -node=first -data-dir=...`. One topic was created with
-/// `-order=causal -token=ed25519 -keep-age=876000h`, another was deleted, and "v1", "v2" and "v3" were published.
+/// Written by the first version that supported `thane agent -node=first -data-dir=...`. One topic
+/// was created with `-order=causal -token=ed25519 -keep-age=876000h`, another was deleted, and
+/// "v1", "v2" and "v3" were published.
 const FIRST: &[u8] = include_bytes!("data/first-version.redb");
 /// The cursor after "v1".
 const PLACE: &str = "v1.905644751.2.1797997668822";
@@ -27,33 +28,37 @@ const KEY: PublicKey = [
     2, 227, 121, 148, 240, 103, 184, 236, 250, 132,
 ];
 
-/// Written by `thane agent -data-dir=...` in the first version with a store. `thane kv` wrote the expected keys, and
-/// also wrote and deleted `config/old`.
+/// Written by `thane agent -data-dir=...` in the first version with a store. `thane kv` wrote the
+/// expected keys, and also wrote and deleted `config/old`.
 const FIRST_STORE: &[u8] = include_bytes!("data/first-store.redb");
 
-/// Left by a killed `thane agent -data-dir=...` in the first version with a journal: the database, and the start of the
-/// journal file, whose remainder is zeros. `thane kv` and `thane publish` wrote the expected data.
+/// Left by a killed `thane agent -data-dir=...` in the first version with a journal: the database,
+/// and the start of the journal file, whose remainder is zeros. `thane kv` and `thane publish`
+/// wrote the expected data.
 const FIRST_JOURNAL: [&[u8]; 2] = [
     include_bytes!("data/first-journal.redb"),
     include_bytes!("data/first-journal.journal"),
 ];
 const JOURNAL_BYTES: usize = 4096 + (4 << 20);
 
-/// The same files from `thane agent -cell=eu -fleet=prod` in the first version with cells, with one shared key.
+/// The same files from `thane agent -cell=eu -fleet=prod` in the first version with cells, with one
+/// shared key.
 const FIRST_CELLS: [&[u8]; 2] = [
     include_bytes!("data/first-cells.redb"),
     include_bytes!("data/first-cells.journal"),
 ];
 
-/// The same files from the first version that records where a draft began. On `thane agent -voters=first`, the totally
-/// ordered topic `batch` was created, deleted and created again, and then "new" was published.
+/// The same files from the first version that records where a draft began. On
+/// `thane agent -voters=first`, the totally ordered topic `batch` was created, deleted and created
+/// again, and then "new" was published.
 const FIRST_DRAFT: [&[u8]; 2] = [
     include_bytes!("data/first-draft.redb"),
     include_bytes!("data/first-draft.journal"),
 ];
 
-/// Written by a release in which external services were records of the agent that had accepted them. It has the node `hosted` with the
-/// services `db-1` and `mail`, and the agent's own service `web`.
+/// Written by a release in which external services were records of the agent that had accepted
+/// them. It has the node `hosted` with the services `db-1` and `mail`, and the agent's own service
+/// `web`.
 const OWN_EXTERNAL: [&[u8]; 2] = [
     include_bytes!("data/own-external.redb"),
     include_bytes!("data/own-external.journal"),

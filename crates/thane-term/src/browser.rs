@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal as _};
 use std::process::{Command, Stdio};
 
-/// Opens the URL if the session is interactive and has a display. Returns whether a browser was launched.
+/// Opens the URL if the session is interactive and has a display. Returns whether a browser was
+/// launched.
 pub fn open(address: &str) -> bool {
     let has_screen = cfg!(target_os = "macos")
         || ["DISPLAY", "WAYLAND_DISPLAY"]
@@ -23,6 +24,7 @@ pub fn open(address: &str) -> bool {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    // The browser keeps running by itself. If it cannot be launched, the user still has the printed URL.
+    // The browser keeps running by itself. If it cannot be launched, the user still has the printed
+    // URL.
     command.spawn().is_ok()
 }

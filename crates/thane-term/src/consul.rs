@@ -6,7 +6,8 @@ type Table = &'static [(&'static str, &'static str)];
 const AGENT_FLAGS: Table = &[
     (
         "server bootstrap bootstrap-expect",
-        "Thane has no servers: name the Raft voters with -voters=a,b,c on every agent, or let 'thane init' write the configuration.",
+        "Thane has no servers: name the Raft voters with -voters=a,b,c on every agent, or let \
+         'thane init' write the configuration.",
     ),
     (
         "ui ui-dir ui-content-path",
@@ -66,7 +67,8 @@ const COMMANDS: [(&str, &str); 13] = [
     ),
     (
         "catalog",
-        "Use 'thane services' for services, 'thane members' for nodes, and 'thane cells' for datacenters.",
+        "Use 'thane services' for services, 'thane members' for nodes, and 'thane cells' for \
+         datacenters.",
     ),
     (
         "watch",
@@ -106,7 +108,8 @@ pub fn flag_advice(command: &str, flag: &str) -> Option<&'static str> {
         .map(|(_, advice)| *advice)
 }
 
-/// Returns advice for a command that Thane does not have, if Consul has it. The name includes the command's group.
+/// Returns advice for a command that Thane does not have, if Consul has it. The name includes the
+/// command's group.
 pub fn command_advice(command: &str) -> Option<&'static str> {
     COMMANDS
         .iter()

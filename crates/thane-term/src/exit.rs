@@ -8,7 +8,8 @@ use std::process::ExitCode;
 pub enum Exit {
     /// 0: the command succeeded, or help was requested.
     Success = 0,
-    /// 1: any failure, such as bad usage, no connection, an error from the agent, or a terminated agent.
+    /// 1: any failure, such as bad usage, no connection, an error from the agent, or a terminated
+    /// agent.
     Failure = 1,
     /// 2: the agent received SIGQUIT, as with Go's runtime.
     Quit = 2,

@@ -1,4 +1,5 @@
-//! Text formats that scripts rely on: Go's quoted strings, column tables, and escaping for terminals.
+//! Text formats that scripts rely on: Go's quoted strings, column tables, and escaping for
+//! terminals.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -54,24 +55,27 @@ fn push_escape(quoted: &mut String, c: char) {
     written.expect("invariant: writing to a String cannot fail");
 }
 
-/// Whether `c` is visible. This approximates Go's `unicode.IsPrint`, which uses a different Unicode version.
+/// Whether `c` is visible. This approximates Go's `unicode.IsPrint`, which uses a different Unicode
+/// version.
 fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // Prepend a letter so that combining marks are not escaped. Only characters without a glyph should be.
+    // Prepend a letter so that combining marks are not escaped. Only characters without a glyph
+    // should be.
     !format!("a{c}")
         .escape_debug()
         .eq(['a'].into_iter().chain(c.escape_unicode()))
 }
 
-/// Escapes each character that could move a terminal's cursor, change its colors or hide text. Line feeds and tabs are
-/// kept, because error messages use them for layout.
+/// Escapes each character that could move a terminal's cursor, change its colors or hide text. Line
+/// feeds and tabs are kept, because error messages use them for layout.
 pub fn for_terminal(text: &str) -> Cow<'_, str> {
     escape(text, |c| !matches!(c, '\n' | '\t') && !is_printable(c))
 }
 
-/// Escapes everything that would end a line or move the cursor, so that text from other members cannot pose as a row or a log line.
+/// Escapes everything that would end a line or move the cursor, so that text from other members
+/// cannot pose as a row or a log line.
 pub fn one_line(text: &str) -> Cow<'_, str> {
     escape(text, |c| (c.is_control() && c != '\t') || is_line_break(c))
 }
@@ -95,10 +99,11 @@ fn escape(text: &str, is_unsafe: fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(line)
 }
 
-/// Aligns `rows` in columns. Each cell is trimmed and padded to its column's width, with two spaces between columns and
-/// no trailing padding. Widths are measured in characters, as in Serf's tables.
+/// Aligns `rows` in columns. Each cell is trimmed and padded to its column's width, with two spaces
+/// between columns and no trailing padding. Widths are measured in characters, as in Serf's tables.
 ///
-/// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two, and line breaks are escaped.
+/// Differs from Serf: a `|` in a cell is just a character, where Serf would break the cell in two,
+/// and line breaks are escaped.
 pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
     let rows: Vec<_> = rows
         .iter()
@@ -135,7 +140,8 @@ pub(crate) fn column_widths<const COLUMNS: usize>(
     })
 }
 
-/// Wraps `text` at spaces into lines of at most `width` characters, indenting all but the first by `indent` spaces.
+/// Wraps `text` at spaces into lines of at most `width` characters, indenting all but the first by
+/// `indent` spaces.
 pub fn wrap(text: &str, width: usize, indent: usize) -> String {
     let mut wrapped = String::with_capacity(text.len() + 16);
     let mut column = 0;
@@ -155,8 +161,8 @@ pub fn wrap(text: &str, width: usize, indent: usize) -> String {
     wrapped
 }
 
-/// Encodes `value` as Go's `json.MarshalIndent` does for Serf: indented by two spaces, with `<`, `>`, `&`, U+2028 and
-/// U+2029 escaped.
+/// Encodes `value` as Go's `json.MarshalIndent` does for Serf: indented by two spaces, with `<`,
+/// `>`, `&`, U+2028 and U+2029 escaped.
 pub fn json(value: &impl Serialize) -> Result<String, serde_json::Error> {
     Ok(escape_html(serde_json::to_string_pretty(value)?))
 }
@@ -166,8 +172,8 @@ pub fn json_line(value: &impl Serialize) -> Result<String, serde_json::Error> {
     Ok(escape_html(serde_json::to_string(value)?))
 }
 
-/// Escapes the characters that Go does. They can only occur inside strings, so it is safe to replace them in encoded
-/// JSON.
+/// Escapes the characters that Go does. They can only occur inside strings, so it is safe to
+/// replace them in encoded JSON.
 fn escape_html(mut json: String) -> String {
     // A search for one character is far faster than a loop over all characters.
     for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
@@ -286,8 +292,8 @@ mod tests {
     #[test]
     fn json_looks_as_go_writes_it() {
         let value = serde_json::json!({"b": "<a&b>\u{2028}", "a": {}, "c": null, "d": [1, "é\t"]});
-        let expected = "{\n  \"a\": {},\n  \"b\": \"\\u003ca\\u0026b\\u003e\\u2028\",\n  \"c\": null,\n  \"d\": \
-                        [\n    1,\n    \"é\\t\"\n  ]\n}";
+        let expected = "{\n  \"a\": {},\n  \"b\": \"\\u003ca\\u0026b\\u003e\\u2028\",\n  \"c\": \
+                        null,\n  \"d\": [\n    1,\n    \"é\\t\"\n  ]\n}";
         assert_eq!(json(&value).unwrap(), expected);
         let line =
             "{\"a\":{},\"b\":\"\\u003ca\\u0026b\\u003e\\u2028\",\"c\":null,\"d\":[1,\"é\\t\"]}";

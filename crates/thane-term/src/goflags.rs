@@ -1,18 +1,22 @@
-//! Command-line flags that follow the rules and messages of Go's `flag` package, which Serf's users and scripts expect.
+//! Command-line flags that follow the rules and messages of Go's `flag` package, which Serf's users
+//! and scripts expect.
 //!
-//! `-name value`, `-name=value`, `--name value` and `--name=value` are equivalent. Parsing stops at the first argument
-//! that is not a flag, at a lone `-`, and after `--`. The remaining arguments are positional, even if they look like
-//! flags. A boolean takes a value only after `=`. Repeating a flag replaces its value, or appends to it if it is a
-//! list.
+//! `-name value`, `-name=value`, `--name value` and `--name=value` are equivalent. Parsing stops at
+//! the first argument that is not a flag, at a lone `-`, and after `--`. The remaining arguments
+//! are positional, even if they look like flags. A boolean takes a value only after `=`. Repeating
+//! a flag replaces its value, or appends to it if it is a list.
 //!
-//! We do not use a common argument parser because these rules conflict with all of them: flags after arguments, a
-//! single dash for long names, `-flag value` where the value starts with a dash, and the wording of errors. Behind a
-//! translation layer, such a parser would do nothing but lay out the help text.
+//! We do not use a common argument parser because these rules conflict with all of them: flags
+//! after arguments, a single dash for long names, `-flag value` where the value starts with a dash,
+//! and the wording of errors. Behind a translation layer, such a parser would do nothing but lay
+//! out the help text.
 //!
-//! Commands that Serf does not have can relax these rules: [`FlagSet::mixed`] allows flags anywhere, and
-//! [`FlagSet::with_payload`] treats the second positional argument as data, whatever it looks like.
+//! Commands that Serf does not have can relax these rules: [`FlagSet::mixed`] allows flags
+//! anywhere, and [`FlagSet::with_payload`] treats the second positional argument as data, whatever
+//! it looks like.
 //!
-//! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what [`FlagSet::parse`] accepts.
+//! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what
+//! [`FlagSet::parse`] accepts.
 //!
 //! ```text
 //! let flags = FlagSet::new("greet [flags] NAME", "Greet", "Prints a greeting.").int("times", 1, "How often.");
@@ -37,8 +41,8 @@ pub use width::Width;
 use crate::consul;
 use crate::format::{for_terminal, go_quote};
 
-/// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message, which goes to
-/// standard error.
+/// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message,
+/// which goes to standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FlagError {
     /// `-h` or `-help` was given: print the help and succeed.
@@ -84,7 +88,8 @@ struct Flag {
     name: &'static str,
     help: &'static str,
     default: Value,
-    /// The flag that stores this flag's value: itself, unless it was defined with [`FlagSet::list_into`].
+    /// The flag that stores this flag's value: itself, unless it was defined with
+    /// [`FlagSet::list_into`].
     target: &'static str,
     /// The heading that the help lists the flag under.
     section: Option<&'static str>,
@@ -135,13 +140,15 @@ enum Placement {
     Anywhere,
     /// Before the first positional argument, or after the second, which is data.
     AroundPayload,
-    /// Before the second positional argument, which starts a command with its own flags. A `--` may precede it.
+    /// Before the second positional argument, which starts a command with its own flags. A `--` may
+    /// precede it.
     BeforeCommand,
 }
 
 impl FlagSet {
-    /// Creates an empty flag set. `usage_line` follows `Usage: thane `, and its leading lowercase words name the
-    /// command. `about` describes the command in one or more paragraphs, which the help [reflows](Width::prose).
+    /// Creates an empty flag set. `usage_line` follows `Usage: thane `, and its leading lowercase
+    /// words name the command. `about` describes the command in one or more paragraphs, which the
+    /// help [reflows](Width::prose).
     pub fn new(usage_line: &'static str, synopsis: &'static str, about: &'static str) -> Self {
         Self {
             usage_line,
@@ -154,7 +161,8 @@ impl FlagSet {
         }
     }
 
-    /// Also allows flags after positional arguments, up to a `--`. Serf's commands do not allow this.
+    /// Also allows flags after positional arguments, up to a `--`. Serf's commands do not allow
+    /// this.
     pub fn mixed(mut self) -> Self {
         if self.placement == Placement::First {
             self.placement = Placement::Anywhere;
@@ -162,14 +170,15 @@ impl FlagSet {
         self
     }
 
-    /// Treats the argument after the first positional one as data, even if it is `-h` or looks like a flag. Flags go
-    /// before the first positional argument or after the data.
+    /// Treats the argument after the first positional one as data, even if it is `-h` or looks like
+    /// a flag. Flags go before the first positional argument or after the data.
     pub fn with_payload(mut self) -> Self {
         self.placement = Placement::AroundPayload;
         self
     }
 
-    /// Leaves everything from the second positional argument on unparsed, since it is a command with its own arguments.
+    /// Leaves everything from the second positional argument on unparsed, since it is a command
+    /// with its own arguments.
     pub fn with_command(mut self) -> Self {
         self.placement = Placement::BeforeCommand;
         self
@@ -198,7 +207,8 @@ impl FlagSet {
         self
     }
 
-    /// Returns the same flags for an older name of the command. `about` should refer to the current name.
+    /// Returns the same flags for an older name of the command. `about` should refer to the current
+    /// name.
     pub fn under_older_name(self, usage_line: &'static str, about: &'static str) -> Self {
         Self {
             usage_line,
@@ -224,7 +234,8 @@ impl FlagSet {
         self.flag(name, Value::List(Vec::new()), help)
     }
 
-    /// Adds a flag that appends to another flag's list, which preserves the relative order of their values.
+    /// Adds a flag that appends to another flag's list, which preserves the relative order of their
+    /// values.
     pub fn list_into(
         mut self,
         name: &'static str,
@@ -375,15 +386,16 @@ impl FlagSet {
         asks_for_version(argument) || asks_for_help(argument) || self.named_by(argument).is_some()
     }
 
-    /// Whether the flag that an argument names takes the next argument as its value. Returns `None` if it names no flag
-    /// in this set.
+    /// Whether the flag that an argument names takes the next argument as its value. Returns `None`
+    /// if it names no flag in this set.
     pub fn continues(&self, argument: &str) -> Option<bool> {
         let flag = self.named_by(argument)?;
         Some(!matches!(flag.default, Value::Bool(_)) && !argument.contains('='))
     }
 
-    /// Returns the line to print after the help, which has pushed Go's message off the screen: the mistake, its fix, and
-    /// how to get help. `meant` is a better fix for an unknown flag than the nearest name, if the caller knows one.
+    /// Returns the line to print after the help, which has pushed Go's message off the screen: the
+    /// mistake, its fix, and how to get help. `meant` is a better fix for an unknown flag than the
+    /// nearest name, if the caller knows one.
     pub fn last_line(&self, mistake: &FlagError, meant: Option<String>) -> String {
         let advice = match mistake {
             FlagError::Undefined(name) => {
@@ -576,8 +588,8 @@ impl Entry {
     }
 }
 
-/// The parsed arguments. The getters take the name of a flag that the [`FlagSet`] defines with that type. Any other
-/// name is a bug, and panics.
+/// The parsed arguments. The getters take the name of a flag that the [`FlagSet`] defines with that
+/// type. Any other name is a bug, and panics.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     entries: Vec<Entry>,
@@ -590,7 +602,8 @@ pub struct Parsed {
 }
 
 impl Parsed {
-    /// Attaches the raw form of the positional arguments. `arguments` is the full list that was parsed.
+    /// Attaches the raw form of the positional arguments. `arguments` is the full list that was
+    /// parsed.
     pub fn with_raw(mut self, arguments: &[OsString]) -> Self {
         self.raw_arguments = self
             .places
@@ -600,8 +613,8 @@ impl Parsed {
         self
     }
 
-    /// Returns the payload if it may have been meant as a flag: it matches one of the command's flags, and nothing
-    /// follows it.
+    /// Returns the payload if it may have been meant as a flag: it matches one of the command's
+    /// flags, and nothing follows it.
     pub fn doubtful_payload(&self) -> Option<&str> {
         self.has_doubtful_payload
             .then(|| self.arguments[1].as_str())
@@ -639,7 +652,8 @@ impl Parsed {
         }
     }
 
-    /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last value wins.
+    /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last
+    /// value wins.
     ///
     /// # Errors
     /// Serf's message for the first value that is not `KEY=VALUE` with a nonempty key.

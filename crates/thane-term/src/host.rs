@@ -1,8 +1,8 @@
 //! The host name.
 
-/// Returns the host name, or `localhost` if there is none. The name only labels what this machine reports about itself,
-/// so a wrong name is better than failing to start. It comes from a system call because `/proc` is not always
-/// available.
+/// Returns the host name, or `localhost` if there is none. The name only labels what this machine
+/// reports about itself, so a wrong name is better than failing to start. It comes from a system
+/// call because `/proc` is not always available.
 pub fn name() -> String {
     let system = rustix::system::uname()
         .nodename()

@@ -1,5 +1,5 @@
-//! Parsing of `HOST:PORT` addresses, with the rules and error messages of Go's `net` package, which Serf's users search
-//! for and scripts match.
+//! Parsing of `HOST:PORT` addresses, with the rules and error messages of Go's `net` package, which
+//! Serf's users search for and scripts match.
 
 use std::fmt::Display;
 use std::io;
@@ -9,7 +9,8 @@ use anyhow::anyhow;
 /// The file that maps service names to ports.
 const SERVICES: &str = "/etc/services";
 
-/// Splits `HOST[:PORT]`, ignoring surrounding whitespace. An IPv6 address must be in brackets, with or without a port.
+/// Splits `HOST[:PORT]`, ignoring surrounding whitespace. An IPv6 address must be in brackets, with
+/// or without a port.
 ///
 /// # Errors
 /// Go's message, such as `address ::1: too many colons in address`.
@@ -103,8 +104,8 @@ fn port_of(services: &str, wanted: &str) -> Option<u16> {
     })
 }
 
-/// Describes why a host name could not be resolved. The resolver's message is kept unless it only says that the name is
-/// unknown.
+/// Describes why a host name could not be resolved. The resolver's message is kept unless it only
+/// says that the name is unknown.
 pub fn lookup_failure(host: &str, error: &io::Error) -> String {
     let text = error.to_string();
     if text.starts_with("lookup ") {
@@ -121,7 +122,8 @@ pub fn lookup_failure(host: &str, error: &io::Error) -> String {
     format!("lookup {host}: {reason}")
 }
 
-/// Formats an I/O error as Go does: with a lowercase first letter, and without the error number that Rust appends.
+/// Formats an I/O error as Go does: with a lowercase first letter, and without the error number
+/// that Rust appends.
 pub fn error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error ").next().unwrap_or_default();

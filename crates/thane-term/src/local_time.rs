@@ -1,7 +1,8 @@
 //! Loads the machine's time zone without scanning the whole zone database.
 //!
-//! [`TimeZone::system`] walks the entire database before it opens a single file, which takes longer than the rest of
-//! the agent's startup. We therefore try the usual locations first, and fall back to the library.
+//! [`TimeZone::system`] walks the entire database before it opens a single file, which takes longer
+//! than the rest of the agent's startup. We therefore try the usual locations first, and fall back
+//! to the library.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,7 +15,8 @@ use jiff::tz::TimeZone;
 const OWN_ZONE: &str = "/etc/localtime";
 /// The zone database.
 const ZONES: &str = "/usr/share/zoneinfo";
-/// Subdirectories with variants of the database that differ in leap seconds. They are not zone names.
+/// Subdirectories with variants of the database that differ in leap seconds. They are not zone
+/// names.
 const OTHER_COUNTS: [&str; 2] = ["posix", "right"];
 
 /// Returns the zone in which this process displays times. It is loaded once.

@@ -1,7 +1,7 @@
 //! Command output.
 //!
-//! Standard output gets a command's data and, for commands that Serf also has, its error message. [`complain`] writes
-//! to standard error.
+//! Standard output gets a command's data and, for commands that Serf also has, its error message.
+//! [`complain`] writes to standard error.
 
 mod failure;
 mod table;
@@ -15,8 +15,9 @@ use crate::terminal::{self, Colours, Style};
 pub use failure::Failure;
 use table::fitted;
 
-/// Standard output. On a terminal, text that other members control (names, tags, payloads, log lines) is escaped, so
-/// that it cannot inject control sequences. A pipe or a file gets the exact bytes.
+/// Standard output. On a terminal, text that other members control (names, tags, payloads, log
+/// lines) is escaped, so that it cannot inject control sequences. A pipe or a file gets the exact
+/// bytes.
 #[derive(Debug)]
 pub struct Output {
     stdout: io::Stdout,
@@ -59,8 +60,8 @@ impl Output {
         stdout.flush()
     }
 
-    /// Whether the reader has gone, as when `| head` has read enough. A write would detect this too, but the next one
-    /// may be a long way off.
+    /// Whether the reader has gone, as when `| head` has read enough. A write would detect this
+    /// too, but the next one may be a long way off.
     #[cfg(unix)]
     pub fn is_closed(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -96,8 +97,9 @@ impl Output {
         self.write(text.as_bytes())
     }
 
-    /// Writes `rows` as a table in Serf's format. On a terminal, the cells of the `elastic` column are wrapped to fit
-    /// its width, and each cell is colored by calling `style` with its column and text.
+    /// Writes `rows` as a table in Serf's format. On a terminal, the cells of the `elastic` column
+    /// are wrapped to fit its width, and each cell is colored by calling `style` with its column
+    /// and text.
     ///
     /// # Errors
     ///
@@ -119,8 +121,8 @@ impl Output {
         self.write(fitted(rows, elastic, width, paint).as_bytes())
     }
 
-    /// Writes lines, coloring the start of each on a terminal. `style` returns the number of bytes to color, and the
-    /// style.
+    /// Writes lines, coloring the start of each on a terminal. `style` returns the number of bytes
+    /// to color, and the style.
     ///
     /// # Errors
     /// If standard output is closed or full.
@@ -179,8 +181,8 @@ impl Output {
     }
 }
 
-/// Writes to standard error, ignoring failures since there is nowhere to report them. On a terminal, the text is
-/// escaped as [`Output`] does.
+/// Writes to standard error, ignoring failures since there is nowhere to report them. On a
+/// terminal, the text is escaped as [`Output`] does.
 pub fn complain(text: &str) {
     let mut stderr = io::stderr();
     let text = if stderr.is_terminal() {

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-/// Returns whether every user of this machine can read a file. Access for a group is taken to be deliberate, and a
-/// directory that others cannot enter protects the files in it.
+/// Returns whether every user of this machine can read a file. Access for a group is taken to be
+/// deliberate, and a directory that others cannot enter protects the files in it.
 #[cfg(unix)]
 pub fn is_readable_by_others(file: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;

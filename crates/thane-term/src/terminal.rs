@@ -31,7 +31,8 @@ pub enum Style {
 }
 
 impl Colours {
-    /// Enables color if standard output is a terminal that supports it, and `NO_COLOR` is unset or empty.
+    /// Enables color if standard output is a terminal that supports it, and `NO_COLOR` is unset or
+    /// empty.
     pub fn of_stdout() -> Self {
         let wants_none = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         if wants_none || is_dumb() || !io::stdout().is_terminal() {

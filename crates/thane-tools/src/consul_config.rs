@@ -1,8 +1,9 @@
 //! Translates a Consul agent's configuration into Thane's, for `thane migrate consul-config`.
 //!
-//! [`source`] reads and merges the files as Consul does. Each step of [`translate`] then turns the settings of one area
-//! into Thane's, and records them in the [`Report`]. [`other_settings`] explains whatever no step has used. The result
-//! passes the agent's own validation before [`destination`] writes it.
+//! [`source`] reads and merges the files as Consul does. Each step of [`translate`] then turns the
+//! settings of one area into Thane's, and records them in the [`Report`]. [`other_settings`]
+//! explains whatever no step has used. The result passes the agent's own validation before
+//! [`destination`] writes it.
 
 mod acl;
 mod definitions;
@@ -31,7 +32,8 @@ pub(crate) use self::report::{Outcome, Report};
 use self::source::{InvalidInput, Source};
 use crate::new_files::Access;
 
-/// The information that Consul's files do not contain. Each field comes from the flag of the same name.
+/// The information that Consul's files do not contain. Each field comes from the flag of the same
+/// name.
 #[derive(Debug, Default)]
 pub(crate) struct Options {
     pub(crate) voters: Vec<String>,
@@ -162,7 +164,8 @@ impl Translation<'_> {
         }
     }
 
-    /// Reports that the protection of a setting is lost. That is a problem, unless the operator has accepted the loss.
+    /// Reports that the protection of a setting is lost. That is a problem, unless the operator has
+    /// accepted the loss.
     fn lose(&mut self, name: &str, consequence: &str, remedy: &str) {
         self.explain(
             &[name],

@@ -1,9 +1,9 @@
 //! `thane demo`: a cluster of three real agents on this machine.
 //!
-//! Each agent is a separate process, which the demo watches over RPC like any other client. [`story`] defines the
-//! steps, and [`world`] tracks what the agents have reported. [`show`] displays that as a live view on a terminal, or
-//! as plain lines for a pipe. The demo uses only 127.0.0.1 and no well-known ports, so it can run alongside a real
-//! cluster.
+//! Each agent is a separate process, which the demo watches over RPC like any other client.
+//! [`story`] defines the steps, and [`world`] tracks what the agents have reported. [`show`]
+//! displays that as a live view on a terminal, or as plain lines for a pipe. The demo uses only
+//! 127.0.0.1 and no well-known ports, so it can run alongside a real cluster.
 
 pub mod cells;
 pub mod kv;
@@ -33,14 +33,30 @@ const LOG_TAIL_LINES: usize = 15;
 
 pub fn flags() -> FlagSet {
     FlagSet::new(
-        "demo [flags]", "Run a guided demo with three local agents",
-        "Demonstrates a cluster: starts three agents on 127.0.0.1, joins them, kills one, shows how the others detect\n\
-         the failure, restarts it, sends an event, and shuts down. Takes about fifteen seconds and cleans up afterward.\n\
+        "demo [flags]",
+        "Run a guided demo with three local agents",
+        "Demonstrates a cluster: starts three agents on 127.0.0.1, joins them, kills one, shows \
+         how the others detect\n\
+         the failure, restarts it, sends an event, and shuts down. Takes about fifteen seconds and \
+         cleans up afterward.\n\
          Exits with status 0 only if every step succeeds.",
     )
-    .bool("plain", false, "Print plain lines instead of a live table. This is the default if standard output is not a terminal.")
-    .bool("ui", false, "Also show the demo in the web UI, with longer pauses between steps.")
-    .bool("keep", false, "Leave the cluster running at the end, and print commands to try on it.")
+    .bool(
+        "plain",
+        false,
+        "Print plain lines instead of a live table. This is the default if standard output is not \
+         a terminal.",
+    )
+    .bool(
+        "ui",
+        false,
+        "Also show the demo in the web UI, with longer pauses between steps.",
+    )
+    .bool(
+        "keep",
+        false,
+        "Leave the cluster running at the end, and print commands to try on it.",
+    )
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! `thane init`: writes the files of a secured cluster, or adds hosts to such a directory.
 //!
-//! No host gets a root token, because the same file goes to many machines. Each file has the signed record of the
-//! administrator's token instead, which holds only a hash of the secret.
+//! No host gets a root token, because the same file goes to many machines. Each file has the signed
+//! record of the administrator's token instead, which holds only a hash of the secret.
 
 mod cluster;
 mod host;
@@ -28,16 +28,36 @@ const MEMBERS: &str = "member";
 
 pub fn flags() -> FlagSet {
     FlagSet::new(
-        "init [flags] DIRECTORY", "Write the configuration of a secured cluster",
-        "Writes an operator key, a configuration file for each voter, member.toml for all other machines, and env, which\n\
-         sets up your shell as the administrator's. An agent with one of these files requires identities, enforces ACLs,\n\
-         persists its data, and serves HTTP and DNS on loopback.\n\n\
-         Run it again on the same directory to add voters or groups. It never overwrites a file, and needs no agent.",
+        "init [flags] DIRECTORY",
+        "Write the configuration of a secured cluster",
+        "Writes an operator key, a configuration file for each voter, member.toml for all other \
+         machines, and env, which\n\
+         sets up your shell as the administrator's. An agent with one of these files requires \
+         identities, enforces ACLs,\n\
+         persists its data, and serves HTTP and DNS on loopback.\n\
+         \n\
+         Run it again on the same directory to add voters or groups. It never overwrites a file, \
+         and needs no agent.",
     )
-    .list("voters", "Node names of the voters, as a,b,c. Without voters, there are no locks and no consistent keys.")
-    .list("seeds", "Addresses to join, separated by commas. Defaults to the voters' names.")
-    .list("group", "Also write GROUP.toml: like member.toml, but with a separate join token.")
-    .bool("short-lived", false, "Let agents forget the machines of these groups after a day's absence, as for autoscaling groups.")
+    .list(
+        "voters",
+        "Node names of the voters, as a,b,c. Without voters, there are no locks and no \
+                     consistent keys.",
+    )
+    .list(
+        "seeds",
+        "Addresses to join, separated by commas. Defaults to the voters' names.",
+    )
+    .list(
+        "group",
+        "Also write GROUP.toml: like member.toml, but with a separate join token.",
+    )
+    .bool(
+        "short-lived",
+        false,
+        "Let agents forget the machines of these groups after a day's absence, as for autoscaling \
+         groups.",
+    )
     .example("thane init -voters=a,b,c prod")
     .example("thane init -voters=d -group=web prod")
     .example("thane init -group=workers -short-lived prod")
@@ -66,18 +86,21 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     {
         return Err(Failure::with_hint(
             "Nothing was written: -short-lived applies only to the new groups that -group names.",
-            "For an existing group, run 'thane identity short-lived' with the token ID in its file.",
+            "For an existing group, run 'thane identity short-lived' with the token ID in its \
+             file.",
         ));
     }
     if hosts.is_empty() {
         if existing.is_some_and(|cluster| !seeds.is_empty() && seeds != cluster.seeds) {
             return Err(Failure::with_hint(
-                "Nothing was written: -seeds applies only to new files, and all of these files exist.",
+                "Nothing was written: -seeds applies only to new files, and all of these files \
+                 exist.",
                 "To change the seeds, edit retry_join in the files.",
             ));
         }
         return Ok(output.line(
-            "Nothing was written, because all of these files exist. To add hosts, use -voters or -group.",
+            "Nothing was written, because all of these files exist. To add hosts, use -voters or \
+             -group.",
         )?);
     }
     let voters: Vec<_> = hosts
@@ -119,8 +142,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let tokens = tokens
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unsigned(&error))?;
-    // In a running cluster, a new voter's name may belong to a member that is about to be promoted. That name is reserved
-    // only when the voter joins. Changing the key space would hide the existing keys.
+    // In a running cluster, a new voter's name may belong to a member that is about to be promoted.
+    // That name is reserved only when the voter joins. Changing the key space would hide the
+    // existing keys.
     if is_new && starts_raft {
         cluster.reserve_voters(&tokens);
         "consistent".clone_into(&mut cluster.kv);

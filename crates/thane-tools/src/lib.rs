@@ -1,4 +1,5 @@
-//! The commands that build on both the command line and the daemon: `thane init`, `thane sim`, `thane demo` and `thane migrate`.
+//! The commands that build on both the command line and the daemon: `thane init`, `thane sim`,
+//! `thane demo` and `thane migrate`.
 //!
 //! This crate is internal to the `thane` binary, and has no stable interface.
 

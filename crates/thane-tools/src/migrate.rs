@@ -21,8 +21,10 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     FlagSet::new(
-        "migrate [flags] COMMAND", "Move configuration and data from Consul",
-        "Moves a Consul installation to Thane: first the configuration of each agent, and then the cluster's data.",
+        "migrate [flags] COMMAND",
+        "Move configuration and data from Consul",
+        "Moves a Consul installation to Thane: first the configuration of each agent, and then the \
+         cluster's data.",
     )
     .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
     .example("thane migrate consul-data -from=127.0.0.1:8500")

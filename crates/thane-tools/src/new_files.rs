@@ -1,4 +1,5 @@
-//! Creates several files in a directory. Either all of them are written, or none, and no file is ever replaced.
+//! Creates several files in a directory. Either all of them are written, or none, and no file is
+//! ever replaced.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -25,7 +26,8 @@ pub(crate) enum Access {
     Owner,
 }
 
-/// Creates the directory if necessary, and then the files in order. After an error, it removes whatever it has created.
+/// Creates the directory if necessary, and then the files in order. After an error, it removes
+/// whatever it has created.
 ///
 /// # Errors
 /// A message for the user.
@@ -71,7 +73,7 @@ fn fill(mut opened: File, directory: &Path, file: &NewFile) -> io::Result<()> {
         // A strict umask would hide the file from an agent that runs as another user.
         Access::Shared => opened.set_permissions(Permissions::from_mode(0o644))?,
         Access::Private if rustix::process::geteuid().is_root() => {
-            grant_to_agent(&opened, directory)?
+            grant_to_agent(&opened, directory)?;
         }
         Access::Private | Access::Owner => {}
     }
@@ -79,8 +81,9 @@ fn fill(mut opened: File, directory: &Path, file: &NewFile) -> io::Result<()> {
     opened.sync_all()
 }
 
-/// Root usually writes the configuration of an agent that runs as another user. Either that user owns the directory or,
-/// as in the packaged setup, the user is in the directory's group and other users have no access.
+/// Root usually writes the configuration of an agent that runs as another user. Either that user
+/// owns the directory or, as in the packaged setup, the user is in the directory's group and other
+/// users have no access.
 fn grant_to_agent(file: &File, directory: &Path) -> io::Result<()> {
     const OTHERS: u32 = 0o007;
     let directory = fs::metadata(directory)?;

@@ -1,7 +1,8 @@
 //! `thane sim`: answers questions about a cluster by simulating it.
 //!
-//! The simulation runs the same core as the agent. The simulator crate does the work, and this module provides the
-//! command line. Each subcommand has one file here and one entry in [`COMMANDS`].
+//! The simulation runs the same core as the agent. The simulator crate does the work, and this
+//! module provides the command line. Each subcommand has one file here and one entry in
+//! [`COMMANDS`].
 
 mod age;
 mod asked;
@@ -73,9 +74,12 @@ pub const COMMANDS: &[Command] = &[
 
 pub fn flags() -> FlagSet {
     run::with_runs(run::with_setup(FlagSet::new(
-        "sim [COMMAND] [flags] [SCENARIO|FILE.toml|KEY=VALUE]...", "Simulate a cluster in virtual time",
-        "Simulates how a cluster behaves with your settings, network conditions and faults. It runs the same code as an agent,\n\
-         on a virtual network and in virtual time, so minutes pass in seconds. All randomness comes from one seed, and the\n\
+        "sim [COMMAND] [flags] [SCENARIO|FILE.toml|KEY=VALUE]...",
+        "Simulate a cluster in virtual time",
+        "Simulates how a cluster behaves with your settings, network conditions and faults. It \
+         runs the same code as an agent,\n\
+         on a virtual network and in virtual time, so minutes pass in seconds. All randomness \
+         comes from one seed, and the\n\
          same seed reproduces the same run. The default command is 'thane sim run'.",
     )))
     .example("thane sim crash")
@@ -85,7 +89,8 @@ pub fn flags() -> FlagSet {
     .example("thane sim my-cluster.toml")
 }
 
-/// Simulates the given setup when there is no subcommand. With no arguments at all, there is nothing to do.
+/// Simulates the given setup when there is no subcommand. With no arguments at all, there is
+/// nothing to do.
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if parsed.is_empty() {
         Err(Failure::NothingToDo)

@@ -1,4 +1,5 @@
-//! The compress message: LZW in the format of Go's `compress/lzw` (least significant bit first, 8-bit literals).
+//! The compress message: LZW in the format of Go's `compress/lzw` (least significant bit first,
+//! 8-bit literals).
 
 use std::borrow::Cow;
 
@@ -12,7 +13,8 @@ use crate::msgpack::{Reader, Writer, fields};
 use crate::packet::PacketError;
 
 const LITERAL_BITS: u8 = 8;
-/// Minimum initial size of the decompression buffer. For longer messages, it starts at twice the compressed length.
+/// Minimum initial size of the decompression buffer. For longer messages, it starts at twice the
+/// compressed length.
 const FIRST_BYTES_MIN: usize = 64;
 
 /// Wraps `message` in a compress message, type byte first.
@@ -53,8 +55,8 @@ pub(crate) struct Expander {
 }
 
 impl Expander {
-    /// Decompresses to between 1 and `limit` bytes, failing as soon as the limit is exceeded. Data after the end code
-    /// is ignored.
+    /// Decompresses to between 1 and `limit` bytes, failing as soon as the limit is exceeded. Data
+    /// after the end code is ignored.
     pub(crate) fn expand(&mut self, mut lzw: &[u8], limit: usize) -> Result<Vec<u8>, PacketError> {
         let decoder = self
             .decoder
@@ -115,7 +117,8 @@ mod tests {
             .collect()
     }
 
-    /// Output of Go's compressor, for lengths around each change of the code width and each reset of the table.
+    /// Output of Go's compressor, for lengths around each change of the code width and each reset
+    /// of the table.
     #[test]
     fn data_compressed_by_go_expands_to_its_input() {
         let pairs: Vec<Value> =

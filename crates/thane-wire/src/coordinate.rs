@@ -1,4 +1,5 @@
-//! Network coordinates, as carried in probe acks and the RPC. (Serf: `ping_delegate.go`, `coordinate/coordinate.go`.)
+//! Network coordinates, as carried in probe acks and the RPC. (Serf: `ping_delegate.go`,
+//! `coordinate/coordinate.go`.)
 
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer, fields};
@@ -10,11 +11,12 @@ pub const PING_VERSION: u8 = 1;
 /// The version byte of the Thane-only short form, which uses four bytes per number.
 pub const SHORT_VERSION: u8 = 200;
 
-/// Maximum number of dimensions decoded, to bound memory. Serf uses 8, and the receiver is responsible for rejecting
-/// other counts.
+/// Maximum number of dimensions decoded, to bound memory. Serf uses 8, and the receiver is
+/// responsible for rejecting other counts.
 pub const DIMENSIONS_MAX: usize = 64;
 
-/// A point in Vivaldi space. The receiver must check that the numbers are finite and the number of dimensions is right.
+/// A point in Vivaldi space. The receiver must check that the numbers are finite and the number of
+/// dimensions is right.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Coordinate {
     /// The position, in seconds. An empty vector is encoded as nil.
@@ -28,11 +30,12 @@ pub struct Coordinate {
 }
 
 impl Coordinate {
-    /// Decodes the payload of an ack. Returns `None` for an empty payload, which means that the peer has no
-    /// coordinates. Unknown keys and trailing bytes are ignored.
+    /// Decodes the payload of an ack. Returns `None` for an empty payload, which means that the
+    /// peer has no coordinates. Unknown keys and trailing bytes are ignored.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownType`] for an unknown version byte, or another error if the coordinate is malformed.
+    /// [`DecodeError::UnknownType`] for an unknown version byte, or another error if the coordinate
+    /// is malformed.
     pub fn decode_ack(payload: &[u8]) -> Result<Option<Self>, DecodeError> {
         match payload.split_first() {
             None => Ok(None),

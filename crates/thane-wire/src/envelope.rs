@@ -1,4 +1,5 @@
-//! The encrypted envelope: version, nonce, AES-GCM ciphertext, tag. (Serf: memberlist's `security.go`.)
+//! The encrypted envelope: version, nonce, AES-GCM ciphertext, tag. (Serf: memberlist's
+//! `security.go`.)
 
 use aws_lc_rs::aead::{Aad, Nonce};
 
@@ -8,7 +9,8 @@ use crate::packet::PacketError;
 const VERSION_BYTES: usize = 1;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-/// Version 0 pads to blocks of this size. A plaintext that fills its last block gets a whole block of padding.
+/// Version 0 pads to blocks of this size. A plaintext that fills its last block gets a whole block
+/// of padding.
 const BLOCK_BYTES: usize = 16;
 
 /// The envelope version to write. Both versions are always accepted.
@@ -28,7 +30,8 @@ impl Version {
         }
     }
 
-    /// Maximum number of bytes that encryption adds. memberlist subtracts this from a packet's budget.
+    /// Maximum number of bytes that encryption adds. memberlist subtracts this from a packet's
+    /// budget.
     pub(crate) fn overhead(self) -> usize {
         let padding = if self == Self::Padded { BLOCK_BYTES } else { 0 };
         VERSION_BYTES + NONCE_BYTES + TAG_BYTES + padding
@@ -120,8 +123,8 @@ pub(crate) fn open(
     Ok(plaintext)
 }
 
-/// Validates the padding. The version byte is not authenticated, so even an authentic plaintext may be missing its
-/// padding.
+/// Validates the padding. The version byte is not authenticated, so even an authentic plaintext may
+/// be missing its padding.
 fn unpadded_len(plaintext: &[u8]) -> Result<usize, PacketError> {
     let wrong = PacketError::Envelope("its padding is invalid");
     let Some(&padding) = plaintext.last() else {

@@ -1,9 +1,9 @@
 //! Digest-based state exchange between two Thane members, over one stream.
 //!
-//! The first message holds a digest of the sender's whole state. If the other member has the same state, its response
-//! ends the exchange. Otherwise it responds with a digest of each member, and both sides then send the records that the
-//! other is missing or has in a different version. Any message may end with layer sections, through which the layers
-//! run their own exchanges.
+//! The first message holds a digest of the sender's whole state. If the other member has the same
+//! state, its response ends the exchange. Otherwise it responds with a digest of each member, and
+//! both sides then send the records that the other is missing or has in a different version. Any
+//! message may end with layer sections, through which the layers run their own exchanges.
 
 use std::ops::Range;
 
@@ -50,7 +50,8 @@ pub enum Body {
     Differ {
         /// The records that the receiver is missing or has in a different version.
         state: PushPull,
-        /// The [`MemberDigest::name`] of each member whose record the sender is missing or has in a different version.
+        /// The [`MemberDigest::name`] of each member whose record the sender is missing or has in a
+        /// different version.
         wanted: Vec<u32>,
         /// The range of Lamport times for which the sender also wants user events.
         events: Range<u64>,
@@ -94,8 +95,8 @@ mod kind {
 }
 
 impl Turn {
-    /// Builds a section that names the receiver. It accompanies the first message that has layer sections, because the
-    /// address may now belong to a member of a different cluster.
+    /// Builds a section that names the receiver. It accompanies the first message that has layer
+    /// sections, because the address may now belong to a member of a different cluster.
     pub fn receiver(name: &str) -> (u8, Bytes) {
         (
             RECEIVER,
@@ -276,8 +277,8 @@ impl Rest {
         Ok(u32::from_le_bytes(*bytes.first_chunk().ok_or(DecodeError::Truncated)?) as usize)
     }
 
-    /// Reads a length-prefixed list of `size`-byte elements. Fails if they are not all present, so a false length
-    /// causes no allocation.
+    /// Reads a length-prefixed list of `size`-byte elements. Fails if they are not all present, so
+    /// a false length causes no allocation.
     fn list(&mut self, size: usize) -> Result<Bytes, DecodeError> {
         let count = self.length()?;
         self.take(count.checked_mul(size).ok_or(DecodeError::Truncated)?)

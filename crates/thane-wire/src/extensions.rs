@@ -1,15 +1,16 @@
-//! Thane-only messages, sent only to members that have announced support for them. They are as compact as possible,
-//! with fixed little-endian fields.
+//! Thane-only messages, sent only to members that have announced support for them. They are as
+//! compact as possible, with fixed little-endian fields.
 
 use crate::DecodeError;
 use crate::gossip::{decode_accusation, encode_accusation, kind};
 
 /// The sequence number of a TCP ping whose sender wants to keep the connection, as an observer.
 pub const OBSERVE_SEQ: u32 = 0x6f62_7376;
-/// The sequence number of the ack that accepts an observer. Other members repeat [`OBSERVE_SEQ`], and close.
+/// The sequence number of the ack that accepts an observer. Other members repeat [`OBSERVE_SEQ`],
+/// and close.
 pub const ACCEPT_OBSERVER_SEQ: u32 = OBSERVE_SEQ + 1;
-/// The byte that follows a death notice whose author has proof. Serf ignores trailing bytes. A plain notice ends with a
-/// name, and this byte never occurs in UTF-8.
+/// The byte that follows a death notice whose author has proof. Serf ignores trailing bytes. A
+/// plain notice ends with a name, and this byte never occurs in UTF-8.
 pub const CRASH_SUFFIX: u8 = 0xff;
 
 /// A message from a layer on top of membership.
@@ -21,12 +22,14 @@ pub struct LayerMessage<'a> {
     pub message: &'a [u8],
 }
 
-/// A compact ping between members that already know each other. The ack is sent to the ping's source address.
+/// A compact ping between members that already know each other. The ack is sent to the ping's
+/// source address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShortPing {
     /// Chosen by the sender.
     pub seq: u32,
-    /// Identifies the target, so that a node that has taken over its address ignores the ping: see [`short_name`].
+    /// Identifies the target, so that a node that has taken over its address ignores the ping: see
+    /// [`short_name`].
     pub target: u32,
     /// The [`fingerprint`] of the sender's copy of the target's coordinate, or 0 if it has none.
     pub coordinate: u16,
@@ -37,8 +40,8 @@ pub struct ShortPing {
 pub struct ShortAck<'a> {
     /// Copied from the ping.
     pub seq: u32,
-    /// The payload of the layer above, as in an [`crate::gossip::Ack`]; `None` if the sender of the ping already has
-    /// it.
+    /// The payload of the layer above, as in an [`crate::gossip::Ack`]; `None` if the sender of the
+    /// ping already has it.
     pub payload: Option<&'a [u8]>,
 }
 

@@ -1,7 +1,7 @@
 //! Filters that select the receivers of a query. (Serf: `query.go`, filterNode and filterTag.)
 //!
-//! A query carries a list of encoded filters, and a node must pass all of them. This module only handles their
-//! encoding. The receiver evaluates a tag filter's expression.
+//! A query carries a list of encoded filters, and a node must pass all of them. This module only
+//! handles their encoding. The receiver evaluates a tag filter's expression.
 
 use crate::DecodeError;
 use crate::msgpack::{Reader, Writer, fields};
@@ -18,7 +18,8 @@ const TAG: u8 = 1;
 pub enum Filter<'a> {
     /// Matches nodes with exactly these names. An empty list matches none.
     Nodes(Vec<&'a str>),
-    /// Matches nodes whose tag value contains a match for the expression. A missing tag is treated as empty.
+    /// Matches nodes whose tag value contains a match for the expression. A missing tag is treated
+    /// as empty.
     Tag {
         /// The tag's key.
         tag: &'a str,
@@ -28,8 +29,8 @@ pub enum Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Decodes a filter, type byte first. Trailing bytes are ignored. A node that cannot decode a filter must not
-    /// process the query.
+    /// Decodes a filter, type byte first. Trailing bytes are ignored. A node that cannot decode a
+    /// filter must not process the query.
     ///
     /// Names that are not UTF-8 are omitted, because no Thane node can have such a name.
     ///
@@ -70,7 +71,7 @@ impl<'a> Filter<'a> {
             Self::Nodes(names) => {
                 out.push(NODES);
                 write_list(&mut Writer::gossip(out), Some(names), |w, name| {
-                    _ = w.str(name)
+                    _ = w.str(name);
                 });
             }
             Self::Tag { tag, expr } => {

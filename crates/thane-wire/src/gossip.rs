@@ -28,8 +28,8 @@ pub mod kind {
     pub const NACK: u8 = 11;
     pub const HAS_CRC: u8 = 12;
     pub const ERROR: u8 = 13;
-    /// This and the following four types are sent only to Thane members that have announced support. Serf would log them
-    /// as unknown.
+    /// This and the following four types are sent only to Thane members that have announced
+    /// support. Serf would log them as unknown.
     pub const LAYER: u8 = 128;
     pub const SHORT_PING: u8 = 129;
     pub const SHORT_ACK: u8 = 130;
@@ -215,15 +215,15 @@ pub struct Alive<'a> {
     pub incarnation: u32,
     /// Name of the member.
     pub node: &'a str,
-    /// The advertised address, exactly as its owner encoded it. The receiver must reject any length other than 4 or 16
-    /// bytes.
+    /// The advertised address, exactly as its owner encoded it. The receiver must reject any length
+    /// other than 4 or 16 bytes.
     pub addr: &'a [u8],
     /// Advertised port.
     pub port: u16,
     /// The metadata. `None` is encoded as nil.
     pub meta: Option<&'a [u8]>,
-    /// The minimum, maximum and current protocol versions of memberlist and of the delegate. Usually six bytes, and
-    /// preserved as received.
+    /// The minimum, maximum and current protocol versions of memberlist and of the delegate.
+    /// Usually six bytes, and preserved as received.
     pub versions: &'a [u8],
 }
 
@@ -604,8 +604,8 @@ impl PushPullHeader {
     /// Reads the map after the type byte.
     ///
     /// # Errors
-    /// If the bytes are not a valid header, or a count is negative or over its limit ([`limits::PUSH_PULL_NODES_MAX`],
-    /// [`limits::STREAM_FRAME_BYTES_MAX`]).
+    /// If the bytes are not a valid header, or a count is negative or over its limit
+    /// ([`limits::PUSH_PULL_NODES_MAX`], [`limits::STREAM_FRAME_BYTES_MAX`]).
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         let mut header = Self::default();
         fields!(Reader::new(body), "push/pull header", |r, key| {
@@ -652,8 +652,8 @@ pub fn encode_user(payload: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(payload);
 }
 
-/// Parses an address from 4 or 16 raw bytes, or returns `None` for any other length. An IPv4-mapped address stays
-/// [`IpAddr::V6`], so that [`ip_bytes`] returns the same bytes.
+/// Parses an address from 4 or 16 raw bytes, or returns `None` for any other length. An IPv4-mapped
+/// address stays [`IpAddr::V6`], so that [`ip_bytes`] returns the same bytes.
 pub fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),

@@ -29,8 +29,8 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
-/// Why a key or a keyring change was rejected. The first three messages match Serf's, because they are sent to Serf
-/// users.
+/// Why a key or a keyring change was rejected. The first three messages match Serf's, because they
+/// are sent to Serf users.
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum KeyError {
@@ -76,8 +76,8 @@ impl Key {
         })
     }
 
-    /// Parses standard base64 with padding, the format used in configuration files and on the command line. Like Go, it
-    /// skips line breaks and ignores trailing bits.
+    /// Parses standard base64 with padding, the format used in configuration files and on the
+    /// command line. Like Go, it skips line breaks and ignores trailing bits.
     ///
     /// # Errors
     /// [`KeyError::Base64`] or [`KeyError::Length`].
@@ -113,15 +113,16 @@ impl std::fmt::Debug for Key {
     }
 }
 
-/// An ordered list of distinct keys, with the primary key first. Encryption uses the primary key, and decryption tries
-/// every key. An empty keyring disables encryption.
+/// An ordered list of distinct keys, with the primary key first. Encryption uses the primary key,
+/// and decryption tries every key. An empty keyring disables encryption.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Keyring {
     keys: Vec<Key>,
 }
 
 impl Keyring {
-    /// Creates a keyring from these keys, in order and without duplicates. The first becomes the primary key.
+    /// Creates a keyring from these keys, in order and without duplicates. The first becomes the
+    /// primary key.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Self {
         let mut ring = Self::default();
         for key in keys {
@@ -145,7 +146,8 @@ impl Keyring {
         &self.keys
     }
 
-    /// Appends a key unless it is already installed. The first key in an empty keyring becomes the primary.
+    /// Appends a key unless it is already installed. The first key in an empty keyring becomes the
+    /// primary.
     pub fn install(&mut self, key: Key) {
         if !self.keys.contains(&key) {
             self.keys.push(key);

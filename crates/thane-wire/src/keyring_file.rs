@@ -1,7 +1,7 @@
 //! The keyring file: a JSON array of base64 keys, with the primary key first.
 //!
-//! A node loads its keys from this file at startup, and rewrites it after every keyring change. (Serf: `keymanager.go`
-//! writes it, `cmd/serf/command/agent/agent.go` reads it.)
+//! A node loads its keys from this file at startup, and rewrites it after every keyring change.
+//! (Serf: `keymanager.go` writes it, `cmd/serf/command/agent/agent.go` reads it.)
 //!
 //! ```
 //! use thane_wire::keyring_file;
@@ -57,11 +57,12 @@ pub enum KeyringFileError {
 /// Parses a keyring file. Duplicate keys are ignored.
 ///
 /// # Errors
-/// If the file is not a JSON array of strings, is empty, or contains a string that is not the base64 encoding of 16, 24
-/// or 32 bytes.
+/// If the file is not a JSON array of strings, is empty, or contains a string that is not the
+/// base64 encoding of 16, 24 or 32 bytes.
 pub fn parse(file: &[u8]) -> Result<Keyring, KeyringFileError> {
     let text = text::decode(file).map_err(|error| KeyringFileError::Json(error.to_string()))?;
-    // Parse into a `Value`, because errors from a typed parse would quote the offending string, which may be a key.
+    // Parse into a `Value`, because errors from a typed parse would quote the offending string,
+    // which may be a key.
     let value: Value =
         serde_json::from_str(&text).map_err(|error| KeyringFileError::Json(error.to_string()))?;
     let entries = match &value {
@@ -109,8 +110,8 @@ fn kind_of(value: &Value) -> &'static str {
     }
 }
 
-/// Encodes a keyring file: one key per line, indented by two spaces, with no trailing newline. An empty keyring
-/// produces `[]`, which [`parse`] rejects.
+/// Encodes a keyring file: one key per line, indented by two spaces, with no trailing newline. An
+/// empty keyring produces `[]`, which [`parse`] rejects.
 pub fn encode(ring: &Keyring) -> String {
     if ring.is_empty() {
         return "[]".to_owned();

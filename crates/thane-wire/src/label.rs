@@ -16,8 +16,8 @@ pub(crate) fn write(label: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Checks the header at the start of `bytes` against the configuration. Returns its length (0 if there is no header),
-/// or `None` if it is incomplete.
+/// Checks the header at the start of `bytes` against the configuration. Returns its length (0 if
+/// there is no header), or `None` if it is incomplete.
 pub(crate) fn check(config: &CodecConfig, bytes: &[u8]) -> Result<Option<usize>, PacketError> {
     let Some(&first) = bytes.first() else {
         return Ok(None);

@@ -1,14 +1,15 @@
 //! Classifies the errors of Serf and of earlier Thane releases, which arrive as bare text.
 //!
-//! This is the only file that derives meaning from the text of another member's or agent's error. Earlier releases
-//! search for the same fragments, so a reworded message must keep its fragment.
+//! This is the only file that derives meaning from the text of another member's or agent's error.
+//! Earlier releases search for the same fragments, so a reworded message must keep its fragment.
 
 use self::Fragment::{End, Item, Start};
 use crate::rpc::error_text;
 use crate::wire::UNKNOWN;
 use crate::{Error, ErrorCode, ErrorKind};
 
-/// The position of a fragment in a message. Messages quote names that users choose, so a fragment is always anchored.
+/// The position of a fragment in a message. Messages quote names that users choose, so a fragment
+/// is always anchored.
 #[derive(Debug, Clone, Copy)]
 enum Fragment {
     Start(&'static str),
@@ -104,7 +105,8 @@ const KINDS: &[(Fragment, ErrorKind)] = &[
     (Start("no quorum: "), ErrorKind::Unavailable),
 ];
 
-/// Classifies an error in an RPC response that has no kind. An unfamiliar message is [`ErrorKind::Internal`].
+/// Classifies an error in an RPC response that has no kind. An unfamiliar message is
+/// [`ErrorKind::Internal`].
 pub fn agent_error(message: &str) -> Error {
     if let Some((_, code)) = CODES.iter().find(|(fragment, _)| fragment.is_in(message)) {
         return Error::coded(*code, message);
@@ -116,8 +118,8 @@ pub fn agent_error(message: &str) -> Error {
     )
 }
 
-/// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does not support the
-/// request.
+/// Classifies a voter's refusal that has no kind. [`ErrorKind::Disabled`] means that the voter does
+/// not support the request.
 pub fn voter_refusal(message: &str) -> Error {
     let kind = if message.ends_with("the authority has no answer to this")
         || message.ends_with(&UNKNOWN.to_string())
@@ -134,10 +136,11 @@ pub fn voter_refusal(message: &str) -> Error {
     Error::new(kind, message)
 }
 
-/// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one of them encrypts.
+/// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one
+/// of them encrypts.
 ///
-/// memberlist's error message has no field for a kind. It reads "No installed keys could decrypt the message" or
-/// "Remote state is encrypted and ...".
+/// memberlist's error message has no field for a kind. It reads "No installed keys could decrypt
+/// the message" or "Remote state is encrypted and ...".
 pub fn is_key_mismatch(message: &str) -> bool {
     message.contains("crypt") || message.contains("opens the envelope")
 }

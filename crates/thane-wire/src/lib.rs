@@ -1,11 +1,12 @@
 //! Encoding and decoding of messages, byte for byte as in memberlist and Serf.
 //!
-//! This crate keeps no state, opens no socket and reads no clock. Decoded messages borrow from the received bytes, and
-//! encoded messages are appended to the caller's buffer.
+//! This crate keeps no state, opens no socket and reads no clock. Decoded messages borrow from the
+//! received bytes, and encoded messages are appended to the caller's buffer.
 //!
-//! To decode a packet, [`Codec::open_packet`] removes the label, encryption, checksum, compression and compound
-//! framing, and returns the individual messages as slices of one buffer. [`gossip::Message::decode`] then decodes each.
-//! To decode a stream, feed its bytes to a [`stream::StreamDecoder`], which returns each message once it is complete.
+//! To decode a packet, [`Codec::open_packet`] removes the label, encryption, checksum, compression
+//! and compound framing, and returns the individual messages as slices of one buffer.
+//! [`gossip::Message::decode`] then decodes each. To decode a stream, feed its bytes to a
+//! [`stream::StreamDecoder`], which returns each message once it is complete.
 //!
 //! | Module | Contents |
 //! | --- | --- |

@@ -1,12 +1,14 @@
 //! msgpack in the dialects of memberlist and Serf: a tolerant reader and an exact writer.
 //!
-//! Two dialects appear on the wire. The *gossip* dialect is the original msgpack: one "raw" family for both strings and
-//! bytes, with no `str8` or `bin`. The *RPC* dialect is modern msgpack: `str8` for strings and the `bin` family for
-//! bytes. The [`Reader`] accepts both everywhere, as current Go peers do. The [`Writer`] writes the selected dialect.
+//! Two dialects appear on the wire. The *gossip* dialect is the original msgpack: one "raw" family
+//! for both strings and bytes, with no `str8` or `bin`. The *RPC* dialect is modern msgpack: `str8`
+//! for strings and the `bin` family for bytes. The [`Reader`] accepts both everywhere, as current
+//! Go peers do. The [`Writer`] writes the selected dialect.
 //!
-//! Reading does not allocate: strings and bytes are borrowed, and every declared length is checked against the
-//! remaining input. [`DecodeError::Truncated`] always means that more bytes could complete the value, so a stream can
-//! retry later. [`Skipper`] incrementally finds the end of a value that arrives in pieces.
+//! Reading does not allocate: strings and bytes are borrowed, and every declared length is checked
+//! against the remaining input. [`DecodeError::Truncated`] always means that more bytes could
+//! complete the value, so a stream can retry later. [`Skipper`] incrementally finds the end of a
+//! value that arrives in pieces.
 
 mod writer;
 
@@ -18,7 +20,8 @@ pub use self::writer::Writer;
 use crate::DecodeError;
 use crate::limits::NESTING_MAX;
 
-/// Calls [`Reader::fields`] with a table: each key, in Go's declaration order, and the statement that reads its value.
+/// Calls [`Reader::fields`] with a table: each key, in Go's declaration order, and the statement
+/// that reads its value.
 macro_rules! fields {
     ($reader:expr, $what:expr, |$r:ident, $key:pat_param| { $($name:expr => $read:expr,)+ }) => {{
         const NAMES: &[&str] = &[$($name),+];
@@ -80,7 +83,8 @@ struct Head {
     kind: Kind,
     /// The size of the header itself: the marker, plus any length or number after it.
     size: usize,
-    /// The number of bytes (string, binary, extension), elements (array) or entries (map) that follow.
+    /// The number of bytes (string, binary, extension), elements (array) or entries (map) that
+    /// follow.
     count: usize,
     /// The number, for integers and booleans (0 or 1).
     integer: i128,
@@ -180,8 +184,8 @@ impl Head {
 
 /// Reads consecutive values from a slice, borrowing where possible.
 ///
-/// Copy a reader to look ahead or backtrack. After an error, the position is unspecified. `field` arguments name the
-/// value in errors.
+/// Copy a reader to look ahead or backtrack. After an error, the position is unspecified. `field`
+/// arguments name the value in errors.
 #[derive(Debug, Clone, Copy)]
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -200,7 +204,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Creates a reader at the start of a message whose memory the values can [share](Reader::share).
+    /// Creates a reader at the start of a message whose memory the values can
+    /// [share](Reader::share).
     pub fn of(message: &'a Bytes) -> Self {
         Self {
             bytes: message,
@@ -209,8 +214,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Calls `read` with a reader at the same position whose values share memory with `whole`, which must contain this
-    /// reader's bytes.
+    /// Calls `read` with a reader at the same position whose values share memory with `whole`,
+    /// which must contain this reader's bytes.
     pub fn sharing<T>(&mut self, whole: &Bytes, read: impl FnOnce(&mut Reader<'_>) -> T) -> T {
         let mut sharing = Reader {
             bytes: self.bytes,
@@ -240,8 +245,8 @@ impl<'a> Reader<'a> {
     /// Peeks at the kind of the next value.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`] if the input ends before the value's header does, or [`DecodeError::Malformed`] for
-    /// an invalid marker byte.
+    /// [`DecodeError::Truncated`] if the input ends before the value's header does, or
+    /// [`DecodeError::Malformed`] for an invalid marker byte.
     pub fn kind(&self) -> Result<Kind, DecodeError> {
         Ok(head(self.rest())?.kind)
     }
@@ -281,7 +286,8 @@ impl<'a> Reader<'a> {
     /// Reads an integer of any family; nil is 0.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for a number over 255 or below 0.
+    /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for a number over
+    /// 255 or below 0.
     pub fn u8(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         self.integer(field)
     }
@@ -330,7 +336,8 @@ impl<'a> Reader<'a> {
     /// Reads a boolean. The integers 0 and 1 mean false and true, and nil is false.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for another integer.
+    /// [`DecodeError::WrongType`] for anything else, [`DecodeError::OutOfRange`] for another
+    /// integer.
     pub fn bool(&mut self, field: &'static str) -> Result<bool, DecodeError> {
         match self
             .head(field, "a boolean", &[Kind::Bool, Kind::Integer])?
@@ -359,10 +366,12 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads a string in either dialect, or binary data, as current Go does. Nil is the empty string.
+    /// Reads a string in either dialect, or binary data, as current Go does. Nil is the empty
+    /// string.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`], or [`DecodeError::NotUtf8`]: Go allows any bytes in a string, Thane does not.
+    /// [`DecodeError::WrongType`], or [`DecodeError::NotUtf8`]: Go allows any bytes in a string,
+    /// Thane does not.
     pub fn str(&mut self, field: &'static str) -> Result<&'a str, DecodeError> {
         std::str::from_utf8(self.text(field)?).map_err(|_not_text| DecodeError::NotUtf8 { field })
     }
@@ -381,8 +390,9 @@ impl<'a> Reader<'a> {
 
     /// Reads bytes of either dialect; nil is `None`.
     ///
-    /// Go also accepts an array of small integers here. If every element is encoded in one byte (0 to 127), the
-    /// encoding equals the bytes that it represents, so it can be borrowed. Use [`Reader::bytes_cow`] for other arrays.
+    /// Go also accepts an array of small integers here. If every element is encoded in one byte (0
+    /// to 127), the encoding equals the bytes that it represents, so it can be borrowed. Use
+    /// [`Reader::bytes_cow`] for other arrays.
     ///
     /// # Errors
     /// [`DecodeError::WrongType`] for anything else.
@@ -401,8 +411,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Like [`Reader::bytes`], but nil is empty. Returns a slice of the message if the reader [has it](Reader::of), and
-    /// a copy otherwise.
+    /// Like [`Reader::bytes`], but nil is empty. Returns a slice of the message if the reader [has
+    /// it](Reader::of), and a copy otherwise.
     ///
     /// # Errors
     /// See [`Reader::bytes`].
@@ -426,7 +436,8 @@ impl<'a> Reader<'a> {
         match head.kind {
             Kind::Nil => Ok(None),
             Kind::Array => {
-                // Each element takes at least a byte, so this also checks that the count is possible.
+                // Each element takes at least a byte, so this also checks that the count is
+                // possible.
                 let plain = self
                     .rest()
                     .get(..head.count)
@@ -442,11 +453,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads an array header and returns the number of elements, which never exceeds the number of remaining bytes. Nil
-    /// is `None`.
+    /// Reads an array header and returns the number of elements, which never exceeds the number of
+    /// remaining bytes. Nil is `None`.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold that many elements.
+    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold
+    /// that many elements.
     pub fn array(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         if let Some(count) = self.short_array() {
             return Ok(Some(count));
@@ -455,8 +467,8 @@ impl<'a> Reader<'a> {
         self.counted(head, 1)
     }
 
-    /// Reads an array, treating nil as empty. Memory use grows with the elements actually present, not with the
-    /// declared count.
+    /// Reads an array, treating nil as empty. Memory use grows with the elements actually present,
+    /// not with the declared count.
     ///
     /// # Errors
     /// Any error from [`Reader::array`] or from `read`.
@@ -483,11 +495,12 @@ impl<'a> Reader<'a> {
         Ok(elements)
     }
 
-    /// Reads a map header and returns the number of entries, which never exceeds half the remaining bytes. Nil is
-    /// `None`.
+    /// Reads a map header and returns the number of entries, which never exceeds half the remaining
+    /// bytes. Nil is `None`.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold that many entries.
+    /// [`DecodeError::WrongType`], or [`DecodeError::Truncated`] if the remaining bytes cannot hold
+    /// that many entries.
     pub fn map(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
         let head = self.head(field, "a map", &[Kind::Map])?;
         self.counted(head, 2)
@@ -503,15 +516,18 @@ impl<'a> Reader<'a> {
         Ok(Some(head.count))
     }
 
-    /// Reads a Go struct, calling `read` for each field that is present with the field's index in `names`.
+    /// Reads a Go struct, calling `read` for each field that is present with the field's index in
+    /// `names`.
     ///
-    /// A struct is usually a map with the names as keys, in any order. Unknown keys are skipped. `read` sees every
-    /// value of a repeated key, so the last one wins. A struct may also be an array of values in the order of `names`
-    /// (Go's declaration order), in which missing values stay zero and extra values are skipped. Nil is a struct of
-    /// zero values. `read` must consume exactly the field's value.
+    /// A struct is usually a map with the names as keys, in any order. Unknown keys are skipped.
+    /// `read` sees every value of a repeated key, so the last one wins. A struct may also be an
+    /// array of values in the order of `names` (Go's declaration order), in which missing values
+    /// stay zero and extra values are skipped. Nil is a struct of zero values. `read` must consume
+    /// exactly the field's value.
     ///
     /// # Errors
-    /// [`DecodeError::WrongType`] for any other value or for a key that is not a string, and any error from `read`.
+    /// [`DecodeError::WrongType`] for any other value or for a key that is not a string, and any
+    /// error from `read`.
     pub fn fields(
         &mut self,
         what: &'static str,
@@ -570,7 +586,8 @@ impl<'a> Reader<'a> {
         Some(text)
     }
 
-    /// An array with its length in the marker. The remaining bytes must be able to hold the elements.
+    /// An array with its length in the marker. The remaining bytes must be able to hold the
+    /// elements.
     #[inline]
     fn short_array(&mut self) -> Option<usize> {
         let (marker, rest) = self.rest().split_first()?;
@@ -633,7 +650,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether a map key equals a field name. Names of equal length usually differ in their first letter.
+/// Whether a map key equals a field name. Names of equal length usually differ in their first
+/// letter.
 #[inline]
 fn is_key(name: &[u8], key: &[u8]) -> bool {
     name.len() == key.len() && name.first() == key.first() && name == key
@@ -669,12 +687,12 @@ impl Skipper {
         }
     }
 
-    /// Returns the value's length once it is complete. `bytes` must contain everything received so far, starting at the
-    /// value's first byte, and may extend past its end.
+    /// Returns the value's length once it is complete. `bytes` must contain everything received so
+    /// far, starting at the value's first byte, and may extend past its end.
     ///
     /// # Errors
-    /// [`DecodeError::Truncated`] until the value is complete; call again with more bytes. [`DecodeError::TooDeep`] and
-    /// [`DecodeError::Malformed`] are permanent.
+    /// [`DecodeError::Truncated`] until the value is complete; call again with more bytes.
+    /// [`DecodeError::TooDeep`] and [`DecodeError::Malformed`] are permanent.
     pub fn advance(&mut self, bytes: &[u8]) -> Result<usize, DecodeError> {
         loop {
             while self.open[self.level] == 0 {

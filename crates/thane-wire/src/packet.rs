@@ -33,10 +33,11 @@ pub struct CodecConfig {
     pub verify_outgoing: bool,
     /// Whether outgoing messages are compressed.
     pub compression: bool,
-    /// Whether to encrypt with the padded envelope version 0, as protocol version 1 does. Later protocols use envelope
-    /// version 1.
+    /// Whether to encrypt with the padded envelope version 0, as protocol version 1 does. Later
+    /// protocols use envelope version 1.
     pub padded_envelopes: bool,
-    /// For proxies that strip the label: rejects inbound messages with a label header, and accepts those without one.
+    /// For proxies that strip the label: rejects inbound messages with a label header, and accepts
+    /// those without one.
     pub skip_inbound_label_check: bool,
 }
 
@@ -49,7 +50,8 @@ pub struct Codec {
 /// The contents of a packet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct OpenedPacket {
-    /// The individual messages in packet order, each starting with its type byte. All are slices of one buffer.
+    /// The individual messages in packet order, each starting with its type byte. All are slices of
+    /// one buffer.
     pub messages: Vec<Bytes>,
     /// Errors for the parts that were dropped while others were kept.
     pub dropped: Vec<PacketError>,
@@ -64,7 +66,8 @@ pub enum PacketError {
     LabelHeader,
     /// There is a label header, although a proxy should have removed it.
     #[error(
-        "unexpected label header: the inbound label check is delegated to a proxy, which must remove the header"
+        "unexpected label header: the inbound label check is delegated to a proxy, which must \
+         remove the header"
     )]
     LabelUnexpected,
     /// The packet belongs to a different cluster.
@@ -109,7 +112,8 @@ pub enum PacketError {
     Message(#[from] DecodeError),
 }
 
-/// Whether to add a checksum header to a packet. Only peers whose maximum protocol version is at least 5 support it.
+/// Whether to add a checksum header to a packet. Only peers whose maximum protocol version is at
+/// least 5 support it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Checksum {
     /// Add the header.
@@ -138,8 +142,8 @@ impl Codec {
         &mut self.config.keyring
     }
 
-    /// The number of bytes that the label and encryption add to every packet. As in memberlist, encryption counts
-    /// whenever there are keys.
+    /// The number of bytes that the label and encryption add to every packet. As in memberlist,
+    /// encryption counts whenever there are keys.
     pub fn packet_overhead(&self) -> usize {
         let encryption = if self.config.keyring.is_empty() {
             0
@@ -149,11 +153,11 @@ impl Codec {
         label::header_len(&self.config.label) + encryption
     }
 
-    /// Removes all framing, and returns the individual messages. Their bodies are not decoded, so an unknown type is
-    /// detected only later.
+    /// Removes all framing, and returns the individual messages. Their bodies are not decoded, so
+    /// an unknown type is detected only later.
     ///
-    /// Memory stays within [`crate::limits::PACKET_MEMORY_FIXED`] + [`crate::limits::PACKET_MEMORY_PER_BYTE`] times
-    /// the packet's length.
+    /// Memory stays within [`crate::limits::PACKET_MEMORY_FIXED`] +
+    /// [`crate::limits::PACKET_MEMORY_PER_BYTE`] times the packet's length.
     ///
     /// # Errors
     /// If no part of the packet is usable. An empty compound is not an error.
@@ -185,13 +189,13 @@ impl Codec {
         }
     }
 
-    /// Builds a packet from up to [`crate::limits::COMPOUND_PARTS_MAX`] messages, each starting with its type byte. A
-    /// single message is sent bare, and several as a compound. `nonce` is used only for encryption, and must never
-    /// repeat under one key.
+    /// Builds a packet from up to [`crate::limits::COMPOUND_PARTS_MAX`] messages, each starting
+    /// with its type byte. A single message is sent bare, and several as a compound. `nonce` is
+    /// used only for encryption, and must never repeat under one key.
     ///
     /// # Panics
-    /// If `messages` is empty or has too many parts, or a part is longer than 65,535 bytes. This is a bug in the
-    /// caller.
+    /// If `messages` is empty or has too many parts, or a part is longer than 65,535 bytes. This is
+    /// a bug in the caller.
     pub fn seal_packet<M: AsRef<[u8]>>(
         &self,
         messages: &[M],
@@ -252,8 +256,9 @@ impl Codec {
     }
 }
 
-/// Minimum size of a packet worth compressing. LZW saves nothing on a ping or an ack, and trying would dominate the
-/// cost of sending it. Differs from Serf: it always tries. Receivers accept both.
+/// Minimum size of a packet worth compressing. LZW saves nothing on a ping or an ack, and trying
+/// would dominate the cost of sending it. Differs from Serf: it always tries. Receivers accept
+/// both.
 const COMPRESSION_BYTES_MIN: usize = 128;
 
 /// Packs a single message as is, or several as a compound, after `header` reserved bytes.
@@ -292,7 +297,8 @@ fn pack<M: AsRef<[u8]>>(messages: &[M], header: usize) -> Vec<u8> {
     out
 }
 
-/// Verifies and removes the checksum header. If it is missing or truncated, returns the bytes unchanged.
+/// Verifies and removes the checksum header. If it is missing or truncated, returns the bytes
+/// unchanged.
 fn strip_checksum(mut bytes: Bytes) -> Result<Bytes, PacketError> {
     let header = match bytes.first_chunk::<CHECKSUM_BYTES>() {
         Some(header) if header[0] == kind::HAS_CRC => header,

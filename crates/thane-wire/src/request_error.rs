@@ -4,8 +4,8 @@ use std::fmt;
 
 /// A failed request, with a machine-readable [kind](ErrorKind) and a human-readable message.
 ///
-/// Every error of the library converts into this type, and the agent's RPC and HTTP API report its kind and code.
-/// Messages may be reworded in any release. Kinds and codes are stable.
+/// Every error of the library converts into this type, and the agent's RPC and HTTP API report its
+/// kind and code. Messages may be reworded in any release. Kinds and codes are stable.
 ///
 /// ```
 /// use thane_wire::{Error, ErrorCode, ErrorKind};
@@ -75,7 +75,8 @@ impl Error {
 /// Defines [`ErrorKind`], with each kind's name on the wire and its shorthand constructor.
 macro_rules! kinds {
     ($($(#[$doc:meta])+ $kind:ident = $name:literal, $constructor:ident;)+) => {
-        /// The class of an [`Error`]: whether the request took effect, and whether a retry can help.
+        /// The class of an [`Error`]: whether the request took effect, and whether a retry can
+        /// help.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ErrorKind {
             $($(#[$doc])+ $kind,)+
@@ -122,9 +123,11 @@ kinds! {
     Overloaded = "overloaded", overloaded;
     /// The request cannot be served at the moment, for example without a quorum. It can be retried.
     Unavailable = "unavailable", unavailable;
-    /// The member or cell that the request is addressed to could not be contacted. It can be retried.
+    /// The member or cell that the request is addressed to could not be contacted. It can be
+    /// retried.
     Unreachable = "unreachable", unreachable;
-    /// The request may or may not have taken effect. Check before retrying, unless it is idempotent.
+    /// The request may or may not have taken effect. Check before retrying, unless it is
+    /// idempotent.
     InDoubt = "in-doubt", in_doubt;
     /// Anything else: a failing disk, a bug, or an error whose source did not classify it.
     Internal = "internal", internal;

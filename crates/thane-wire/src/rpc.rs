@@ -1,10 +1,11 @@
 //! The RPC protocol between an agent and the CLI or any other client.
 //!
-//! Each direction of a connection is a plain sequence of msgpack values. A request is a header with a command and a
-//! sequence number, followed by a body for most commands. A response is a header with the same sequence number and an
-//! error, followed by a body for some commands. Only the command determines whether a body follows; see
-//! [`Command::has_body`] and [`Command::has_response_body`]. After `stream`, `monitor` or `query`, the agent sends
-//! records, each as a response header with that request's sequence number followed by a [`Record`].
+//! Each direction of a connection is a plain sequence of msgpack values. A request is a header with
+//! a command and a sequence number, followed by a body for most commands. A response is a header
+//! with the same sequence number and an error, followed by a body for some commands. Only the
+//! command determines whether a body follows; see [`Command::has_body`] and
+//! [`Command::has_response_body`]. After `stream`, `monitor` or `query`, the agent sends records,
+//! each as a response header with that request's sequence number followed by a [`Record`].
 //!
 //! | | client | agent |
 //! | --- | --- | --- |
@@ -12,13 +13,14 @@
 //! | response | [`ResponseDecoder`] | [`Response::encode`] |
 //! | record | [`ResponseDecoder`] | [`Record::encode`] |
 //!
-//! Each Thane-only command also has a type that implements [`RpcCommand`], which names its response type.
+//! Each Thane-only command also has a type that implements [`RpcCommand`], which names its response
+//! type.
 //!
-//! A client that starts with [`encode_typed_handshake`] can get the [kind](crate::ErrorKind) of each error from
-//! [`ResponseDecoder::error_of`].
+//! A client that starts with [`encode_typed_handshake`] can get the [kind](crate::ErrorKind) of
+//! each error from [`ResponseDecoder::error_of`].
 //!
-//! The types on both sides own their strings. `Option` distinguishes nil from empty where Serf clients or agents send
-//! both.
+//! The types on both sides own their strings. `Option` distinguishes nil from empty where Serf
+//! clients or agents send both.
 //!
 //! ```
 //! use thane_wire::rpc::{Command, Incoming, Request, RequestDecoder, Response, ResponseBody, ResponseDecoder};
@@ -122,7 +124,8 @@ pub mod error_text {
     pub const STREAM_EXISTS: &str = "Stream with given sequence exists";
     /// A `respond` to a query that is unknown or has ended.
     pub const INVALID_QUERY_ID: &str = "No pending queries matching ID";
-    /// A command before `auth`, if the agent requires authentication. No body follows, regardless of the command.
+    /// A command before `auth`, if the agent requires authentication. No body follows, regardless
+    /// of the command.
     pub const AUTH_REQUIRED: &str = "Authentication required";
     /// An `auth` with the wrong token.
     pub const INVALID_AUTH_TOKEN: &str = "Invalid authentication token";

@@ -1,6 +1,8 @@
-//! The bytes that members with identities exchange in addition to Serf's messages: hellos, datagram headers and spot checks.
+//! The bytes that members with identities exchange in addition to Serf's messages: hellos, datagram
+//! headers and spot checks.
 //!
-//! TLS and the encryption of datagrams belong to the driver. `docs/concepts/identities.md` describes the whole protocol.
+//! TLS and the encryption of datagrams belong to the driver. `docs/concepts/identities.md`
+//! describes the whole protocol.
 
 use std::net::SocketAddr;
 
@@ -26,12 +28,14 @@ pub const DATAGRAM_HEADER_BYTES: usize = 13;
 pub const DATAGRAM_OVERHEAD: usize = DATAGRAM_HEADER_BYTES + 16;
 /// Maximum size of a [`Hello`], excluding its length.
 pub const HELLO_BYTES_MAX: usize = 2048;
-/// The layer number for the operator records that precede a state exchange. They are framed like a layer's message.
+/// The layer number for the operator records that precede a state exchange. They are framed like a
+/// layer's message.
 pub const RECORDS_LAYER: u8 = 1;
 /// The layer number for a [`SpotCheck`], which is framed like a layer's message in a packet.
 pub const SPOT_CHECK_LAYER: u8 = 2;
 
-/// The start of the error for a stream without TLS. Peers match it to decide whether to retry with TLS.
+/// The start of the error for a stream without TLS. Peers match it to decide whether to retry with
+/// TLS.
 const REQUIRED: &str = "this member requires identities";
 
 /// The unencrypted start of a datagram, which is also the associated data of its encryption.
@@ -85,7 +89,8 @@ pub enum Hello {
     Refused(Refusal),
 }
 
-/// A member's credential, without the public key that TLS has proven. Later releases may append fields.
+/// A member's credential, without the public key that TLS has proven. Later releases may append
+/// fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Greeting {
     /// The member's name.
@@ -100,12 +105,13 @@ pub struct Greeting {
     pub label: String,
     /// A digest of the member's operator records about identities.
     pub records: u64,
-    /// From the dialer, a request to keep this handshake's datagram keys. From the acceptor, whether both sides keep
-    /// them.
+    /// From the dialer, a request to keep this handshake's datagram keys. From the acceptor,
+    /// whether both sides keep them.
     pub keeps_keys: bool,
 }
 
-/// The start of a [state exchange](crate::exchange) in an authenticated packet, which saves a handshake if nothing differs.
+/// The start of a [state exchange](crate::exchange) in an authenticated packet, which saves a
+/// handshake if nothing differs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SpotCheck {
     /// Asks whether the receiver has the same state.
@@ -140,7 +146,8 @@ pub enum Refusal {
     Malformed,
     /// The key that signed the join token is not among the operator keys.
     #[error(
-        "the join token was signed by an operator key that is not trusted; give all members the same operator_public_keys"
+        "the join token was signed by an operator key that is not trusted; give all members the \
+         same operator_public_keys"
     )]
     UntrustedOperator,
     /// A signature is invalid, or was made for another key or name.
@@ -157,7 +164,8 @@ pub enum Refusal {
     TokenClosed,
     /// No trusted record of the join token has arrived.
     #[error(
-        "the join token is unknown, or was signed by an operator key that is not trusted; compare operator_public_keys"
+        "the join token is unknown, or was signed by an operator key that is not trusted; compare \
+         operator_public_keys"
     )]
     UnknownToken,
     /// The member belongs to another cluster.

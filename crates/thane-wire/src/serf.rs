@@ -1,4 +1,5 @@
-//! Serf's messages. They travel as memberlist user messages (gossip, direct packets) and as push/pull user state.
+//! Serf's messages. They travel as memberlist user messages (gossip, direct packets) and as
+//! push/pull user state.
 
 mod decode;
 mod encode;
@@ -48,7 +49,8 @@ pub enum SerfMessage<'a> {
     Query(Query<'a>),
     /// Type 5.
     QueryResponse(QueryResponse<'a>),
-    /// Type 6. Legal only as a query response's payload. `None`: the responder does not know the name.
+    /// Type 6. Legal only as a query response's payload. `None`: the responder does not know the
+    /// name.
     ConflictResponse(Option<MemberRecord<'a>>),
     /// Type 7. Legal only as a query's payload.
     KeyRequest(KeyRequest<'a>),
@@ -61,10 +63,11 @@ pub enum SerfMessage<'a> {
 impl<'a> SerfMessage<'a> {
     /// Decodes a message, type byte first. Trailing bytes are ignored.
     ///
-    /// Decoding is as tolerant as in current Serf: keys may be in any order, unknown keys are skipped, missing keys are
-    /// zero, structs may be arrays, and bytes may be arrays of numbers from 0 to 127. It is stricter in two ways:
-    /// strings must be UTF-8 (in a push/pull, only the offending entry is dropped), and lists are limited by
-    /// [`LIST_ENTRIES_MAX`] and [`EVENTS_MAX`].
+    /// Decoding is as tolerant as in current Serf: keys may be in any order, unknown keys are
+    /// skipped, missing keys are zero, structs may be arrays, and bytes may be arrays of numbers
+    /// from 0 to 127. It is stricter in two ways: strings must be UTF-8 (in a push/pull, only the
+    /// offending entry is dropped), and lists are limited by [`LIST_ENTRIES_MAX`] and
+    /// [`EVENTS_MAX`].
     ///
     /// # Errors
     /// When the type is unknown or the body malformed.
@@ -122,11 +125,12 @@ impl<'a> SerfMessage<'a> {
     }
 }
 
-/// Maximum number of entries in a list or map within one message. Same as the limit on node records in a push/pull.
+/// Maximum number of entries in a list or map within one message. Same as the limit on node records
+/// in a push/pull.
 pub const LIST_ENTRIES_MAX: usize = crate::limits::PUSH_PULL_NODES_MAX;
 
-/// Maximum number of event slots in one push/pull, and of user events across all slots. A Go node sends 512 slots by
-/// default.
+/// Maximum number of event slots in one push/pull, and of user events across all slots. A Go node
+/// sends 512 slots by default.
 pub const EVENTS_MAX: usize = 1 << 16;
 
 /// Reads a list of at most `limit` elements; `None` is nil.
@@ -143,7 +147,8 @@ pub(crate) fn list<'a, T>(
     reader.elements(count, element).map(Some)
 }
 
-/// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in memory.
+/// Rejects a count over its limit. An element may take one byte on the wire but tens of bytes in
+/// memory.
 pub(crate) fn check_count(
     what: &'static str,
     count: usize,
@@ -186,8 +191,8 @@ pub struct PushPullState<'a> {
     pub left_members: Option<Vec<&'a str>>,
     /// Sender's event clock.
     pub event_ltime: u64,
-    /// Recent user events. `None` entries are empty slots in a Go node's ring buffer, and the outer `None` is a nil
-    /// list.
+    /// Recent user events. `None` entries are empty slots in a Go node's ring buffer, and the outer
+    /// `None` is a nil list.
     pub events: Option<Vec<Option<UserEvents<'a>>>>,
     /// Sender's query clock.
     pub query_ltime: u64,
@@ -270,7 +275,8 @@ pub struct MemberRecord<'a> {
     pub tags: Option<Vec<(&'a str, &'a str)>>,
     /// None 0, alive 1, leaving 2, left 3, failed 4.
     pub status: i64,
-    /// memberlist's and Serf's minimum, maximum and current protocol, in the order of memberlist's version bytes.
+    /// memberlist's and Serf's minimum, maximum and current protocol, in the order of memberlist's
+    /// version bytes.
     pub versions: [u8; 6],
 }
 

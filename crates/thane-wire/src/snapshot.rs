@@ -1,8 +1,9 @@
 //! The lines of a Serf snapshot file, and the state that replaying them produces.
 //!
-//! A snapshot is a text log. A node appends a line when a member joins or leaves and when a clock advances. At the next
-//! start, it reads the file back to rejoin the members that it knew and to ignore old events. This module handles only
-//! the format, not file I/O. (Serf: `snapshot.go`, processLine and replay.)
+//! A snapshot is a text log. A node appends a line when a member joins or leaves and when a clock
+//! advances. At the next start, it reads the file back to rejoin the members that it knew and to
+//! ignore old events. This module handles only the format, not file I/O. (Serf: `snapshot.go`,
+//! processLine and replay.)
 //!
 //! ```
 //! use thane_wire::snapshot::{Line, replay};
@@ -113,8 +114,8 @@ impl<'a> Line<'a> {
     /// Appends the line and its newline.
     ///
     /// # Errors
-    /// [`LineError::LineBreak`] or [`LineError::AddressSpace`] if the line would not parse back to the same value.
-    /// `out` is then unchanged.
+    /// [`LineError::LineBreak`] or [`LineError::AddressSpace`] if the line would not parse back to
+    /// the same value. `out` is then unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), LineError> {
         let (text, addr) = match *self {
             Self::Alive { name, addr } => (name, addr),
@@ -134,8 +135,8 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Formats the line without its newline and without validating names. To write a file, use [`Line::encode`], which
-/// validates them.
+/// Formats the line without its newline and without validating names. To write a file, use
+/// [`Line::encode`], which validates them.
 impl fmt::Display for Line<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -159,7 +160,8 @@ fn parse_clock(text: &str) -> Result<u64, LineError> {
     text.parse().map_err(|_not_a_number| LineError::Clock)
 }
 
-/// Formats an address for an `alive` line. An IPv4-mapped address is written as IPv4, and the scope is omitted.
+/// Formats an address for an `alive` line. An IPv4-mapped address is written as IPv4, and the scope
+/// is omitted.
 ///
 /// ```
 /// use thane_wire::snapshot::address_text;
@@ -176,15 +178,15 @@ pub fn address_text(addr: SocketAddr) -> String {
 pub struct Replay {
     /// The unvalidated address string of each member that was alive, by name.
     pub alive: BTreeMap<String, String>,
-    /// The latest time on the member clock, from which the clock resumes. A damaged file can contain any 64-bit value,
-    /// including the maximum, so validate it before incrementing.
+    /// The latest time on the member clock, from which the clock resumes. A damaged file can
+    /// contain any 64-bit value, including the maximum, so validate it before incrementing.
     pub clock: u64,
     /// The latest time of a user event. Like `clock`, it must be validated before incrementing.
     pub event_clock: u64,
     /// The latest time of a query. Like `clock`, it must be validated before incrementing.
     pub query_clock: u64,
-    /// The length of the file up to its last newline, in bytes. Anything after that is a truncated line. Remove it
-    /// before appending, or it will corrupt the next line.
+    /// The length of the file up to its last newline, in bytes. Anything after that is a truncated
+    /// line. Remove it before appending, or it will corrupt the next line.
     pub whole_bytes: usize,
     /// The first [`SKIPPED_KEPT_MAX`] lines that could not be read.
     pub skipped: Vec<SkippedLine>,
@@ -208,9 +210,9 @@ fn whole_bytes(file: &[u8]) -> usize {
         .map_or(0, |newline| newline + 1)
 }
 
-/// The complete lines of a file, without their line endings. Also strips what Windows editors add: a byte-order mark,
-/// and a carriage return at the end of every line. If the first line has no carriage return, any later ones are kept as
-/// part of their lines, as in Serf.
+/// The complete lines of a file, without their line endings. Also strips what Windows editors add:
+/// a byte-order mark, and a carriage return at the end of every line. If the first line has no
+/// carriage return, any later ones are kept as part of their lines, as in Serf.
 pub fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
     let whole = &file[..whole_bytes(file)];
     let whole = whole.strip_prefix(b"\xef\xbb\xbf").unwrap_or(whole);
@@ -234,7 +236,8 @@ pub fn lines(file: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Replays a file from the start. Skips unreadable lines, and a last line without a newline.
 ///
-/// A `leave` line discards everything before it, unless `rejoin_after_leave` is set. (Serf: snapshot.go, replay.)
+/// A `leave` line discards everything before it, unless `rejoin_after_leave` is set. (Serf:
+/// snapshot.go, replay.)
 pub fn replay(file: &[u8], rejoin_after_leave: bool) -> Replay {
     let mut state = Replay {
         whole_bytes: whole_bytes(file),
@@ -283,8 +286,9 @@ impl Replay {
         }
     }
 
-    /// Appends the lines of a compacted file: the live members, and then all three clocks, even if they are 0. Returns
-    /// the number of members that were omitted because their name or address cannot be written.
+    /// Appends the lines of a compacted file: the live members, and then all three clocks, even if
+    /// they are 0. Returns the number of members that were omitted because their name or address
+    /// cannot be written.
     pub fn encode_compacted(&self, out: &mut Vec<u8>) -> usize {
         let mut left_out = 0;
         for (name, addr) in &self.alive {

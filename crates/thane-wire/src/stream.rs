@@ -16,7 +16,8 @@ use crate::{DecodeError, envelope, label};
 /// The size of the header before an encrypted envelope: the type byte and the envelope's length.
 const FRAME_HEADER_BYTES: usize = 5;
 
-/// The role of this side of the stream. A dialer writes the label header, and an acceptor expects it.
+/// The role of this side of the stream. A dialer writes the label header, and an acceptor expects
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// This side opened the stream, and sends the request.
@@ -31,7 +32,8 @@ pub enum Role {
 pub enum StreamMessage {
     /// A full state exchange.
     PushPull(PushPull),
-    /// A message for the layer above. An empty one ends the exchange, but memberlist does not deliver it.
+    /// A message for the layer above. An empty one ends the exchange, but memberlist does not
+    /// deliver it.
     User(Bytes),
     /// A ping's body, after the type byte: decode it with [`crate::gossip::Ping::decode`].
     Ping(Bytes),
@@ -39,7 +41,8 @@ pub enum StreamMessage {
     Ack(Bytes),
     /// A human-readable error from the peer.
     Error(String),
-    /// A message in a conversation between Thane members. More may follow: see [`StreamDecoder::go_on`].
+    /// A message in a conversation between Thane members. More may follow: see
+    /// [`StreamDecoder::go_on`].
     Talk {
         /// The receiving layer; 0 is the core.
         layer: u8,
@@ -59,7 +62,8 @@ pub struct PushPull {
 }
 
 impl PushPull {
-    /// Creates a push/pull from `count` concatenated, encoded [`NodeState`]s and the state of the layer above.
+    /// Creates a push/pull from `count` concatenated, encoded [`NodeState`]s and the state of the
+    /// layer above.
     pub fn new(join: bool, count: usize, records: Bytes, user_state: Bytes) -> Self {
         let header = PushPullHeader {
             nodes: count,
@@ -78,7 +82,8 @@ impl PushPull {
         &self.nodes
     }
 
-    /// Iterates over the records in order. An unreadable record yields an error, but does not end the iteration.
+    /// Iterates over the records in order. An unreadable record yields an error, but does not end
+    /// the iteration.
     pub fn nodes(&self) -> impl Iterator<Item = Result<NodeState<'_>, DecodeError>> {
         let mut records = &self.nodes[..];
         std::iter::from_fn(move || {
@@ -88,7 +93,8 @@ impl PushPull {
             let mut reader = Reader::new(records);
             let node = NodeState::read(&mut reader);
             if node.is_err() {
-                // The stream decoder has already found the end of each record, so skipping it should succeed.
+                // The stream decoder has already found the end of each record, so skipping it
+                // should succeed.
                 reader = Reader::new(records);
                 if reader.skip().is_err() {
                     records = &[];
@@ -100,7 +106,8 @@ impl PushPull {
         })
     }
 
-    /// Appends a complete push/pull message, type byte first. `records` holds concatenated, encoded [`NodeState`]s.
+    /// Appends a complete push/pull message, type byte first. `records` holds concatenated, encoded
+    /// [`NodeState`]s.
     pub fn encode(join: bool, count: usize, records: &[u8], user_state: &[u8], out: &mut Vec<u8>) {
         out.push(kind::PUSH_PULL);
         PushPullHeader {
@@ -143,14 +150,15 @@ pub fn encode_talk(layer: u8, message: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(message);
 }
 
-/// Maximum size of a layer message that is compressed. Compressing a longer one would take more time than sending it
-/// within a datacenter.
+/// Maximum size of a layer message that is compressed. Compressing a longer one would take more
+/// time than sending it within a datacenter.
 const TALK_COMPRESSED_MAX: usize = 64 << 10;
 
 /// The layer number of packets that are sent over TCP, because UDP does not reach their receiver.
 pub const TUNNEL_LAYER: u8 = 3;
 
-/// The number of the calls layer. Its messages are never compressed, because callers are waiting for the responses.
+/// The number of the calls layer. Its messages are never compressed, because callers are waiting
+/// for the responses.
 pub const CALLS_LAYER: u8 = 17;
 
 fn is_better_sent_as_it_is(message: &[u8]) -> bool {
@@ -185,7 +193,8 @@ pub enum StreamError {
 }
 
 impl StreamError {
-    /// Whether memberlist reports this error to the dialer. (Otherwise it closes the stream without a reply.)
+    /// Whether memberlist reports this error to the dialer. (Otherwise it closes the stream without
+    /// a reply.)
     pub fn deserves_reply(&self) -> bool {
         use PacketError::{LabelHeader, LabelMismatch, LabelUnexpected};
         match self {
@@ -200,14 +209,16 @@ impl StreamError {
 
 /// Buffers one direction of a stream until its message is complete.
 ///
-/// Memory use grows with the bytes received, never with a declared length: see [`crate::limits::STREAM_MEMORY_FIXED`].
-/// The work for n bytes is O(n), however they are split.
+/// Memory use grows with the bytes received, never with a declared length: see
+/// [`crate::limits::STREAM_MEMORY_FIXED`]. The work for n bytes is O(n), however they are split.
 #[derive(Debug)]
 pub struct StreamDecoder {
     role: Role,
-    /// The received bytes that are still needed. After decryption or decompression, holds the result instead.
+    /// The received bytes that are still needed. After decryption or decompression, holds the
+    /// result instead.
     buffer: Vec<u8>,
-    /// Whether `buffer` is the result of decryption or decompression, so that no more bytes can follow.
+    /// Whether `buffer` is the result of decryption or decompression, so that no more bytes can
+    /// follow.
     whole: bool,
     /// The bytes after the message, in case the conversation continues.
     following: Vec<u8>,
@@ -266,8 +277,8 @@ impl StreamDecoder {
         result
     }
 
-    /// Prepares for the next message of a conversation. If it has already arrived, the next [`StreamDecoder::push`]
-    /// returns it even without new bytes.
+    /// Prepares for the next message of a conversation. If it has already arrived, the next
+    /// [`StreamDecoder::push`] returns it even without new bytes.
     pub fn go_on(&mut self) {
         self.buffer = std::mem::take(&mut self.following);
         self.whole = false;
@@ -307,8 +318,8 @@ impl StreamDecoder {
         Ok(true)
     }
 
-    /// Decrypts the frame if there is one, or fails if the configuration requires one. Returns false if more bytes are
-    /// needed.
+    /// Decrypts the frame if there is one, or fails if the configuration requires one. Returns
+    /// false if more bytes are needed.
     fn open_frame(&mut self, codec: &Codec) -> Result<bool, StreamError> {
         let Some(&first) = self.buffer.first() else {
             return Ok(false);
@@ -547,8 +558,8 @@ fn decode_error(body: &[u8]) -> Result<String, DecodeError> {
 }
 
 impl Codec {
-    /// Encodes one message (type byte first) for a stream, applying compression, encryption and, if this side dialed,
-    /// the label header. For `nonce`, see [`Codec::seal_packet`].
+    /// Encodes one message (type byte first) for a stream, applying compression, encryption and, if
+    /// this side dialed, the label header. For `nonce`, see [`Codec::seal_packet`].
     ///
     /// Peers reject an encrypted message whose envelope is longer than [`STREAM_FRAME_BYTES_MAX`].
     ///

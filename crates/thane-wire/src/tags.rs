@@ -18,20 +18,21 @@ use crate::wire::Wire;
 /// A member's tags, by key.
 pub type Tags = BTreeMap<String, String>;
 
-/// The first byte of metadata that holds a map. In Serf protocol version 2, metadata has no such byte and is just the
-/// value of the `role` tag.
+/// The first byte of metadata that holds a map. In Serf protocol version 2, metadata has no such
+/// byte and is just the value of the `role` tag.
 const MAGIC: u8 = 0xff;
 
-/// Encodes tags as node metadata: a magic byte and a msgpack map. The caller checks the length against
-/// [`crate::limits::META_BYTES_MAX`].
+/// Encodes tags as node metadata: a magic byte and a msgpack map. The caller checks the length
+/// against [`crate::limits::META_BYTES_MAX`].
 pub fn encode(tags: &Tags) -> Vec<u8> {
     let mut out = vec![MAGIC];
     tags.write(&mut Writer::gossip(&mut out));
     out
 }
 
-/// Decodes node metadata, and never fails. As in Serf, metadata without the magic byte is the value of the `role` tag.
-/// A truncated map yields the entries read so far. Invalid UTF-8 is replaced with U+FFFD.
+/// Decodes node metadata, and never fails. As in Serf, metadata without the magic byte is the value
+/// of the `role` tag. A truncated map yields the entries read so far. Invalid UTF-8 is replaced
+/// with U+FFFD.
 pub fn decode(meta: &[u8]) -> Tags {
     let mut tags = Tags::new();
     match meta.split_first() {
@@ -46,13 +47,14 @@ pub fn decode(meta: &[u8]) -> Tags {
             _ = tags.insert(
                 "role".to_owned(),
                 String::from_utf8_lossy(meta).into_owned(),
-            )
+            );
         }
     }
     tags
 }
 
-/// The raw value of one tag, which may not be UTF-8. If the key is repeated, returns the last value.
+/// The raw value of one tag, which may not be UTF-8. If the key is repeated, returns the last
+/// value.
 pub fn raw_value<'a>(meta: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let mut found = None;
     match meta.split_first() {

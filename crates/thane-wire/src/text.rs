@@ -1,8 +1,8 @@
 //! Decodes user-edited text files, with clear errors for unsupported encodings.
 //!
-//! Windows editors and shells write a byte-order mark or UTF-16, and both are accepted. Bytes from a legacy code page
-//! are rejected with their position, because their meaning depends on the machine that wrote them and a guess could be
-//! wrong.
+//! Windows editors and shells write a byte-order mark or UTF-16, and both are accepted. Bytes from
+//! a legacy code page are rejected with their position, because their meaning depends on the
+//! machine that wrote them and a guess could be wrong.
 //!
 //! ```
 //! use thane_wire::text;
@@ -44,7 +44,8 @@ pub enum Fault {
     BrokenUtf16,
     /// The text is UTF-32, which is hardly ever used.
     Utf32,
-    /// A zero byte, which never appears in text. The file is binary, or was damaged by a power failure.
+    /// A zero byte, which never appears in text. The file is binary, or was damaged by a power
+    /// failure.
     Zero,
 }
 
@@ -68,8 +69,8 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Decodes a file in UTF-8, or in UTF-16 of either byte order. An optional byte-order mark is removed, and line endings
-/// are preserved.
+/// Decodes a file in UTF-8, or in UTF-16 of either byte order. An optional byte-order mark is
+/// removed, and line endings are preserved.
 ///
 /// # Errors
 /// If the file is not valid text. The error gives the first invalid position.
@@ -83,8 +84,8 @@ pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, TextError> {
         }),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // Without a byte order mark: every file that Thane reads begins with an ASCII character, and none contains
-        // zeros.
+        // Without a byte order mark: every file that Thane reads begins with an ASCII character,
+        // and none contains zeros.
         [1..=0x7f, 0, 1..=0xff, 0, ..] | [1..=0x7f, 0] => utf16(file, u16::from_le_bytes),
         [0, 1..=0x7f, 0, 1..=0xff, ..] | [0, 1..=0x7f] => utf16(file, u16::from_be_bytes),
         _ => decode_utf8(file.strip_prefix(MARK).unwrap_or(file)).map(Cow::Borrowed),
@@ -176,20 +177,23 @@ mod tests {
         for (file, message) in [
             (
                 &b"a = 1\nb = \"K\xfcche\""[..],
-                "the text is not UTF-8: found byte 0xFC ('ü' in Windows-1252 and Latin 1) at line 2, column 7: save \
-                 the file as UTF-8",
+                "the text is not UTF-8: found byte 0xFC ('ü' in Windows-1252 and Latin 1) at line \
+                 2, column 7: save the file as UTF-8",
             ),
             (
                 b"\xef\xbb\xbf\x93quoted\x94",
-                "the text is not UTF-8: found byte 0x93 at line 1, column 1: save the file as UTF-8",
+                "the text is not UTF-8: found byte 0x93 at line 1, column 1: save the file as \
+                 UTF-8",
             ),
             (
                 &half_a_pair,
-                "the text is UTF-16 and contains an incomplete character at line 2, column 3: save the file as UTF-8",
+                "the text is UTF-16 and contains an incomplete character at line 2, column 3: save \
+                 the file as UTF-8",
             ),
             (
                 b"a\x00b\x00c",
-                "the text is UTF-16 and contains an incomplete character at line 1, column 3: save the file as UTF-8",
+                "the text is UTF-16 and contains an incomplete character at line 1, column 3: save \
+                 the file as UTF-8",
             ),
             (
                 b"\xff\xfe\x00\x00a\x00\x00\x00",
@@ -197,7 +201,8 @@ mod tests {
             ),
             (
                 b"a = 1\n\x00\x00\x00",
-                "the file is binary or damaged: found a NUL byte at line 2, column 1: save the file as UTF-8",
+                "the file is binary or damaged: found a NUL byte at line 2, column 1: save the \
+                 file as UTF-8",
             ),
         ] {
             assert_eq!(decode(file).unwrap_err().to_string(), message);

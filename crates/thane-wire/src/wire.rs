@@ -1,7 +1,8 @@
-//! Declarative definitions of Thane's own messages. Encoding, decoding and limits are derived from a list of fields.
+//! Declarative definitions of Thane's own messages. Encoding, decoding and limits are derived from
+//! a list of fields.
 //!
-//! Serf's messages are implemented manually, because Go determines their format. This module is for Thane's own crates,
-//! and may change at any time.
+//! Serf's messages are implemented manually, because Go determines their format. This module is for
+//! Thane's own crates, and may change at any time.
 
 mod forms;
 
@@ -75,14 +76,14 @@ pub trait Wire: Sized {
 /// assert_eq!(wire::read_parts(&mut wire::Reader::new(&bytes)), Ok(vec![part]));
 /// ```
 ///
-/// * A `struct` is encoded as its fields, in the listed order. With `[5]` they are wrapped in an array, and with
-///   `[5..]` in an array to which later versions may append fields. `=>` names a method that validates the decoded
-///   values.
-/// * An `enum` is encoded as a number, followed by the fields of that variant. Numbers without a variant are delegated
-///   to the type in the `else` variant, if there is one.
-/// * A `map` has string keys, written in sorted order as in Go and read in any order. A missing key leaves the field at
-///   its default, and an unknown key is skipped, so that later versions can add keys. `"Key" if set` omits the key if
-///   the field has its default value.
+/// * A `struct` is encoded as its fields, in the listed order. With `[5]` they are wrapped in an
+///   array, and with `[5..]` in an array to which later versions may append fields. `=>` names a
+///   method that validates the decoded values.
+/// * An `enum` is encoded as a number, followed by the fields of that variant. Numbers without a
+///   variant are delegated to the type in the `else` variant, if there is one.
+/// * A `map` has string keys, written in sorted order as in Go and read in any order. A missing key
+///   leaves the field at its default, and an unknown key is skipped, so that later versions can add
+///   keys. `"Key" if set` omits the key if the field has its default value.
 ///
 /// To override a field's encoding, name a [form](crate::wire::Form) after a colon.
 #[doc(hidden)]
@@ -200,7 +201,8 @@ pub use wire;
 pub const UNKNOWN: DecodeError =
     DecodeError::Malformed("this version knows no such kind of message");
 
-/// The initial capacity for an encoded message. An empty buffer would be reallocated several times by the first fields.
+/// The initial capacity for an encoded message. An empty buffer would be reallocated several times
+/// by the first fields.
 pub const SHORT_MESSAGE_BYTES: usize = 64;
 
 /// Encodes a complete message.
@@ -210,8 +212,8 @@ pub fn encode(message: &impl Wire) -> Vec<u8> {
     out
 }
 
-/// Decodes a complete message. Byte fields share memory with `message`. Trailing bytes belong to a later version and
-/// are ignored.
+/// Decodes a complete message. Byte fields share memory with `message`. Trailing bytes belong to a
+/// later version and are ignored.
 ///
 /// # Errors
 /// If the bytes are not a message of this type.
@@ -219,7 +221,8 @@ pub fn decode<T: Wire>(message: &Bytes) -> Result<T, DecodeError> {
     T::read(&mut Reader::of(message), "message")
 }
 
-/// Appends a part of a message. It is wrapped in an array, so that versions that do not know the part can skip it.
+/// Appends a part of a message. It is wrapped in an array, so that versions that do not know the
+/// part can skip it.
 pub fn write_part(part: &impl Wire, out: &mut Vec<u8>) {
     let mut w = Writer::rpc(out);
     part.write(w.array(part.values()));

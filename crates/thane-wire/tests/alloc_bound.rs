@@ -1,5 +1,5 @@
-//! Hostile input never uses more memory than `limits` allows. This is a separate test binary because it replaces the
-//! allocator to track memory use.
+//! Hostile input never uses more memory than `limits` allows. This is a separate test binary
+//! because it replaces the allocator to track memory use.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,8 +16,8 @@ use thane_wire::packet::Checksum;
 use thane_wire::stream::{self, Role, StreamDecoder};
 use thane_wire::{Codec, CodecConfig, Key, Keyring};
 
-/// The peak number of bytes that `work` has allocated. Only this thread counts, because the test harness allocates on
-/// its own thread whenever it is scheduled.
+/// The peak number of bytes that `work` has allocated. Only this thread counts, because the test
+/// harness allocates on its own thread whenever it is scheduled.
 fn peak<T>(work: impl FnOnce() -> T) -> usize {
     allocation_counter::measure(|| drop(work())).bytes_max as usize
 }

@@ -1,5 +1,5 @@
-//! Ports of memberlist's own byte-level tests that no recording covers: labels, keyrings, checksums, compounds and
-//! compression limits.
+//! Ports of memberlist's own byte-level tests that no recording covers: labels, keyrings,
+//! checksums, compounds and compression limits.
 
 #![allow(
     clippy::unwrap_used,
@@ -112,8 +112,8 @@ fn a_label_header_is_removed_and_a_broken_one_is_refused() {
     assert_eq!(open(&labelled(""), b""), Err(PacketError::Empty));
 }
 
-/// memberlist: `label_test.go`, `TestAddLabelHeaderToStream`, `TestRemoveLabelHeaderFromStream`. Only the dialer sends
-/// the label.
+/// memberlist: `label_test.go`, `TestAddLabelHeaderToStream`, `TestRemoveLabelHeaderFromStream`.
+/// Only the dialer sends the label.
 #[test]
 fn a_stream_begins_with_the_label_of_the_dialer_and_its_reply_has_none() {
     let codec = labelled("foo");
@@ -165,7 +165,8 @@ fn any_installed_key_decrypts_until_it_is_removed() {
     assert!(both.open_packet(sealed_new.into()).is_ok());
 }
 
-/// memberlist: `keyring_test.go`, `TestKeyring_EmptyRing`; `memberlist_test.go`, `TestCreate_secretKeyEmpty`.
+/// memberlist: `keyring_test.go`, `TestKeyring_EmptyRing`; `memberlist_test.go`,
+/// `TestCreate_secretKeyEmpty`.
 #[test]
 fn without_a_key_nothing_is_encrypted() {
     let codec = with_keys(&[]);
@@ -177,8 +178,8 @@ fn without_a_key_nothing_is_encrypted() {
     assert_eq!(codec.packet_overhead(), 0);
 }
 
-/// memberlist: `security_test.go`, `TestEncryptDecrypt_V0` and `_V1`. Also covers the stream frame, whose length and
-/// label are authenticated.
+/// memberlist: `security_test.go`, `TestEncryptDecrypt_V0` and `_V1`. Also covers the stream frame,
+/// whose length and label are authenticated.
 #[test]
 fn an_encrypted_stream_authenticates_its_length_and_label() {
     let keyring = Keyring::new([Key::new(&[7; 16]).unwrap()]);
@@ -236,7 +237,8 @@ fn a_checksum_costs_five_bytes_and_finds_any_change() {
     }
 }
 
-/// memberlist: `util_test.go`, `TestMakeCompoundMessage`, `TestDecodeCompoundMessage`, `_NumberOfPartsOverflow`, `_Trunc`.
+/// memberlist: `util_test.go`, `TestMakeCompoundMessage`, `TestDecodeCompoundMessage`,
+/// `_NumberOfPartsOverflow`, `_Trunc`.
 #[test]
 fn a_compound_costs_two_bytes_and_two_for_each_part_and_what_is_cut_off_is_lost() {
     let codec = labelled("");
@@ -267,8 +269,8 @@ fn compressing() -> Codec {
     .unwrap()
 }
 
-/// memberlist: `util_test.go`, `TestCompressDecompressPayload`. Streams are always compressed, but packets only if that
-/// makes them smaller.
+/// memberlist: `util_test.go`, `TestCompressDecompressPayload`. Streams are always compressed, but
+/// packets only if that makes them smaller.
 #[test]
 fn packets_are_compressed_where_it_helps_and_streams_always() {
     let codec = compressing();
@@ -297,13 +299,15 @@ fn packets_are_compressed_where_it_helps_and_streams_always() {
     assert_eq!(read, Ok(Some(StreamMessage::User(incompressible.into()))));
 }
 
-/// memberlist: `util_test.go`, `TestDecompressPayload_Limit`. Differs from memberlist: packets have a separate limit.
+/// memberlist: `util_test.go`, `TestDecompressPayload_Limit`. Differs from memberlist: packets have
+/// a separate limit.
 #[test]
 fn data_that_expands_beyond_the_limit_is_rejected() {
     let codec = compressing();
     let expanding_to =
         |bytes: usize| codec.seal_stream(Role::Dialer, &vec![kind::USER; bytes], NONCE);
-    // The decompressed data is not a valid message, but beyond the limit, the size error comes first.
+    // The decompressed data is not a valid message, but beyond the limit, the size error comes
+    // first.
     let too_large = |bytes: usize| {
         let read = push(&codec, Role::Acceptor, &expanding_to(bytes));
         let refused = read.unwrap_err().to_string();

@@ -196,7 +196,8 @@ fn mutation() -> impl Strategy<Value = (Vec<(prop::sample::Index, u8)>, Option<p
     )
 }
 
-/// Opens a packet and decodes everything in it. The result does not matter, as long as nothing panics.
+/// Opens a packet and decodes everything in it. The result does not matter, as long as nothing
+/// panics.
 fn read_packet(codec: &Codec, bytes: Vec<u8>) {
     if let Ok(opened) = codec.open_packet(bytes.into()) {
         for message in &opened.messages {

@@ -1,5 +1,6 @@
-//! RPC conversations recorded from Serf 0.9.4 and 0.10.1, with a custom client (`rpc_*`, which also sends invalid
-//! requests) and with Serf's own CLI (`client_*`). The recordings represent bytes as `{"$bin": "..."}`.
+//! RPC conversations recorded from Serf 0.9.4 and 0.10.1, with a custom client (`rpc_*`, which also
+//! sends invalid requests) and with Serf's own CLI (`client_*`). The recordings represent bytes as
+//! `{"$bin": "..."}`.
 #![allow(
     clippy::unwrap_used,
     reason = "tests should panic on unexpected results"
@@ -77,8 +78,8 @@ struct Understood {
     incoming: Vec<Incoming>,
 }
 
-/// Replays a conversation, splitting each chunk into pieces of at most `piece` bytes. `check` receives the messages
-/// from each of the agent's chunks.
+/// Replays a conversation, splitting each chunk into pieces of at most `piece` bytes. `check`
+/// receives the messages from each of the agent's chunks.
 fn play(
     conversation: &Conversation,
     piece: usize,
@@ -284,7 +285,8 @@ fn has_dictionary(incoming: &Incoming) -> bool {
     }
 }
 
-/// Rounds floats, because converting them through text may lose the last bit. Their exact bytes are compared elsewhere.
+/// Rounds floats, because converting them through text may lose the last bit. Their exact bytes are
+/// compared elsewhere.
 fn rounded(value: &Value) -> Value {
     match value {
         Value::Number(number) if number.is_f64() => {
@@ -380,7 +382,8 @@ fn serfs_own_client_is_understood_and_imitated_to_the_byte() {
 fn every_sensible_request_is_read_as_it_was_meant() {
     let mut bodies = 0;
     for conversation in conversations(BY_HAND) {
-        // Edge cases have separate tests below, and the agent stops reading after an unknown command.
+        // Edge cases have separate tests below, and the agent stops reading after an unknown
+        // command.
         if conversation.name.starts_with("edge_")
             || conversation.name == "unknown_command_with_body"
         {
@@ -535,7 +538,8 @@ fn odd_requests_are_read_as_serf_reads_them() {
         requests_of("edge_seq_values")[1],
         (u64::MAX, Request::Members)
     );
-    // A header inherits omitted fields from the previous one, so an unexpected body repeats the command.
+    // A header inherits omitted fields from the previous one, so an unexpected body repeats the
+    // command.
     let repeated = requests_of("edge_members_with_body");
     assert_eq!(
         repeated[1..3],

@@ -1,5 +1,5 @@
-//! Pins the encoding of the Thane-only RPC with hashes, because clients on other versions and in other languages depend
-//! on it.
+//! Pins the encoding of the Thane-only RPC with hashes, because clients on other versions and in
+//! other languages depend on it.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Decoding never panics on any input from a client or an agent, and does not depend on how the bytes are split.
+//! Decoding never panics on any input from a client or an agent, and does not depend on how the
+//! bytes are split.
 #![allow(
     clippy::unwrap_used,
     reason = "tests should panic on unexpected results"

@@ -44,8 +44,8 @@ fn every_file_is_replayed_as_serf_replays_it() {
     for (case, file) in &all {
         let found = [false, true].map(|rejoin| replay_json(&replay(file, rejoin)));
         if case["name"] == "crlf" {
-            // Saved by a Windows editor. Serf treats the carriage return as part of the address, and skips the other
-            // lines.
+            // Saved by a Windows editor. Serf treats the carriage return as part of the address,
+            // and skips the other lines.
             let told = json!({ "clock": 10, "event_clock": 0, "query_clock": 0, "alive": [] });
             assert_eq!(found, [told.clone(), told]);
             listed += 1;

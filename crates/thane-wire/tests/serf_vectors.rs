@@ -1,5 +1,6 @@
-//! Checks Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old") and its latest source
-//! ("new"). The recordings represent bytes as `{"hex": "..."}`, and nil as null.
+//! Checks Serf's messages, tags, filters and coordinates against recordings of Serf 0.9.4 ("old")
+//! and its latest source ("new"). The recordings represent bytes as `{"hex": "..."}`, and nil as
+//! null.
 #![allow(
     clippy::unwrap_used,
     reason = "tests should panic on unexpected results"
@@ -126,7 +127,8 @@ fn relay_json(relay: &Relay<'_>) -> Value {
     })
 }
 
-/// Our types do not distinguish nil from empty for the status time map or a query's address, so normalize nil to empty.
+/// Our types do not distinguish nil from empty for the status time map or a query's address, so
+/// normalize nil to empty.
 fn normalised(mut expected: Value) -> Value {
     let Value::Object(fields) = &mut expected else {
         return expected;
@@ -182,7 +184,8 @@ fn every_message_is_read_and_written_as_serf_does() {
                 normalised(vector["fields"].clone()),
                 "{name}"
             );
-            // Our encoding matches the old library's. Maps keep their recorded order, because decoding preserves it.
+            // Our encoding matches the old library's. Maps keep their recorded order, because
+            // decoding preserves it.
             if name != "push_pull_nil_collections" {
                 assert_eq!(hex(&encoded(&message)), old, "{name}");
             }
@@ -220,7 +223,8 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
                 assert_eq!(message(kind::CONFLICT_RESPONSE), Ok(Value::Null));
                 continue;
             }
-            // An address encoded as an array of numbers over 127 cannot be borrowed. No Serf version writes that.
+            // An address encoded as an array of numbers over 127 cannot be borrowed. No Serf
+            // version writes that.
             "member" => {
                 assert!(message(kind::CONFLICT_RESPONSE).is_err(), "{name}");
                 listed += 1;
@@ -245,7 +249,8 @@ fn odd_encodings_are_taken_as_current_serf_takes_them() {
                 continue;
             }
             "tags" => {
-                // Given an array instead of a map, Serf keeps the first pair by accident, but still reports an error.
+                // Given an array instead of a map, Serf keeps the first pair by accident, but still
+                // reports an error.
                 if name == "tags_array" {
                     assert!(tags::decode(&body).is_empty(), "{name}");
                     listed += 1;

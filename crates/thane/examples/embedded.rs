@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use thane::{Event, Node};
 
-/// Maximum time to wait for the leave to propagate. Members that it does not reach directly learn of it from the
-/// others.
+/// Maximum time to wait for the leave to propagate. Members that it does not reach directly learn
+/// of it from the others.
 const LEAVE_MAX: Duration = Duration::from_millis(700);
 
 #[tokio::main(flavor = "current_thread")]
@@ -69,7 +69,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Completes on Ctrl-C or SIGTERM. As PID 1 of a container, the process would ignore SIGTERM without this handler.
+/// Completes on Ctrl-C or SIGTERM. As PID 1 of a container, the process would ignore SIGTERM
+/// without this handler.
 #[cfg(unix)]
 fn asked_to_stop() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};

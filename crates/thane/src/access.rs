@@ -1,4 +1,5 @@
-//! Access control without a server: policies and tokens that an operator signs, and that every member replicates.
+//! Access control without a server: policies and tokens that an operator signs, and that every
+//! member replicates.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -26,13 +27,14 @@
 //! ```
 //!
 //! * [`Rules`] are the contents of a policy, in Consul's rule language.
-//! * An [`OperatorKey`] signs changes as [`Record`]s. It stays with the operator: members have only the public key, so
-//!   none of them can forge a record or undo a revocation.
-//! * A [checkpoint] makes members forget expired tokens and other history. An application that creates many tokens must
-//!   [sign one](OperatorKey::sign_checkpoint) from time to time.
-//! * [`Access`] submits records, and returns a [`Snapshot`] of this member's copy. An access decision never contacts
-//!   another member.
-//! * An [`Authorizer`] turns the secret of a request into a [`Principal`], which checks each [`Need`] and filters lists.
+//! * An [`OperatorKey`] signs changes as [`Record`]s. It stays with the operator: members have only
+//!   the public key, so none of them can forge a record or undo a revocation.
+//! * A [checkpoint] makes members forget expired tokens and other history. An application that
+//!   creates many tokens must [sign one](OperatorKey::sign_checkpoint) from time to time.
+//! * [`Access`] submits records, and returns a [`Snapshot`] of this member's copy. An access
+//!   decision never contacts another member.
+//! * An [`Authorizer`] turns the secret of a request into a [`Principal`], which checks each
+//!   [`Need`] and filters lists.
 
 mod audit;
 mod authorizer;

@@ -24,8 +24,8 @@ const LOOKUPS_MAX: usize = 16;
 /// How long to wait for the remaining lookups once some names have resolved.
 const TIME_FOR_OTHERS: Duration = Duration::from_secs(10);
 
-/// The host name, which is the default name of a node. It comes from a system call, since not every machine has
-/// `/proc`.
+/// The host name, which is the default name of a node. It comes from a system call, since not every
+/// machine has `/proc`.
 pub(crate) fn host_name() -> Result<String, StartError> {
     #[cfg(unix)]
     let system = Some(
@@ -52,9 +52,10 @@ pub(crate) fn host_name() -> Result<String, StartError> {
         })
 }
 
-/// Parses a bind or advertise address (`host`, `host:port`, `v6`, `[v6]` or `[v6]:port`) and resolves its host. An advertise
-/// address may also select one of the machine's addresses ([`advertise::machine_ip`]). An empty host means `0.0.0.0`.
-/// As in Go, IPv4 is preferred if the host has several addresses.
+/// Parses a bind or advertise address (`host`, `host:port`, `v6`, `[v6]` or `[v6]:port`) and
+/// resolves its host. An advertise address may also select one of the machine's addresses
+/// ([`advertise::machine_ip`]). An empty host means `0.0.0.0`. As in Go, IPv4 is preferred if the
+/// host has several addresses.
 pub(crate) async fn resolve_listen(
     field: &'static str,
     text: &str,
@@ -106,8 +107,9 @@ fn split_listen(text: &str, default_port: u16) -> Result<(String, u16), Error> {
     Ok((host, port.unwrap_or(default_port)))
 }
 
-/// Splits `host[:port]`. A string that starts with a bracket has a port if a colon follows the last closing bracket.
-/// Any other string has a port if it contains exactly one colon. (memberlist: `util.go`, hasPort and ensurePort.)
+/// Splits `host[:port]`. A string that starts with a bracket has a port if a colon follows the last
+/// closing bracket. Any other string has a port if it contains exactly one colon. (memberlist:
+/// `util.go`, hasPort and ensurePort.)
 fn split_port(text: &str) -> Result<(String, Option<u16>), Error> {
     let colon = match text.strip_prefix('[') {
         Some(_) => text
@@ -147,7 +149,8 @@ pub(crate) struct JoinTarget {
 impl JoinTarget {
     /// Pairs each join failure with the string that the user supplied.
     pub(crate) fn blame(targets: &[Self], failures: &[JoinFailure]) -> Vec<(String, String)> {
-        // Two strings may resolve to the same address, so each failure consumes the next unused match.
+        // Two strings may resolve to the same address, so each failure consumes the next unused
+        // match.
         let mut left: Vec<&Self> = targets.iter().collect();
         let mut blamed = Vec::with_capacity(failures.len());
         for failure in failures {
@@ -162,8 +165,8 @@ impl JoinTarget {
     }
 }
 
-/// Resolves join addresses, in order. Returns the targets, and the unresolved strings with their errors. Once there is
-/// an address to join, the remaining lookups get a shorter timeout.
+/// Resolves join addresses, in order. Returns the targets, and the unresolved strings with their
+/// errors. Once there is an address to join, the remaining lookups get a shorter timeout.
 pub(crate) async fn resolve_join(
     resolver: &Resolver,
     given: &[String],
@@ -191,7 +194,8 @@ pub(crate) async fn resolve_join(
         }
         let late = || {
             Err(format!(
-                "still unresolved {TIME_FOR_OTHERS:?} after other addresses were found; the next attempt may succeed"
+                "still unresolved {TIME_FOR_OTHERS:?} after other addresses were found; the next \
+                 attempt may succeed"
             ))
         };
         let mut found: Vec<_> = some.iter().map(|_| late()).collect();
@@ -230,8 +234,8 @@ pub(crate) async fn resolve_join(
     (targets, failed)
 }
 
-/// Parses `[name/]host[:port]`. The name is for transports that route by name, which TCP and UDP do not. (memberlist:
-/// `memberlist.go`, resolveAddr.)
+/// Parses `[name/]host[:port]`. The name is for transports that route by name, which TCP and UDP do
+/// not. (memberlist: `memberlist.go`, resolveAddr.)
 fn split_join(text: &str, default_port: u16) -> Result<Place, Error> {
     let text = text.trim();
     if text.contains("://") {

@@ -1,6 +1,7 @@
 //! Notices when the machine loses an address that the node uses, and selects its replacement.
 //!
-//! The node keeps an address for as long as the machine has it, so a VPN or a new default route moves nothing.
+//! The node keeps an address for as long as the machine has it, so a VPN or a new default route
+//! moves nothing.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -67,7 +68,8 @@ pub(crate) struct AddressWatch {
 }
 
 impl AddressWatch {
-    /// Takes the bound and the advertised address, each with how it was chosen. The second choice is `None` by default.
+    /// Takes the bound and the advertised address, each with how it was chosen. The second choice
+    /// is `None` by default.
     pub(crate) fn new(
         (local, bind_choice): (SocketAddr, Choice),
         (advertised, advertise_choice): (SocketAddr, Option<Choice>),
@@ -122,8 +124,8 @@ impl AddressWatch {
         tokio::time::sleep_until(self.next_check).await;
     }
 
-    /// Replaces the addresses that are gone, and reopens the sockets if they were bound to one. Returns the address to
-    /// advertise, if it has changed.
+    /// Replaces the addresses that are gone, and reopens the sockets if they were bound to one.
+    /// Returns the address to advertise, if it has changed.
     pub(crate) fn check(&mut self, sockets: &mut Sockets) -> Option<SocketAddr> {
         self.next_check = Instant::now() + CHECK_INTERVAL;
         // A failure to list the interfaces says nothing about the addresses.
@@ -173,8 +175,8 @@ impl AddressWatch {
                 } else {
                     "it will announce a new address as soon as there is one"
                 };
-                tracing::error!(target: "thane::serf", kind = "address_lost", "the address {ip} is gone from this machine, so \
-                     other members cannot reach this node; {remedy}");
+                tracing::error!(target: "thane::serf", kind = "address_lost", "the address {ip} is gone from this machine, so other members cannot reach \
+                     this node; {remedy}");
             }
             (Some(ip), None) if device_with(interfaces, ip).is_some() => {
                 tracing::info!(target: "thane::serf", kind = "address_back", "this machine has the address {ip} again");
@@ -207,7 +209,8 @@ impl Watched {
                 advertise::ipv6_only_ip(&candidates, routed)
             }
             Choice::Private => {
-                // Between two leases, the only private address may be that of a bridge such as docker0.
+                // Between two leases, the only private address may be that of a bridge such as
+                // docker0.
                 let routed = default_route.and_then(|ip| device_with(interfaces, ip.into()));
                 candidates.retain(|it| device(it) == self.device || Some(device(it)) == routed);
                 advertise::private_ip(&candidates, default_route).map(IpAddr::V4)
@@ -223,8 +226,8 @@ fn device_with(interfaces: &[Interface], ip: IpAddr) -> Option<&str> {
         .map(device)
 }
 
-/// Moves the sockets to another address, with the same port. Returns false if that fails, as it does while an IPv6 address
-/// is still tentative.
+/// Moves the sockets to another address, with the same port. Returns false if that fails, as it
+/// does while an IPv6 address is still tentative.
 fn rebind(sockets: &mut Sockets, ip: IpAddr) -> bool {
     let opened = sockets::listen(SocketAddr::new(ip, sockets.addr.port()));
     let opened = opened

@@ -1,7 +1,8 @@
 //! Conversions from strings and [`std::net`] types to addresses.
 //!
-//! Each trait has a type parameter that callers never name. It separates implementations that would otherwise overlap:
-//! as far as the compiler knows, `SocketAddr` could implement the string conversions one day.
+//! Each trait has a type parameter that callers never name. It separates implementations that would
+//! otherwise overlap: as far as the compiler knows, `SocketAddr` could implement the string
+//! conversions one day.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -18,8 +19,8 @@ pub enum Numeric {}
 #[derive(Debug)]
 pub struct List<Kind>(PhantomData<Kind>);
 
-/// An address of this machine: a string such as `"127.0.0.1:7946"` or `"eth0"`, a [`SocketAddr`], or an [`IpAddr`] to
-/// use the default port.
+/// An address of this machine: a string such as `"127.0.0.1:7946"` or `"eth0"`, a [`SocketAddr`],
+/// or an [`IpAddr`] to use the default port.
 ///
 /// ```
 /// use std::net::{Ipv4Addr, SocketAddr};
@@ -46,8 +47,8 @@ impl<T: Into<String>> OwnAddress<Text> for T {
     }
 }
 
-/// The address of another member: a string such as `"seed.example:7946"`, a [`SocketAddr`], an [`IpAddr`] to use the
-/// default port, or a host and port pair.
+/// The address of another member: a string such as `"seed.example:7946"`, a [`SocketAddr`], an
+/// [`IpAddr`] to use the default port, or a host and port pair.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an address",
     note = "pass a string such as \"10.0.0.7:7946\", a SocketAddr, an IpAddr or a (host, port) pair"
@@ -77,7 +78,8 @@ impl<T: AsRef<str>> PeerAddress<Text> for T {
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an address or a list of addresses",
-    note = "pass a string such as \"10.0.0.7:7946\", a SocketAddr, or several of them in an array, a vector or an iterator"
+    note = "pass a string such as \"10.0.0.7:7946\", a SocketAddr, or several of them in an array, \
+            a vector or an iterator"
 )]
 pub trait PeerAddresses<Kind> {
     /// Converts all addresses to strings.
@@ -95,8 +97,8 @@ where
     }
 }
 
-/// Implements the trait for single strings. Each type is listed explicitly, because a type from another crate may be
-/// both a string and an iterable, in which case it is treated as a list.
+/// Implements the trait for single strings. Each type is listed explicitly, because a type from
+/// another crate may be both a string and an iterable, in which case it is treated as a list.
 macro_rules! texts {
     ($($type:ty),*) => {$(
         impl PeerAddresses<Text> for $type {
@@ -164,7 +166,8 @@ numeric! {
     (Ipv6Addr, u16) => |pair| SocketAddr::from(pair).to_string();
 }
 
-/// Formats an address without a port. IPv6 addresses are bracketed, so that their colons are not mistaken for a port.
+/// Formats an address without a port. IPv6 addresses are bracketed, so that their colons are not
+/// mistaken for a port.
 fn host(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => ip.to_string(),

@@ -7,9 +7,9 @@ use if_addrs::Interface;
 use crate::Error;
 use crate::error::StartError;
 
-/// Returns the default advertise IP, which is the bound IP. For a wildcard, picks a private address of this machine,
-/// preferably on the interface with the default route, or the address of a machine that has only IPv6.
-/// (memberlist: `net_transport.go`, `FinalAdvertiseAddr`.)
+/// Returns the default advertise IP, which is the bound IP. For a wildcard, picks a private address
+/// of this machine, preferably on the interface with the default route, or the address of a machine
+/// that has only IPv6. (memberlist: `net_transport.go`, `FinalAdvertiseAddr`.)
 pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
     if !listening.is_unspecified() {
         return Ok(listening);
@@ -28,8 +28,8 @@ pub(crate) fn ip_for(listening: IpAddr) -> Result<IpAddr, StartError> {
         })
 }
 
-/// Returns the wildcard address to listen on. `0.0.0.0` would not receive what is sent to an advertised IPv6 address, while
-/// `::` receives both families.
+/// Returns the wildcard address to listen on. `0.0.0.0` would not receive what is sent to an
+/// advertised IPv6 address, while `::` receives both families.
 pub(crate) fn wildcard_for(advertised: IpAddr) -> IpAddr {
     let has_ipv6 =
         || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip().is_ipv6()));
@@ -40,11 +40,13 @@ pub(crate) fn wildcard_for(advertised: IpAddr) -> IpAddr {
     }
 }
 
-/// Selects an address of this machine: `10.0.0.0/8` selects the first address in that network, and `eth1` the first
-/// usable address on that interface. Returns `None` if `text` is neither a network nor an interface name.
+/// Selects an address of this machine: `10.0.0.0/8` selects the first address in that network, and
+/// `eth1` the first usable address on that interface. Returns `None` if `text` is neither a network
+/// nor an interface name.
 ///
 /// # Errors
-/// If the network is malformed, or the machine has no matching address. The error lists the available addresses.
+/// If the network is malformed, or the machine has no matching address. The error lists the
+/// available addresses.
 pub fn machine_ip(text: &str) -> Result<Option<IpAddr>, String> {
     if text.is_empty() || text.parse::<IpAddr>().is_ok() {
         return Ok(None);
@@ -109,7 +111,8 @@ pub(crate) fn choose_of_machine(
         .map(|addr| Some(addr.ip()))
 }
 
-/// The device name of an interface. The system may report an address label instead, such as `eth0:1`.
+/// The device name of an interface. The system may report an address label instead, such as
+/// `eth0:1`.
 pub(crate) fn device(interface: &Interface) -> &str {
     interface.name.split(':').next().unwrap_or_default()
 }
@@ -147,8 +150,8 @@ pub(crate) fn private_ip(
                 _ => None,
             })
     };
-    // Prefer the default route's source address. That may be public, so fall back to another address on the same
-    // interface.
+    // Prefer the default route's source address. That may be public, so fall back to another
+    // address on the same interface.
     let interface = default_route
         .and_then(|route| {
             interfaces
@@ -164,7 +167,8 @@ pub(crate) fn private_ip(
         .map(|(_, ip)| ip)
 }
 
-/// Whether this interface is a bridge for local containers or virtual machines. It has the same address on every host.
+/// Whether this interface is a bridge for local containers or virtual machines. It has the same
+/// address on every host.
 fn is_bridge(interface: &Interface) -> bool {
     const PREFIXES: [&str; 9] = [
         "docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "incusbr", "vboxnet",
@@ -174,7 +178,8 @@ fn is_bridge(interface: &Interface) -> bool {
         .any(|prefix| interface.name.starts_with(prefix))
 }
 
-/// Returns the name of the bridge that has this address, unless the machine's default route uses it.
+/// Returns the name of the bridge that has this address, unless the machine's default route uses
+/// it.
 pub(crate) fn bridge_with(ip: IpAddr) -> Option<String> {
     let interfaces = if_addrs::get_if_addrs().ok()?;
     let bridge = interfaces
@@ -183,8 +188,8 @@ pub(crate) fn bridge_with(ip: IpAddr) -> Option<String> {
     (default_route_ip().map(IpAddr::V4) != Some(ip)).then_some(bridge.name)
 }
 
-/// Returns the address to advertise in place of a bridge's, given the source address for each seed on another machine.
-/// Returns an error if the seeds are reached only from a public address.
+/// Returns the address to advertise in place of a bridge's, given the source address for each seed
+/// on another machine. Returns an error if the seeds are reached only from a public address.
 pub(crate) fn instead_of_bridge(
     bridge: &str,
     ip: IpAddr,
@@ -196,16 +201,19 @@ pub(crate) fn instead_of_bridge(
     match (private, sources.first()) {
         (Some(source), _) => Ok(*source),
         (None, Some(source)) => Err(format!(
-            "the only private address, {ip}, is on the local bridge {bridge}, and the seeds are reached from {source}"
+            "the only private address, {ip}, is on the local bridge {bridge}, and the seeds are \
+             reached from {source}"
         )),
         (None, None) => {
-            tracing::warn!(target: "thane::serf", kind = "bridge_advertised", "advertising {ip}, which is on the local bridge {bridge}; other machines cannot reach it, so set the address to advertise (-advertise)");
+            tracing::warn!(target: "thane::serf", kind = "bridge_advertised", "advertising {ip}, which is on the local bridge {bridge}; other machines cannot \
+                 reach it, so set the address to advertise (-advertise)");
             Ok(ip)
         }
     }
 }
 
-/// The source address of the route to a destination. Nothing is sent: connecting a UDP socket only consults the routing table.
+/// The source address of the route to a destination. Nothing is sent: connecting a UDP socket only
+/// consults the routing table.
 pub(crate) fn source_for(destination: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if destination.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
@@ -217,7 +225,8 @@ pub(crate) fn source_for(destination: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// Selects the address of a machine that can be reached only over IPv6. It may be global, as it is for most pods.
+/// Selects the address of a machine that can be reached only over IPv6. It may be global, as it is
+/// for most pods.
 pub(crate) fn ipv6_only_ip(
     interfaces: &[Interface],
     default_route: Option<IpAddr>,
@@ -243,7 +252,8 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-/// Whether `ip` is forwardable but not global according to RFC 6890: private use, shared (carrier NAT) or benchmarking.
+/// Whether `ip` is forwardable but not global according to RFC 6890: private use, shared (carrier
+/// NAT) or benchmarking.
 fn is_private(ip: Ipv4Addr) -> bool {
     let [a, b, ..] = ip.octets();
     ip.is_private() || (a == 100 && (64..128).contains(&b)) || (a == 198 && (b & !1) == 18)
@@ -268,8 +278,8 @@ pub(crate) fn is_public(ip: IpAddr) -> bool {
     }
 }
 
-/// The source address of the default route. The destination is a documentation address (RFC 5737), which matches only a
-/// default route.
+/// The source address of the default route. The destination is a documentation address (RFC 5737),
+/// which matches only a default route.
 pub(crate) fn default_route_ip() -> Option<Ipv4Addr> {
     match source_for((Ipv4Addr::new(192, 0, 2, 1), 9).into())? {
         IpAddr::V4(ip) => Some(ip),
@@ -282,8 +292,9 @@ pub(crate) fn default_ipv6_route_ip() -> Option<IpAddr> {
     source_for((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into())
 }
 
-/// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's first usable address.
-/// Otherwise it is `bind`, which must belong to the interface. (Serf: `agent/command.go`, setupAgent.)
+/// Returns the address to bind to on the named interface. For `0.0.0.0` this is the interface's
+/// first usable address. Otherwise it is `bind`, which must belong to the interface. (Serf:
+/// `agent/command.go`, setupAgent.)
 pub(crate) fn on_interface(name: &str, bind: SocketAddr) -> Result<SocketAddr, StartError> {
     let failed = |problem| StartError::Interface {
         interface: name.to_owned(),
@@ -310,7 +321,8 @@ fn choose_on_interface(
         names.dedup();
         let names = names.join(", ");
         return Err(Error::invalid(format!(
-            "Invalid network interface: no interface '{name}' with an address; available interfaces: {names}"
+            "Invalid network interface: no interface '{name}' with an address; available \
+             interfaces: {names}"
         )));
     }
     if bind.ip() != IpAddr::V4(Ipv4Addr::UNSPECIFIED) {
@@ -329,12 +341,14 @@ fn choose_on_interface(
         };
     }
     let usable = own.iter().find(|ip| !is_link_local(**ip));
-    usable.map(|ip| SocketAddr::new(*ip, bind.port())).ok_or_else(|| {
-        Error::not_found(format!(
-            "Failed to find usable address for interface '{name}': it has only link-local addresses; choose \
-             one with Builder::bind"
-        ))
-    })
+    usable
+        .map(|ip| SocketAddr::new(*ip, bind.port()))
+        .ok_or_else(|| {
+            Error::not_found(format!(
+                "Failed to find usable address for interface '{name}': it has only link-local \
+             addresses; choose one with Builder::bind"
+            ))
+        })
 }
 
 #[cfg(test)]
@@ -545,7 +559,8 @@ pub(crate) mod tests {
         for (text, part) in [
             (
                 "192.168.8.0/24",
-                "this machine has no address in 192.168.8.0/24; its addresses are 127.0.0.1, fe80::1",
+                "this machine has no address in 192.168.8.0/24; its addresses are 127.0.0.1, \
+                 fe80::1",
             ),
             (
                 "10.0.0.0/33",

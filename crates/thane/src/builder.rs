@@ -46,7 +46,8 @@ pub enum Profile {
     Local,
 }
 
-/// Settings for a node. Every setting has a default, so `Node::builder().start()` works on most machines.
+/// Settings for a node. Every setting has a default, so `Node::builder().start()` works on most
+/// machines.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -119,47 +120,50 @@ impl Node {
 }
 
 impl Builder {
-    /// Sets the node's name, which identifies it in the cluster. The name must be unique, and stable across restarts.
-    /// Default: the host name.
+    /// Sets the node's name, which identifies it in the cluster. The name must be unique, and
+    /// stable across restarts. Default: the host name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Sets the address to listen on: `host`, `host:port`, `[v6]`, `[v6]:port` or a [`SocketAddr`]. Port 0 picks a port
-    /// that is free for both UDP and TCP. The host may also be a network or an interface, as in [`Builder::advertise`].
-    /// Default: `0.0.0.0:7946`, which includes IPv6 if the node advertises an IPv6 address.
+    /// Sets the address to listen on: `host`, `host:port`, `[v6]`, `[v6]:port` or a [`SocketAddr`].
+    /// Port 0 picks a port that is free for both UDP and TCP. The host may also be a network or an
+    /// interface, as in [`Builder::advertise`]. Default: `0.0.0.0:7946`, which includes IPv6 if the
+    /// node advertises an IPv6 address.
     pub fn bind<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.bind = Some(addr.into_text());
         self
     }
 
-    /// Sets the address that the node advertises, in the same forms as `bind`. The port defaults to the bound port.
-    /// `10.0.0.0/8` selects the machine's address in that network, and `eth1` the address of that interface. Default:
-    /// the bound address, or a private address of the machine if the node is bound to `0.0.0.0`.
+    /// Sets the address that the node advertises, in the same forms as `bind`. The port defaults to
+    /// the bound port. `10.0.0.0/8` selects the machine's address in that network, and `eth1` the
+    /// address of that interface. Default: the bound address, or a private address of the machine
+    /// if the node is bound to `0.0.0.0`.
     ///
-    /// If the machine loses an address that the node selected itself, the node selects again and announces the result. It
-    /// reports the loss of any other address with [`Node::lost_address`].
+    /// If the machine loses an address that the node selected itself, the node selects again and
+    /// announces the result. It reports the loss of any other address with [`Node::lost_address`].
     pub fn advertise<Kind>(mut self, addr: impl OwnAddress<Kind>) -> Self {
         self.advertise = Some(addr.into_text());
         self
     }
 
-    /// Adds a named network to this node. Members on a network of the same name use this address to reach the node. All
-    /// other members, including Serf agents, use the advertised address. `addr` takes the same forms as
-    /// [`Builder::advertise`]; `None` means the advertised address, for a node that has only one. If two members share
-    /// several networks, the first in this node's list is used. A node can have up to [`crate::NETWORKS_MAX`] networks,
-    /// which it publishes in a tag ([`crate::NETWORKS_TAG`]).
+    /// Adds a named network to this node. Members on a network of the same name use this address to
+    /// reach the node. All other members, including Serf agents, use the advertised address. `addr`
+    /// takes the same forms as [`Builder::advertise`]; `None` means the advertised address, for a
+    /// node that has only one. If two members share several networks, the first in this node's list
+    /// is used. A node can have up to [`crate::NETWORKS_MAX`] networks, which it publishes in a tag
+    /// ([`crate::NETWORKS_TAG`]).
     ///
-    /// To be reachable on all its networks, the node must listen on `0.0.0.0`, or their addresses must be mapped to the
-    /// bound address.
+    /// To be reachable on all its networks, the node must listen on `0.0.0.0`, or their addresses
+    /// must be mapped to the bound address.
     pub fn network(mut self, name: impl Into<String>, addr: Option<String>) -> Self {
         self.networks.push((name.into(), addr));
         self
     }
 
-    /// Listens on this network interface. If `bind` is `0.0.0.0`, the interface's first address is used. Otherwise
-    /// `bind` must be one of its addresses.
+    /// Listens on this network interface. If `bind` is `0.0.0.0`, the interface's first address is
+    /// used. Otherwise `bind` must be one of its addresses.
     pub fn interface(mut self, name: impl Into<String>) -> Self {
         self.interface = Some(name.into());
         self
@@ -177,7 +181,8 @@ impl Builder {
         self
     }
 
-    /// Sets the timing preset. All members of a cluster should use the same preset. Default: [`Profile::Lan`].
+    /// Sets the timing preset. All members of a cluster should use the same preset. Default:
+    /// [`Profile::Lan`].
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
         self
@@ -189,35 +194,36 @@ impl Builder {
         self
     }
 
-    /// Encrypts with the keyring's primary key and accepts all its keys. An empty keyring, the default, disables
-    /// encryption.
+    /// Encrypts with the keyring's primary key and accepts all its keys. An empty keyring, the
+    /// default, disables encryption.
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.keyring = keyring;
         self
     }
 
-    /// Loads the keyring from this file. As in Serf, the file is a JSON array of base64 keys with the primary key
-    /// first. It must exist and contain at least one key. The node rewrites it whenever a member changes the cluster's
-    /// keys ([`Node::install_key`]). Cannot be combined with [`Builder::key`] or [`Builder::keyring`].
+    /// Loads the keyring from this file. As in Serf, the file is a JSON array of base64 keys with
+    /// the primary key first. It must exist and contain at least one key. The node rewrites it
+    /// whenever a member changes the cluster's keys ([`Node::install_key`]). Cannot be combined
+    /// with [`Builder::key`] or [`Builder::keyring`].
     pub fn keyring_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.keyring_file = Some(path.into());
         self
     }
 
-    /// Persists the live members and the Lamport clocks to this snapshot file, in Serf's format. After a restart, the
-    /// node contacts these members until one responds, does not redeliver events or queries, and immediately refutes
-    /// claims that it is dead. After a [`Node::leave`], it restarts alone. The file is created if it does not exist.
-    /// Default: none.
+    /// Persists the live members and the Lamport clocks to this snapshot file, in Serf's format.
+    /// After a restart, the node contacts these members until one responds, does not redeliver
+    /// events or queries, and immediately refutes claims that it is dead. After a [`Node::leave`],
+    /// it restarts alone. The file is created if it does not exist. Default: none.
     ///
-    /// A file that is not a snapshot, or that another node is using, is rejected and left unchanged. Write failures
-    /// while the node is running are logged and retried.
+    /// A file that is not a snapshot, or that another node is using, is rejected and left
+    /// unchanged. Write failures while the node is running are logged and retried.
     pub fn snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.snapshot_path = Some(path.into());
         self
     }
 
-    /// Sets the snapshot file to use if there is no [`Builder::snapshot_path`]. If this file is unusable, the node logs an
-    /// error and starts without a snapshot. Default: none.
+    /// Sets the snapshot file to use if there is no [`Builder::snapshot_path`]. If this file is
+    /// unusable, the node logs an error and starts without a snapshot. Default: none.
     pub fn fallback_snapshot_path(mut self, path: impl Into<PathBuf>) -> Self {
         self.fallback_snapshot_path = Some(path.into());
         self
@@ -229,29 +235,32 @@ impl Builder {
         self
     }
 
-    /// Records all of the node's inputs, with timestamps, to this file. A replay reproduces the node's decisions and
-    /// explains them ([`crate::recording`], `thane sim replay`). The file is readable only by its owner. Keep it that
-    /// way: it contains the keys, the seed for all nonces, and every message. An existing recording is renamed with the
-    /// suffix `.1`. Default: none.
+    /// Records all of the node's inputs, with timestamps, to this file. A replay reproduces the
+    /// node's decisions and explains them ([`crate::recording`], `thane sim replay`). The file is
+    /// readable only by its owner. Keep it that way: it contains the keys, the seed for all nonces,
+    /// and every message. An existing recording is renamed with the suffix `.1`. Default: none.
     ///
-    /// The node never blocks on the disk. If the disk is too slow or fails, or the file reaches its size limit, the
-    /// node logs a message, stops recording and keeps running. A node with a [`Builder::delegate`] cannot be recorded.
+    /// The node never blocks on the disk. If the disk is too slow or fails, or the file reaches its
+    /// size limit, the node logs a message, stops recording and keeps running. A node with a
+    /// [`Builder::delegate`] cannot be recorded.
     pub fn record(mut self, path: impl Into<PathBuf>) -> Self {
         self.record = Some(path.into());
         self
     }
 
-    /// Maximum size of a recording, in bytes. Default: 256 MiB, which lasts for days in a quiet cluster of 100 members.
+    /// Maximum size of a recording, in bytes. Default: 256 MiB, which lasts for days in a quiet
+    /// cluster of 100 members.
     pub fn record_limit(mut self, bytes: u64) -> Self {
         self.record_limit = Some(bytes);
         self
     }
 
-    /// Sets the seed addresses for discovery, in the same forms as [`Node::join`]. The node tries them at startup until
-    /// a member responds, and again whenever it knows no other live member. It retries indefinitely, with a backoff of
-    /// 1 s to 2 min. Every attempt re-resolves the names, so an isolated node can find a cluster that has moved. In a
-    /// cluster, the members take turns to try the seeds that are not members, so groups with the same seeds merge.
-    /// Default: none.
+    /// Sets the seed addresses for discovery, in the same forms as [`Node::join`]. The node tries
+    /// them at startup until a member responds, and again whenever it knows no other live member.
+    /// It retries indefinitely, with a backoff of 1 s to 2 min. Every attempt re-resolves the
+    /// names, so an isolated node can find a cluster that has moved. In a cluster, the members take
+    /// turns to try the seeds that are not members, so groups with the same seeds merge. Default:
+    /// none.
     pub fn seeds<I, Kind>(mut self, names: I) -> Self
     where
         I: PeerAddresses<Kind>,
@@ -260,29 +269,33 @@ impl Builder {
         self
     }
 
-    /// Announces that the application is about to call [`Node::join`] instead of using [`Builder::seeds`]. Topics, the store
-    /// and the catalog then report [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than
-    /// claiming to be current and empty. If the join fails or has not ended within `timeout`, they
-    /// are stale until the node reaches another member.
+    /// Announces that the application is about to call [`Node::join`] instead of using
+    /// [`Builder::seeds`]. Topics, the store and the catalog then report
+    /// [`Freshness::Loading`](crate::Freshness::Loading) from the start, rather than claiming to be
+    /// current and empty. If the join fails or has not ended within `timeout`, they are stale until
+    /// the node reaches another member.
     pub fn expect_join(mut self, timeout: Duration) -> Self {
         self.layers.join_timeout = Some(timeout);
         self
     }
 
-    /// Names the addresses that the application is about to join, which helps to choose the address to advertise.
+    /// Names the addresses that the application is about to join, which helps to choose the address
+    /// to advertise.
     #[doc(hidden)]
     pub fn expect_seeds(mut self, names: Vec<String>) -> Self {
         self.expected_seeds = names;
         self
     }
 
-    /// Resolves member addresses with these DNS servers instead of the system's. Takes up to 8 IP addresses, each with
-    /// a port unless it is 53, such as Consul's `127.0.0.1:8600`. The first server is queried first, and the rest are
-    /// fallbacks. Names without a dot (`localhost`) are not sent to these servers. All other names bypass the system's
-    /// hosts file and search domains.
+    /// Resolves member addresses with these DNS servers instead of the system's. Takes up to 8 IP
+    /// addresses, each with a port unless it is 53, such as Consul's `127.0.0.1:8600`. The first
+    /// server is queried first, and the rest are fallbacks. Names without a dot (`localhost`) are
+    /// not sent to these servers. All other names bypass the system's hosts file and search
+    /// domains.
     ///
-    /// Default: none, so host names go to the system resolver and service lookups go to the servers in
-    /// `/etc/resolv.conf`. Without the `dns` feature, [`Builder::start`] rejects a nonempty list.
+    /// Default: none, so host names go to the system resolver and service lookups go to the servers
+    /// in `/etc/resolv.conf`. Without the `dns` feature, [`Builder::start`] rejects a nonempty
+    /// list.
     pub fn dns_servers<I, Kind>(mut self, servers: I) -> Self
     where
         I: PeerAddresses<Kind>,
@@ -310,11 +323,12 @@ impl Builder {
     }
 
     /// Whether topics, the store, services and consistent keys report their failures as
-    /// [`CommandError::Typed`](crate::CommandError::Typed), which has a [kind](crate::ErrorKind). Otherwise they report
-    /// [`CommandError::Layer`](crate::CommandError::Layer), which has only a message.
+    /// [`CommandError::Typed`](crate::CommandError::Typed), which has a [kind](crate::ErrorKind).
+    /// Otherwise they report [`CommandError::Layer`](crate::CommandError::Layer), which has only a
+    /// message.
     ///
-    /// New applications should enable this. Default: no, so that applications that match on `Layer` keep working.
-    /// [`Builder::locks`] and `thane_storage::start_node` enable it.
+    /// New applications should enable this. Default: no, so that applications that match on `Layer`
+    /// keep working. [`Builder::locks`] and `thane_storage::start_node` enable it.
     ///
     /// ```
     /// use thane::{ErrorKind, Node};
@@ -332,104 +346,113 @@ impl Builder {
         self
     }
 
-    /// Enables [topics](crate::topics), which are named streams of messages. Default: disabled, with no overhead.
+    /// Enables [topics](crate::topics), which are named streams of messages. Default: disabled,
+    /// with no overhead.
     pub fn topics(mut self, on: bool) -> Self {
         self.topics = on;
         self
     }
 
-    /// Enables [calls](crate::calls) to and from other members. [`Builder::topics`] and [`Builder::locks`] enable them too.
-    /// Default: disabled, with no overhead.
+    /// Enables [calls](crate::calls) to and from other members. [`Builder::topics`] and
+    /// [`Builder::locks`] enable them too. Default: disabled, with no overhead.
     pub fn calls(mut self, on: bool) -> Self {
         self.calls = on;
         self
     }
 
-    /// Enables [locks, elections and consistent keys](crate::consistent), with [typed errors](Builder::typed_errors). Members
-    /// find the voters through the topics layer, so the node also replicates topics. Default: disabled, with no overhead.
+    /// Enables [locks, elections and consistent keys](crate::consistent), with [typed
+    /// errors](Builder::typed_errors). Members find the voters through the topics layer, so the
+    /// node also replicates topics. Default: disabled, with no overhead.
     pub fn locks(mut self, on: bool) -> Self {
         self.locks = on;
         self.layers.has_typed_errors |= on;
         self
     }
 
-    /// Enables the cluster's [service catalog](crate::services), in which the node also lists its own services.
-    /// Default: disabled, with no overhead.
+    /// Enables the cluster's [service catalog](crate::services), in which the node also lists its
+    /// own services. Default: disabled, with no overhead.
     pub fn services(mut self, on: bool) -> Self {
         self.services = on;
         self
     }
 
-    /// Replicates the policies and tokens that one of these keys has signed: see [`access`](crate::access). Without any
-    /// key, which is the default, the node does not take part. With [`Builder::storage`], the records survive restarts.
+    /// Replicates the policies and tokens that one of these keys has signed: see
+    /// [`access`](crate::access). Without any key, which is the default, the node does not take
+    /// part. With [`Builder::storage`], the records survive restarts.
     pub fn operator_keys(mut self, keys: impl IntoIterator<Item = OperatorPublicKey>) -> Self {
         self.layers.operator_keys = keys.into_iter().collect();
         self
     }
 
-    /// Gives the node an [identity](crate::identity), which it keeps in the file at `path`. The file contains a private key,
-    /// and only its owner can read it. Requires [`Builder::operator_keys`] and the `identity` Cargo feature. Without
-    /// [`Builder::storage`], a restarted node learns of revocations only from other members. Default: [`Mode::Off`].
+    /// Gives the node an [identity](crate::identity), which it keeps in the file at `path`. The
+    /// file contains a private key, and only its owner can read it. Requires
+    /// [`Builder::operator_keys`] and the `identity` Cargo feature. Without [`Builder::storage`], a
+    /// restarted node learns of revocations only from other members. Default: [`Mode::Off`].
     pub fn identity(mut self, mode: Mode, path: impl Into<PathBuf>) -> Self {
         self.layers.identity.mode = mode;
         self.layers.identity.path = path.into();
         self
     }
 
-    /// Sets the token with which the node creates its [identity](Builder::identity), unless the identity file already
-    /// has an identity for this name and token. A replaced identity of the same name is kept with the suffix
-    /// `.previous`.
+    /// Sets the token with which the node creates its [identity](Builder::identity), unless the
+    /// identity file already has an identity for this name and token. A replaced identity of the
+    /// same name is kept with the suffix `.previous`.
     pub fn join_token(mut self, token: JoinToken) -> Self {
         self.layers.identity.token = Some(token);
         self
     }
 
-    /// Enables the [key-value store](crate::kv) that all members share. Default: disabled, with no overhead.
+    /// Enables the [key-value store](crate::kv) that all members share. Default: disabled, with no
+    /// overhead.
     pub fn kv(mut self, on: bool) -> Self {
         self.kv = on;
         self
     }
 
-    /// Assigns the node to a [cell](crate::cells): either a name such as `eu-1`, or `edge/200` to pick one of 200 cells
-    /// based on the node's name. Its [seeds](Self::seeds) may then be in any cell of the fleet. Default: none.
+    /// Assigns the node to a [cell](crate::cells): either a name such as `eu-1`, or `edge/200` to
+    /// pick one of 200 cells based on the node's name. Its [seeds](Self::seeds) may then be in any
+    /// cell of the fleet. Default: none.
     pub fn cell(mut self, spec: impl Into<String>) -> Self {
         self.cell = Some(spec.into());
         self
     }
 
-    /// Sets the fleet of the node's cell. Cells in different fleets never communicate. Default: the unnamed fleet.
+    /// Sets the fleet of the node's cell. Cells in different fleets never communicate. Default: the
+    /// unnamed fleet.
     pub fn fleet(mut self, name: impl Into<String>) -> Self {
         self.fleet = name.into();
         self
     }
 
-    /// Names the voters in the node's cell. The list may be empty. It matters only the first time that the node starts
-    /// in a cell with data from a cluster without cells. If neither this node nor a listed member was a voter of that
-    /// cluster, the node forgets the old voters and the messages that they ordered, so that the new cell can have its
-    /// own voters. Default: the node keeps both.
+    /// Names the voters in the node's cell. The list may be empty. It matters only the first time
+    /// that the node starts in a cell with data from a cluster without cells. If neither this node
+    /// nor a listed member was a voter of that cluster, the node forgets the old voters and the
+    /// messages that they ordered, so that the new cell can have its own voters. Default: the node
+    /// keeps both.
     pub fn cell_voters(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.layers.voters = Some(names.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Makes the node a gateway. If a cell has gateways, only they connect to other cells, and they relay calls for the
-    /// other members.
+    /// Makes the node a gateway. If a cell has gateways, only they connect to other cells, and they
+    /// relay calls for the other members.
     pub fn cell_gateway(mut self, on: bool) -> Self {
         self.cell_gateway = on;
         self
     }
 
-    /// Sets where the node persists its topics and their messages, its key-value store and its signing key across
-    /// restarts. The `thane-storage` crate provides a directory-backed implementation. Default: in memory, so members
-    /// that verify signing keys see each restart as a different member.
+    /// Sets where the node persists its topics and their messages, its key-value store and its
+    /// signing key across restarts. The `thane-storage` crate provides a directory-backed
+    /// implementation. Default: in memory, so members that verify signing keys see each restart as
+    /// a different member.
     pub fn storage(mut self, storage: impl Storage) -> Self {
         self.layers.storage = Some(Box::new(storage));
         self
     }
 
-    /// Sets application hooks that decide which members may join the cluster, handle name conflicts, and control how
-    /// long failed or departed members are remembered. (Serf: `MergeDelegate` and `ReconnectTimeoutOverride`.) Default:
-    /// none.
+    /// Sets application hooks that decide which members may join the cluster, handle name
+    /// conflicts, and control how long failed or departed members are remembered. (Serf:
+    /// `MergeDelegate` and `ReconnectTimeoutOverride`.) Default: none.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -469,21 +492,22 @@ impl Builder {
         self
     }
 
-    /// Adds a layer: an application-defined state machine that gossips messages, compares state with other members, and
-    /// persists records. See [`crate::layer`]. Each layer has a unique number, which must be the same on all members.
-    /// Default: none.
+    /// Adds a layer: an application-defined state machine that gossips messages, compares state
+    /// with other members, and persists records. See [`crate::layer`]. Each layer has a unique
+    /// number, which must be the same on all members. Default: none.
     ///
-    /// The node does not read records back, so the application should rebuild the layer from any records that it
-    /// persisted earlier.
+    /// The node does not read records back, so the application should rebuild the layer from any
+    /// records that it persisted earlier.
     pub fn layer(mut self, layer: impl Layer + 'static) -> Self {
         self.layers.all.push(Box::new(layer));
         self
     }
 
-    /// Sets the callback that persists layer records ([`crate::layer::LayerContext::keep`]). It runs on a dedicated
-    /// thread, so it may block on disk I/O. Each call receives all pending records in order, so that it can write and
-    /// flush them as a batch, and its result applies to the whole batch. On shutdown, the node waits up to 5 s for the
-    /// callback. Default: none, so every record is rejected.
+    /// Sets the callback that persists layer records ([`crate::layer::LayerContext::keep`]). It
+    /// runs on a dedicated thread, so it may block on disk I/O. Each call receives all pending
+    /// records in order, so that it can write and flush them as a batch, and its result applies to
+    /// the whole batch. On shutdown, the node waits up to 5 s for the callback. Default: none, so
+    /// every record is rejected.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -512,9 +536,9 @@ impl Builder {
         self
     }
 
-    /// Runs the node on a dedicated thread with its own tokio runtime, instead of on the caller's runtime. An
-    /// application that is busy or blocks its runtime then cannot delay gossip and be declared failed. The thread and
-    /// runtime exit when the node stops. Default: no.
+    /// Runs the node on a dedicated thread with its own tokio runtime, instead of on the caller's
+    /// runtime. An application that is busy or blocks its runtime then cannot delay gossip and be
+    /// declared failed. The thread and runtime exit when the node stops. Default: no.
     ///
     /// ```
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -531,27 +555,29 @@ impl Builder {
         self
     }
 
-    /// Modifies any other setting. These callbacks run in the order given, after all other settings have been applied.
+    /// Modifies any other setting. These callbacks run in the order given, after all other settings
+    /// have been applied.
     pub fn configure(mut self, change: impl FnOnce(&mut Config) + Send + 'static) -> Self {
         self.configure.push(Box::new(change));
         self
     }
 
-    /// Opens the sockets and starts the node as a single-member cluster. The node runs on the current tokio runtime,
-    /// which must have its time and I/O drivers enabled, and stops with that runtime. (Use [`Builder::own_thread`] for
-    /// a separate runtime.)
+    /// Opens the sockets and starts the node as a single-member cluster. The node runs on the
+    /// current tokio runtime, which must have its time and I/O drivers enabled, and stops with that
+    /// runtime. (Use [`Builder::own_thread`] for a separate runtime.)
     ///
     /// Dropping the future releases all resources.
     ///
     /// # Errors
-    /// If a setting is invalid or an address is in use. The error names the problem and the fix. Returns
-    /// [`StartError::Runtime`] outside a tokio runtime.
+    /// If a setting is invalid or an address is in use. The error names the problem and the fix.
+    /// Returns [`StartError::Runtime`] outside a tokio runtime.
     pub async fn start(self) -> Result<Node, StartError> {
         // The caller does not need the initial subscription.
         self.start_with_events().await.map(|(node, _events)| node)
     }
 
-    /// Like [`Builder::start`], but also returns a subscription to all events, starting with the node's own join.
+    /// Like [`Builder::start`], but also returns a subscription to all events, starting with the
+    /// node's own join.
     ///
     /// # Errors
     /// See [`Builder::start`].
@@ -644,8 +670,9 @@ impl Builder {
             host.random()
                 .map_err(|_unavailable| StartError::NoRandomness)?,
         );
-        // Restoring persisted state may take a while. A node without files skips the blocking thread, because that
-        // thread's stack and allocator arena would stay resident after it has exited.
+        // Restoring persisted state may take a while. A node without files skips the blocking
+        // thread, because that thread's stack and allocator arena would stay resident after it has
+        // exited.
         let uses_disk =
             layers.storage.is_some() || recording.is_some() || layers.identity.mode != Mode::Off;
         let restore = {
@@ -684,7 +711,7 @@ impl Builder {
             Some(spec) => {
                 let mut cell = Cell::assign(spec, member)
                     .map_err(|error| wrong(format!("{spec:?}"), error.rule))?;
-                cell.fleet = self.fleet.clone();
+                cell.fleet.clone_from(&self.fleet);
                 cell.is_gateway = self.cell_gateway;
                 Ok(Some(cell))
             }
@@ -731,8 +758,8 @@ impl Builder {
             .await
         {
             Err(error) if !is_required => {
-                tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does \
-                     not remember its cluster across restarts");
+                tracing::error!(target: "thane::serf", kind = "snapshot_error", "{error}; until that is fixed, this node does not remember its cluster across \
+                     restarts");
                 Ok(None)
             }
             opened => opened.map(Some),
@@ -750,7 +777,8 @@ impl Builder {
         }
     }
 
-    /// Returns the IP address to advertise, which is `chosen` unless that is on a bridge that does not lead to the seeds.
+    /// Returns the IP address to advertise, which is `chosen` unless that is on a bridge that does
+    /// not lead to the seeds.
     async fn avoid_bridge(
         &self,
         chosen: SocketAddr,
@@ -769,7 +797,8 @@ impl Builder {
         let mut sources: Vec<_> = remote
             .filter_map(|seed| advertise::source_for(seed).filter(|source| *source != seed.ip()))
             .collect();
-        // Seeds that are not known yet, such as those from a command, are most likely on other machines.
+        // Seeds that are not known yet, such as those from a command, are most likely on other
+        // machines.
         if seeds.is_empty() && (!names.is_empty() || self.layers.join_timeout.is_some()) {
             sources.extend(advertise::default_route_ip().map(IpAddr::V4));
         }
@@ -833,7 +862,8 @@ impl Builder {
 /// Checks that the current runtime can run a node.
 fn check_runtime() -> Result<(), StartError> {
     if Handle::try_current().is_err() {
-        let problem = "no tokio runtime is running; await this under #[tokio::main], or inside a runtime's block_on";
+        let problem = "no tokio runtime is running; await this under #[tokio::main], or inside a \
+                       runtime's block_on";
         return Err(StartError::Runtime {
             problem: problem.to_owned(),
         });
@@ -841,13 +871,15 @@ fn check_runtime() -> Result<(), StartError> {
     with_drivers(|| drop(tokio::time::sleep(Duration::ZERO)))
 }
 
-/// Runs a closure that needs the runtime's drivers. tokio reports a missing driver only by panicking, which also prints
-/// to standard error.
+/// Runs a closure that needs the runtime's drivers. tokio reports a missing driver only by
+/// panicking, which also prints to standard error.
 fn with_drivers<T>(act: impl FnOnce() -> T) -> Result<T, StartError> {
     std::panic::catch_unwind(AssertUnwindSafe(act)).map_err(|_panic| {
-        let problem = "this tokio runtime has I/O or timers disabled, so it cannot run a node; call enable_all() \
-             on the runtime's builder";
-        StartError::Runtime { problem: problem.to_owned() }
+        let problem = "this tokio runtime has I/O or timers disabled, so it cannot run a node; \
+                       call enable_all() on the runtime's builder";
+        StartError::Runtime {
+            problem: problem.to_owned(),
+        }
     })
 }
 

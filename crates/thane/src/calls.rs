@@ -1,4 +1,5 @@
-//! Calls: requests and responses between applications on different members, using the node's port and encryption.
+//! Calls: requests and responses between applications on different members, using the node's port
+//! and encryption.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -23,8 +24,9 @@
 //! # }
 //! ```
 //!
-//! Both members must enable [`Builder::calls`](crate::Builder::calls). [`Node::call`] and [`Node::answer_calls`] are the
-//! lower-level interface: services have numbers, and receive their requests in order.
+//! Both members must enable [`Builder::calls`](crate::Builder::calls). [`Node::call`] and
+//! [`Node::answer_calls`] are the lower-level interface: services have numbers, and receive their
+//! requests in order.
 
 mod named;
 
@@ -55,10 +57,12 @@ pub const QUEUE_MAX: usize = 256;
 /// The call service for catalog changes that one agent forwards to another.
 #[doc(hidden)]
 pub const CATALOG_SERVICE: u8 = 9;
-/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses the same number.
+/// The number that earlier releases use instead of [`CATALOG_SERVICE`]. The last Raft group uses
+/// the same number.
 #[doc(hidden)]
 pub const FORMER_CATALOG_SERVICE: u8 = 8;
-/// The first of the services that only voters provide, one for each Raft group: to members, and to the other voters.
+/// The first of the services that only voters provide, one for each Raft group: to members, and to
+/// the other voters.
 pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
 
@@ -71,7 +75,8 @@ const DISABLED: &str = "calls are disabled on this node; enable them with Builde
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The request was not sent: no reachable member with this name accepts calls, or too many calls are pending.
+    /// The request was not sent: no reachable member with this name accepts calls, or too many
+    /// calls are pending.
     #[error("{0}")]
     NotSent(String),
     /// The other member is not accepting more calls right now.
@@ -91,16 +96,19 @@ pub enum CallError {
         /// The name of the call.
         name: String,
     },
-    /// The handler returned this error. If the handler panicked, the kind is [`InDoubt`](crate::ErrorKind::InDoubt).
+    /// The handler returned this error. If the handler panicked, the kind is
+    /// [`InDoubt`](crate::ErrorKind::InDoubt).
     #[error(transparent)]
     Failed(crate::Error),
-    /// A named call was not sent, and a retry would not help: the request is too large, calls are disabled, or the node has stopped.
+    /// A named call was not sent, and a retry would not help: the request is too large, calls are
+    /// disabled, or the node has stopped.
     #[error(transparent)]
     Rejected(crate::Error),
 }
 
 impl CallError {
-    /// Whether it is certain that the other member's service did not receive the request and never will.
+    /// Whether it is certain that the other member's service did not receive the request and never
+    /// will.
     pub fn is_certain(&self) -> bool {
         !matches!(self, Self::NoAnswer(_) | Self::Failed(_))
     }
@@ -122,9 +130,9 @@ impl From<CallError> for crate::Error {
 /// A request from another member.
 #[derive(Debug)]
 pub struct Call {
-    /// The name that the caller claims. For Thane's own services (numbers up to 31), the name is authenticated, unless
-    /// the caller's release does not support authentication. If this node requires [identities](crate::identity), the
-    /// name is always authenticated.
+    /// The name that the caller claims. For Thane's own services (numbers up to 31), the name is
+    /// authenticated, unless the caller's release does not support authentication. If this node
+    /// requires [identities](crate::identity), the name is always authenticated.
     pub by: String,
     /// The request body.
     pub body: Bytes,
@@ -150,7 +158,8 @@ impl fmt::Debug for Back {
 }
 
 impl Call {
-    /// The caller's role, if this node requires [identities](crate::identity). Otherwise roles are not enforced.
+    /// The caller's role, if this node requires [identities](crate::identity). Otherwise roles are
+    /// not enforced.
     pub fn role(&self) -> Option<Role> {
         self.role
     }
@@ -201,8 +210,8 @@ pub struct IncomingCalls(mpsc::Receiver<Call>);
 pub type Questions = IncomingCalls;
 
 impl IncomingCalls {
-    /// Waits for the next request. Returns `None` once the node has stopped or another handler has taken over the
-    /// service. Cancel-safe.
+    /// Waits for the next request. Returns `None` once the node has stopped or another handler has
+    /// taken over the service. Cancel-safe.
     pub async fn next(&mut self) -> Option<Call> {
         self.0.recv().await
     }
@@ -314,8 +323,9 @@ impl LayerHandle for PendingCalls {
     }
 }
 
-/// Returns the service that a call is meant for. A catalog change is an action byte followed by a JSON object. No Raft request
-/// starts that way: a Raft request with the same first byte continues with a msgpack string or array.
+/// Returns the service that a call is meant for. A catalog change is an action byte followed by a
+/// JSON object. No Raft request starts that way: a Raft request with the same first byte continues
+/// with a msgpack string or array.
 fn addressee(service: u8, body: &[u8]) -> u8 {
     match (service, body) {
         (FORMER_CATALOG_SERVICE, [1 | 2, b'{' | b' ' | b'\t' | b'\r' | b'\n', ..]) => {
@@ -332,8 +342,8 @@ fn is_voter_service(service: u8) -> bool {
 }
 
 impl Node {
-    /// Calls the service with this number on a member, and waits for the response. Calls to the same service on the
-    /// same member arrive in order.
+    /// Calls the service with this number on a member, and waits for the response. Calls to the
+    /// same service on the same member arrive in order.
     ///
     /// Service numbers 32 and above are for applications.
     ///
@@ -350,8 +360,8 @@ impl Node {
             .await
     }
 
-    /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small ones. Requests sent
-    /// with [`Node::call`] may overtake this one.
+    /// Like [`Node::call`], but uses a second connection, so that large requests do not delay small
+    /// ones. Requests sent with [`Node::call`] may overtake this one.
     ///
     /// # Errors
     /// See [`Node::call`].
@@ -393,7 +403,8 @@ impl Node {
                 body.len()
             )));
         }
-        // Any member can claim to be a voter or a leader, so this is checked here for every request.
+        // Any member can claim to be a voter or a leader, so this is checked here for every
+        // request.
         if self.enforced_role().is_some() && is_voter_service(addressee(service, &body)) {
             Box::pin(self.ensure_may_vote(member))
                 .await

@@ -1,7 +1,7 @@
 //! Cells: a fleet of clusters that know of each other, for 100,000 members and more.
 //!
-//! A member with a [cell](crate::Builder::cell) lists only the members of that cell. It reaches other cells through
-//! [`Node::cells`], and shares keys with them through [`Node::shared`].
+//! A member with a [cell](crate::Builder::cell) lists only the members of that cell. It reaches
+//! other cells through [`Node::cells`], and shares keys with them through [`Node::shared`].
 //!
 //! ```no_run
 //! use thane::{Coalesce, Node};
@@ -99,7 +99,8 @@ pub struct Cells {
     pub(crate) node: Node,
 }
 
-/// One response from each cell that was called, in arrival order. Dropping this cancels the remaining calls.
+/// One response from each cell that was called, in arrival order. Dropping this cancels the
+/// remaining calls.
 #[derive(Debug)]
 #[must_use = "calls are no longer received once this is dropped"]
 pub struct Answers<T>(JoinSet<(String, Result<T, CallError>)>);
@@ -142,8 +143,8 @@ impl Cells {
         self.own().is_some_and(|own| own.name == cell)
     }
 
-    /// Whether a seed or a join has reached a different cell of the fleet. Such a join is rejected, and the node then
-    /// finds its own cell automatically.
+    /// Whether a seed or a join has reached a different cell of the fleet. Such a join is rejected,
+    /// and the node then finds its own cell automatically.
     pub async fn has_met_other_cell(&self) -> bool {
         self.node
             .read(thane_core::Node::has_met_other_cell)
@@ -151,8 +152,8 @@ impl Cells {
             .unwrap_or_default()
     }
 
-    /// Returns the names of all cells, sorted. A new member first waits for the directory, so that it does not return
-    /// only its own cell.
+    /// Returns the names of all cells, sorted. A new member first waits for the directory, so that
+    /// it does not return only its own cell.
     ///
     /// # Errors
     /// If this node has no cell, or still has no directory after eight seconds.
@@ -169,8 +170,9 @@ impl Cells {
         Ok(names)
     }
 
-    /// Returns whether the directory is loading, current or stale. While it is loading, [`Cells::list`] and
-    /// [`Cells::get`] may be missing cells. A node without a cell has nothing to load.
+    /// Returns whether the directory is loading, current or stale. While it is loading,
+    /// [`Cells::list`] and [`Cells::get`] may be missing cells. A node without a cell has nothing
+    /// to load.
     pub fn freshness(&self) -> Freshness {
         self.own().map_or(Freshness::Current, |own| {
             self.directory().freshness(&own.name, self.node.now())
@@ -180,7 +182,8 @@ impl Cells {
     /// Waits until the directory lists the whole fleet.
     ///
     /// # Errors
-    /// [`FleetError::NotFound`] if it is still loading after eight seconds, or the node has stopped.
+    /// [`FleetError::NotFound`] if it is still loading after eight seconds, or the node has
+    /// stopped.
     pub async fn loaded(&self) -> Result<(), FleetError> {
         self.loaded_within(LOADING_MAX).await
     }
@@ -188,7 +191,8 @@ impl Cells {
     /// Like [`Cells::loaded`], but with the given time limit.
     ///
     /// # Errors
-    /// [`FleetError::NotFound`] if the directory is still loading after that time, or the node has stopped.
+    /// [`FleetError::NotFound`] if the directory is still loading after that time, or the node has
+    /// stopped.
     pub async fn loaded_within(&self, limit: Duration) -> Result<(), FleetError> {
         let waited = loading::wait(
             limit,
@@ -212,11 +216,13 @@ impl Cells {
         }
     }
 
-    /// Removes a cell that is permanently gone from the directory of the whole fleet. A cell whose members have all left
-    /// removes itself. If a removed cell still has members, it is listed again as soon as it reaches another cell.
+    /// Removes a cell that is permanently gone from the directory of the whole fleet. A cell whose
+    /// members have all left removes itself. If a removed cell still has members, it is listed
+    /// again as soon as it reaches another cell.
     ///
     /// # Errors
-    /// If the directory is loading, there is no such cell, or the cell is this node's own or still responds.
+    /// If the directory is loading, there is no such cell, or the cell is this node's own or still
+    /// responds.
     pub async fn remove(&self, cell: &str) -> Result<(), crate::Error> {
         if !self.all().await?.iter().any(|name| name == cell) {
             return Err(crate::Error::coded(
@@ -232,13 +238,15 @@ impl Cells {
         };
         if self.is_own(cell) || responds.await {
             return Err(crate::Error::conflict(format!(
-                "cell {cell} is still running; to close it, run 'thane leave' on each of its members"
+                "cell {cell} is still running; to close it, run 'thane leave' on each of its \
+                 members"
             )));
         }
         Ok(self.node.shared().delete(&Directory::key(cell)).await?)
     }
 
-    /// Executes a request, at most once, on one contact of a cell. A request for the local cell runs on this node.
+    /// Executes a request, at most once, on one contact of a cell. A request for the local cell
+    /// runs on this node.
     ///
     /// # Errors
     /// If the call fails. The error indicates whether the request may have been executed.
@@ -253,10 +261,11 @@ impl Cells {
             .await
     }
 
-    /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as a lookup.
+    /// Like [`Cells::call`], but for a request that is harmless to execute more than once, such as
+    /// a lookup.
     ///
-    /// The request is sent without first checking that the link to the cell is alive, which saves a round trip. If the
-    /// link turns out to be dead, the request is sent again on another link.
+    /// The request is sent without first checking that the link to the cell is alive, which saves a
+    /// round trip. If the link turns out to be dead, the request is sent again on another link.
     ///
     /// # Errors
     /// If the call fails. Whatever the error, the request may have been executed.
@@ -303,9 +312,9 @@ impl Cells {
         })
     }
 
-    /// Handles requests for a [service] until the returned guard is dropped. Each request runs in a task on the current
-    /// runtime. Any member can become a contact, so every member should provide the service. Callers skip contacts that
-    /// do not.
+    /// Handles requests for a [service] until the returned guard is dropped. Each request runs in a
+    /// task on the current runtime. Any member can become a contact, so every member should provide
+    /// the service. Callers skip contacts that do not.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -323,8 +332,9 @@ impl Cells {
         })
     }
 
-    /// Like [`Cells::serve`], but the response is the concatenation of several parts. They are copied only as fast as
-    /// the link sends them, so many concurrent responses can share one large buffer.
+    /// Like [`Cells::serve`], but the response is the concatenation of several parts. They are
+    /// copied only as fast as the link sends them, so many concurrent responses can share one large
+    /// buffer.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -339,8 +349,9 @@ impl Cells {
         self.serve_with_role(service, move |body, _role| execute(body))
     }
 
-    /// Like [`Cells::serve_in_parts`]. If this node requires [identities](crate::identity), `execute` also receives the lowest
-    /// role among the caller and the gateways that have relayed the request.
+    /// Like [`Cells::serve_in_parts`]. If this node requires [identities](crate::identity),
+    /// `execute` also receives the lowest role among the caller and the gateways that have relayed
+    /// the request.
     ///
     /// # Panics
     /// Outside a tokio runtime.

@@ -13,16 +13,18 @@
 //! # }
 //! ```
 //!
-//! * A [`Lock`] has one holder at a time across the cluster. It renews its lease automatically, and reports when it is
-//!   [lost](Lock::lost).
+//! * A [`Lock`] has one holder at a time across the cluster. It renews its lease automatically, and
+//!   reports when it is [lost](Lock::lost).
 //! * An [`Election`] chooses one leader, and lets all members observe the result.
 //! * [`ConsistentKv`] reads and writes keys with compare-and-set and transactions.
 //!
-//! Writes need a majority of the voters. Each member that uses consistent keys keeps a replica and reads from it, even while it is cut off.
-//! [`ConsistentKv::freshness`] reports whether that replica is current, and [`ConsistentKv::catch_up`] makes the next read linearizable. For keys
+//! Writes need a majority of the voters. Each member that uses consistent keys keeps a replica and
+//! reads from it, even while it is cut off. [`ConsistentKv::freshness`] reports whether that
+//! replica is current, and [`ConsistentKv::catch_up`] makes the next read linearizable. For keys
 //! that must stay writable in a partition, use [`kv`](crate::kv).
 //!
-//! Voters run the `thane-order` crate. Other members only need [`Builder::locks`](crate::Builder::locks).
+//! Voters run the `thane-order` crate. Other members only need
+//! [`Builder::locks`](crate::Builder::locks).
 
 mod acquire;
 mod contender;
@@ -77,17 +79,19 @@ const REPLICA_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ConsistentError {
-    /// The voters rejected the request, and nothing changed. Contains one reason for each failed step of the
-    /// transaction.
+    /// The voters rejected the request, and nothing changed. Contains one reason for each failed
+    /// step of the transaction.
     #[error("{}", .0.first().map_or_else(|| "the request was rejected".to_owned(), |it| it.why.to_string()))]
     Refused(Vec<Refusal>),
-    /// The voters could not decide the request. The message states whether it may have been applied anyway.
+    /// The voters could not decide the request. The message states whether it may have been applied
+    /// anyway.
     #[error(transparent)]
     Undecided(#[from] CommandError),
     #[doc(hidden)]
     #[deprecated(note = "renamed to `OutcomeUnknown`")]
     #[error(
-        "the request was committed, but its result has not reached this member; read the key to find out"
+        "the request was committed, but its result has not reached this member; read the key to \
+         find out"
     )]
     Unheard,
     /// The lock did not become free before the timeout.
@@ -96,8 +100,9 @@ pub enum ConsistentError {
 }
 
 impl ConsistentError {
-    /// The request was committed, but this member's replica is too far behind to know the outcome. This constant also
-    /// works as a pattern; to match a reference, write `&ConsistentError::OutcomeUnknown`.
+    /// The request was committed, but this member's replica is too far behind to know the outcome.
+    /// This constant also works as a pattern; to match a reference, write
+    /// `&ConsistentError::OutcomeUnknown`.
     #[expect(
         non_upper_case_globals,
         deprecated,

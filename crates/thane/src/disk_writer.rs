@@ -23,7 +23,8 @@ pub(crate) type Keep = Box<dyn FnMut(&[Record]) -> Result<(), Error> + Send>;
 
 /// Maximum number of pending records. The core limits each layer to its share.
 const WAITING_MAX: usize = KEEPING_MAX * (*APPLICATIONS.end() - *APPLICATIONS.start() + 1) as usize;
-/// Maximum number of records passed to the store in one batch, which it can write and flush together.
+/// Maximum number of records passed to the store in one batch, which it can write and flush
+/// together.
 const AT_ONCE_MAX: usize = KEEPING_MAX;
 /// Maximum time that shutdown waits for the store.
 const FINISH_MAX: Duration = Duration::from_secs(5);
@@ -210,7 +211,8 @@ impl DiskWriter {
         self.unanswered > 0
     }
 
-    /// Waits for the store to finish, within a time limit. Returns the number of records that were not persisted.
+    /// Waits for the store to finish, within a time limit. Returns the number of records that were
+    /// not persisted.
     pub(crate) async fn finish(mut self) -> u64 {
         drop(self.waiting.take());
         let answered = async {
@@ -219,7 +221,8 @@ impl DiskWriter {
             }
         };
         if tokio::time::timeout(FINISH_MAX, answered).await.is_err() {
-            tracing::error!(target: "thane::driver", kind = "records_unfinished", "the record store did not finish writing within {FINISH_MAX:?}; the latest records may be missing");
+            tracing::error!(target: "thane::driver", kind = "records_unfinished", "the record store did not finish writing within {FINISH_MAX:?}; the latest records \
+                 may be missing");
         }
         self.lost
     }

@@ -1,12 +1,13 @@
 //! The driver: one task that owns the core and the sockets.
 //!
-//! The driver follows the core's contract: pass one input, drain all outputs, then wait for the next input or deadline.
-//! It makes no protocol decisions.
+//! The driver follows the core's contract: pass one input, drain all outputs, then wait for the
+//! next input or deadline. It makes no protocol decisions.
 //!
-//! Ordering matters in one place. A node that was busy or paused wakes up to both pending packets and an expired
-//! timeout, and the packets may include the very ack that the timeout was waiting for. So after each wakeup, the driver
-//! first processes pending packets and stream events, and only then handles timeouts. It processes a bounded number, so
-//! that a flood cannot starve the timers.
+//! Ordering matters in one place. A node that was busy or paused wakes up to both pending packets
+//! and an expired timeout, and the packets may include the very ack that the timeout was waiting
+//! for. So after each wakeup, the driver first processes pending packets and stream events, and
+//! only then handles timeouts. It processes a bounded number, so that a flood cannot starve the
+//! timers.
 
 mod admission;
 mod command;
@@ -57,10 +58,12 @@ use crate::sockets::Sockets;
 use crate::streams::Streams;
 use crate::write_pacer::WritePacer;
 
-/// Maximum number of long-running commands in progress. At this limit, the driver stops accepting commands.
+/// Maximum number of long-running commands in progress. At this limit, the driver stops accepting
+/// commands.
 const PENDING_MAX: usize = 1024;
-/// Maximum number of events published before the driver stops reading packets to let subscribers catch up. One packet
-/// may cause dozens of events, and a subscriber's queue holds only [`crate::EVENT_QUEUE_MAX`].
+/// Maximum number of events published before the driver stops reading packets to let subscribers
+/// catch up. One packet may cause dozens of events, and a subscriber's queue holds only
+/// [`crate::EVENT_QUEUE_MAX`].
 const EVENTS_AT_ONCE_MAX: u64 = 128;
 /// Maximum time that the driver then waits for subscribers on other threads.
 const READERS_TURN: Duration = Duration::from_millis(10);
@@ -68,10 +71,11 @@ const READERS_TURN: Duration = Duration::from_millis(10);
 const READERS_CHECK: Duration = Duration::from_millis(1);
 /// Maximum number of idle gossip rounds measured after one sleep.
 const ROUNDS_MEASURED_MAX: u64 = 1000;
-/// Maximum sleep time: long enough to cost nothing, and short enough for every timer implementation.
+/// Maximum sleep time: long enough to cost nothing, and short enough for every timer
+/// implementation.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
-/// A timer that is this late indicates a pause or starvation. The runtime's timers are accurate to a millisecond or
-/// two.
+/// A timer that is this late indicates a pause or starvation. The runtime's timers are accurate to
+/// a millisecond or two.
 const LATE: Duration = Duration::from_millis(5);
 /// Maximum time that shutdown waits for topic records to be persisted.
 const STORAGE_FINISH_MAX: Duration = Duration::from_secs(5);
@@ -86,18 +90,20 @@ pub struct IoCounters {
     pub packets_unsent: u64,
     /// Packets that the operating system refused to send.
     pub send_errors: u64,
-    /// Errors when receiving packets. Most are delayed reports that an earlier packet could not be delivered.
+    /// Errors when receiving packets. Most are delayed reports that an earlier packet could not be
+    /// delivered.
     pub receive_errors: u64,
     /// Errors when accepting streams, such as too many open files.
     pub accept_errors: u64,
-    /// Streams closed because too many were open, or because too much data was waiting to be written.
+    /// Streams closed because too many were open, or because too much data was waiting to be
+    /// written.
     pub streams_overflowed: u64,
     /// Snapshot lines dropped because the disk was slow. The full state is written afterward.
     pub snapshot_records_lost: u64,
     /// Events dropped because a subscriber was not reading, counted once per affected subscriber.
     pub events_missed: u64,
-    /// Core inputs that arrived after the recording had stopped, because it reached its size limit or the disk was slow
-    /// or failed.
+    /// Core inputs that arrived after the recording had stopped, because it reached its size limit
+    /// or the disk was slow or failed.
     pub inputs_unrecorded: u64,
     /// Layer records that were not persisted.
     pub records_lost: u64,
@@ -156,7 +162,8 @@ struct Driver {
     start: Instant,
     sockets: Sockets,
     address_watch: AddressWatch,
-    /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy memory.
+    /// The receive buffer. It is never zeroed, so only the pages that packets have filled occupy
+    /// memory.
     packet: Vec<u8>,
     streams: Streams,
     /// `None` while identities are off.
@@ -188,7 +195,8 @@ struct Driver {
     lookups: JoinSet<Found>,
     /// The most recently resolved seed addresses.
     found: Found,
-    /// Failures that occurred while handling outputs. They are passed to the core as inputs afterward.
+    /// Failures that occurred while handling outputs. They are passed to the core as inputs
+    /// afterward.
     failures: Failures,
     /// Whether the UDP socket was full at the last send and has not become writable since.
     sends_held: bool,
@@ -215,7 +223,8 @@ struct Found {
 
 impl Driver {
     async fn run(mut self: Box<Self>) -> (Stopped, Last) {
-        // A new socket is considered unwritable until the runtime has polled it, so the first packets would be dropped.
+        // A new socket is considered unwritable until the runtime has polled it, so the first
+        // packets would be dropped.
         if let Err(error) = self.sockets.udp.writable().await {
             tracing::debug!(target: "thane::driver", kind = "udp_writable", %error, "the UDP socket is not ready");
         }
@@ -269,15 +278,17 @@ impl Driver {
                 return stopped;
             }
             sleep.as_mut().reset(self.wake_at());
-            // A fixed order makes runs on a test network reproducible. Rare events come first. The branches after `accept`
-            // cannot starve, because they are also served below, regardless of what woke the loop.
+            // A fixed order makes runs on a test network reproducible. Rare events come first. The
+            // branches after `accept` cannot starve, because they are also served below, regardless
+            // of what woke the loop.
             tokio::select! {
                 biased;
                 requested = self.stop.changed() => {
                     self.take_waiting_commands();
                     return if requested.is_ok() { Stopped::Requested } else { Stopped::Dropped };
                 }
-                // Resume sending even after an error. The next send then reports the actual problem.
+                // Resume sending even after an error. The next send then reports the actual
+                // problem.
                 _ready = self.sockets.udp.writable(), if self.sends_held => {
                     self.sends_held = false;
                     self.handle(Input::SendsResumed);
@@ -306,9 +317,9 @@ impl Driver {
                 () = &mut sleep => {}
             }
             if self.now().since(self.core.poll_timeout()) >= LATE {
-                // A process that resumes after being stopped sees its timers first, and its sockets only on the
-                // runtime's next tick, because the stop interrupted its wait. Acks that arrived in the meantime must be
-                // processed before the timeouts.
+                // A process that resumes after being stopped sees its timers first, and its sockets
+                // only on the runtime's next tick, because the stop interrupted its wait. Acks that
+                // arrived in the meantime must be processed before the timeouts.
                 tokio::task::yield_now().await;
             }
             self.receive_disk_results();
@@ -319,8 +330,8 @@ impl Driver {
                 self.timeout(now);
             }
             if busy {
-                // A socket that always has more packets would let this task monopolize the runtime's thread. Yield to
-                // the stream and application tasks.
+                // A socket that always has more packets would let this task monopolize the
+                // runtime's thread. Yield to the stream and application tasks.
                 tokio::task::yield_now().await;
                 self.let_others_read().await;
             }
@@ -333,7 +344,8 @@ impl Driver {
         }
     }
 
-    /// Waits briefly for subscribers after a burst of events. Yielding is not enough for subscribers on other threads.
+    /// Waits briefly for subscribers after a burst of events. Yielding is not enough for
+    /// subscribers on other threads.
     async fn let_others_read(&mut self) {
         if self.published - self.published_before_turn < EVENTS_AT_ONCE_MAX {
             return;
@@ -349,8 +361,8 @@ impl Driver {
         Time::from_start(self.start.elapsed())
     }
 
-    /// Runs the core's expired timers. If they include a gossip round, the elapsed time is attributed to that round,
-    /// because its packets are the ones sent here.
+    /// Runs the core's expired timers. If they include a gossip round, the elapsed time is
+    /// attributed to that round, because its packets are the ones sent here.
     fn timeout(&mut self, now: Time) {
         let rounds = self.core.counters().gossip_rounds;
         self.core.handle(now, Input::Timeout);

@@ -1,5 +1,5 @@
-//! One small error enum per operation, their conversions to the classified [`crate::Error`], and the wording of I/O
-//! errors.
+//! One small error enum per operation, their conversions to the classified [`crate::Error`], and
+//! the wording of I/O errors.
 
 use std::fmt;
 use std::io;
@@ -42,10 +42,11 @@ pub enum StartError {
         /// The problem, and what to do.
         problem: String,
     },
-    /// The node listens on all of the machine's addresses, and none is an obvious choice to advertise.
+    /// The node listens on all of the machine's addresses, and none is an obvious choice to
+    /// advertise.
     #[error(
-        "Failed to get final advertise address: {problem}; this node listens on {bind}, so set the address at \
-         which other members can reach it with Builder::advertise"
+        "Failed to get final advertise address: {problem}; this node listens on {bind}, so set the \
+         address at which other members can reach it with Builder::advertise"
     )]
     NoAdvertiseAddress {
         /// The wildcard address that the node listens on.
@@ -55,7 +56,8 @@ pub enum StartError {
     },
     /// No name was given and the machine's host name is not known.
     #[error(
-        "the host name of this machine cannot be determined ({problem}); name the node with Builder::name"
+        "the host name of this machine cannot be determined ({problem}); name the node with \
+         Builder::name"
     )]
     NoName {
         /// The sources that were tried.
@@ -117,8 +119,8 @@ pub enum StartError {
     NoRandomness,
 }
 
-/// Implements `Debug` as the error message on one line, because that is what `unwrap`, `expect` and a failing `main`
-/// print.
+/// Implements `Debug` as the error message on one line, because that is what `unwrap`, `expect` and
+/// a failing `main` print.
 macro_rules! shown_as_sentences {
     ($($name:ident),*) => {$(
         impl fmt::Debug for $name {
@@ -139,7 +141,8 @@ shown_as_sentences!(
     KeysError
 );
 
-/// Flattens a message to one line, removing the header and bullets of Serf's list format ([`MultiError`]).
+/// Flattens a message to one line, removing the header and bullets of Serf's list format
+/// ([`MultiError`]).
 fn on_one_line(text: &str) -> String {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let items: Vec<&str> = lines
@@ -157,7 +160,8 @@ fn bind_remedy(error: &io::Error, addr: SocketAddr) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => {
             format!(
-                "; port {} is taken, possibly by another node: choose another port with Builder::bind",
+                "; port {} is taken, possibly by another node: choose another port with \
+                 Builder::bind",
                 addr.port()
             )
         }
@@ -436,13 +440,15 @@ mod tests {
     fn total_join_failure_reads_as_in_serf() {
         let refused = |port: u16| {
             let why = format!(
-                "Failed to join 127.0.0.1:{port}: dial tcp 127.0.0.1:{port}: connect: connection refused"
+                "Failed to join 127.0.0.1:{port}: dial tcp 127.0.0.1:{port}: connect: connection \
+                 refused"
             );
             (format!("127.0.0.1:{port}"), why)
         };
         assert_eq!(
             JoinError::NoneContacted(vec![refused(1)]).to_string(),
-            "1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused\n\n"
+            "1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: connect: \
+             connection refused\n\n"
         );
         let two = JoinError::NoneContacted(vec![refused(1), refused(2)]).to_string();
         assert!(

@@ -15,13 +15,13 @@ const OVERWRITTEN_BYTES_MAX: u64 = 1 << 20;
 /// Maximum length of a chain of symbolic links, the same as the system's limit.
 const LINKS_MAX: usize = 40;
 
-/// Atomically replaces the contents of a file: writes a temporary file next to it (with the suffix `.thane.tmp`), syncs
-/// it to disk, and renames it over the original. Readers see either the old or the new contents, even after a power
-/// failure. The mode and symbolic links are preserved, as is the owner where permitted. A new file is accessible only
-/// to its owner.
+/// Atomically replaces the contents of a file: writes a temporary file next to it (with the suffix
+/// `.thane.tmp`), syncs it to disk, and renames it over the original. Readers see either the old or
+/// the new contents, even after a power failure. The mode and symbolic links are preserved, as is
+/// the owner where permitted. A new file is accessible only to its owner.
 ///
-/// If the directory does not allow this, as with a single file mounted into a container, the file is overwritten in
-/// place.
+/// If the directory does not allow this, as with a single file mounted into a container, the file
+/// is overwritten in place.
 ///
 /// # Errors
 /// Any I/O error. The old contents remain in that case.
@@ -68,8 +68,8 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Overwrites a file in place. On failure, usually because the disk is full, restores the old contents, which still
-/// fit.
+/// Overwrites a file in place. On failure, usually because the disk is full, restores the old
+/// contents, which still fit.
 fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut old = Vec::new();
@@ -88,7 +88,8 @@ fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     })
 }
 
-/// Creates `temporary` and syncs it to disk. It gets the mode and owner of `model`, if that file exists.
+/// Creates `temporary` and syncs it to disk. It gets the mode and owner of `model`, if that file
+/// exists.
 pub(crate) fn write_temporary(
     temporary: &Path,
     model: &Path,
@@ -117,8 +118,8 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Follows symbolic links to the file's real path, which need not exist yet. A replacement must go there, or it would
-/// replace the link.
+/// Follows symbolic links to the file's real path, which need not exist yet. A replacement must go
+/// there, or it would replace the link.
 pub(crate) fn target(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _link in 0..LINKS_MAX {
@@ -137,8 +138,8 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Syncs the parent directory. Errors are only logged, because not all file systems support this and the rename has
-/// already happened.
+/// Syncs the parent directory. Errors are only logged, because not all file systems support this
+/// and the rename has already happened.
 fn sync_directory(path: &Path) {
     let directory = path
         .parent()
@@ -157,15 +158,15 @@ fn is_about_the_directory(error: &io::Error) -> bool {
     )
 }
 
-/// Gives a new file the owner and group of `model`, as far as permitted. Returns the mode to use: `model`'s mode,
-/// without the group permissions if the groups differ.
+/// Gives a new file the owner and group of `model`, as far as permitted. Returns the mode to use:
+/// `model`'s mode, without the group permissions if the groups differ.
 #[cfg(unix)]
 fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 
     let new = file.metadata()?;
-    // Use the file descriptor, because the path may have become a link by now. This needs superuser rights; otherwise
-    // the file stays with the current user.
+    // Use the file descriptor, because the path may have become a link by now. This needs superuser
+    // rights; otherwise the file stays with the current user.
     if new.gid() != model.gid() {
         drop(fchown(file, None, Some(model.gid())));
     }
@@ -279,7 +280,8 @@ mod tests {
         );
     }
 
-    /// A writable file in a read-only directory. (For the superuser, this exercises the normal path instead.)
+    /// A writable file in a read-only directory. (For the superuser, this exercises the normal path
+    /// instead.)
     #[test]
     fn where_the_directory_cannot_be_written_the_file_is_overwritten() {
         use std::os::unix::fs::PermissionsExt as _;

@@ -18,7 +18,8 @@ use crate::error::StartError;
 use crate::sockets::{self, Sockets, TcpStream};
 use crate::system;
 
-/// The real machine by default, or a machine on a test network. Without the `testing` feature, this type has no size.
+/// The real machine by default, or a machine on a test network. Without the `testing` feature, this
+/// type has no size.
 #[derive(Debug, Clone, Default)]
 pub struct Host {
     #[cfg(feature = "testing")]
@@ -44,8 +45,8 @@ impl Host {
         system::unix_ms(SystemTime::now())
     }
 
-    /// Returns up to 32 random bytes. The real machine never takes them from a generator in this process, because a clone of
-    /// its memory would produce the same bytes.
+    /// Returns up to 32 random bytes. The real machine never takes them from a generator in this
+    /// process, because a clone of its memory would produce the same bytes.
     ///
     /// # Errors
     /// If the operating system provides none.
@@ -73,8 +74,9 @@ impl Host {
         }
     }
 
-    /// Starts a thread that passes the items of a queue to `write`, in batches of up to `batch_max`. When the queue closes,
-    /// the thread drops `write` and then `open`, which tells its owner that the files are closed.
+    /// Starts a thread that passes the items of a queue to `write`, in batches of up to
+    /// `batch_max`. When the queue closes, the thread drops `write` and then `open`, which tells
+    /// its owner that the files are closed.
     ///
     /// # Errors
     /// If the thread cannot be started.

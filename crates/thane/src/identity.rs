@@ -1,4 +1,5 @@
-//! Member identities: each member has its own key, and all traffic between members is mutually authenticated.
+//! Member identities: each member has its own key, and all traffic between members is mutually
+//! authenticated.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -25,9 +26,10 @@
 //! # }
 //! ```
 //!
-//! * An [`OperatorKey`](crate::access::OperatorKey) creates a [`JoinToken`] for a name or a prefix, with a [`Role`].
-//! * [`Builder::identity`](crate::Builder::identity) names the file in which a node keeps the key that it creates with
-//!   the token.
+//! * An [`OperatorKey`](crate::access::OperatorKey) creates a [`JoinToken`] for a name or a prefix,
+//!   with a [`Role`].
+//! * [`Builder::identity`](crate::Builder::identity) names the file in which a node keeps the key
+//!   that it creates with the token.
 //! * [`Identities`] reports who the members are, and switches between the [`Mode`]s.
 //! * [`OperatorKey::revoke_member`](crate::access::OperatorKey::revoke_member) and
 //!   [`close_token`](crate::access::OperatorKey::close_token) sign records for

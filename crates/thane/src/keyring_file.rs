@@ -41,8 +41,9 @@ pub(crate) fn load(path: &Path) -> Result<Keyring, StartError> {
 
 /// A background task that writes keyrings to the file in order, without blocking the driver.
 ///
-/// The node adopts the cluster's keys even if it cannot persist them, because a member that kept its old keys would be
-/// locked out. A failed write is therefore retried until it succeeds or a newer keyring supersedes it.
+/// The node adopts the cluster's keys even if it cannot persist them, because a member that kept
+/// its old keys would be locked out. A failed write is therefore retried until it succeeds or a
+/// newer keyring supersedes it.
 #[derive(Debug)]
 pub(crate) struct KeyringWriter {
     to_write: mpsc::Sender<(u64, Keyring)>,
@@ -52,11 +53,12 @@ pub(crate) struct KeyringWriter {
 
 impl KeyringWriter {
     pub(crate) fn start(path: PathBuf) -> Self {
-        // All members of a cluster have the same keys, so several members on one machine can share a file, but only
-        // until keys are rotated.
+        // All members of a cluster have the same keys, so several members on one machine can share
+        // a file, but only until keys are rotated.
         let claim = Claim::take_at_once(&path)
             .inspect_err(|taken| {
-                tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the keyring file {taken}: key changes may fail or be lost while the file is shared");
+                tracing::warn!(target: "thane::serf", kind = "keyring_file_shared", "the keyring file {taken}: key changes may fail or be lost while the file is \
+                     shared");
             })
             .ok();
         let (to_write, waiting) = mpsc::channel(WAITING_MAX);
@@ -74,7 +76,8 @@ impl KeyringWriter {
         }
     }
 
-    /// Queues a keyring for writing. Fails immediately if the queue is full, which the core prevents.
+    /// Queues a keyring for writing. Fails immediately if the queue is full, which the core
+    /// prevents.
     pub(crate) fn write(&self, token: u64, ring: Keyring) -> Result<(), Error> {
         self.to_write
             .try_send((token, ring))
@@ -158,10 +161,10 @@ impl Writer {
             }
             Err(reason) => {
                 if self.unwritten.is_none() {
-                    tracing::error!(target: "thane::serf", kind = "keyring_file_error", "Failed to write keyring file: \
-                         {reason}; free some disk space, or make the file and its directory writable. The node \
-                         is using the new keys and will retry the write; if it stops before a write succeeds, \
-                         it will restart with the old keys");
+                    tracing::error!(target: "thane::serf", kind = "keyring_file_error", "Failed to write keyring file: {reason}; free some disk space, or make the \
+                         file and its directory writable. The node is using the new keys and will \
+                         retry the write; if it stops before a write succeeds, it will restart \
+                         with the old keys");
                 } else {
                     self.retry.advance();
                 }
@@ -214,7 +217,8 @@ mod tests {
         }
     }
 
-    /// No matter when a node is killed, its file holds a complete keyring: the last one confirmed, or the next.
+    /// No matter when a node is killed, its file holds a complete keyring: the last one confirmed,
+    /// or the next.
     #[test]
     fn a_keyring_is_replaced_atomically_even_if_the_node_is_killed() {
         let path =

@@ -7,14 +7,14 @@ use thane_core::{CommandError, Input, Key, KeyCommand, KeyReport, KeyUse, Outcom
 use crate::error::KeysError;
 use crate::node::Node;
 
-/// Each key operation queries all live members, including this node. It completes when all have responded, or after a
-/// timeout that scales with the cluster size. A report is returned even if members refuse or do not respond:
-/// [`KeyReport::result`] shows whether all succeeded, and [`KeyReport::messages`] holds the errors of those that
-/// failed.
+/// Each key operation queries all live members, including this node. It completes when all have
+/// responded, or after a timeout that scales with the cluster size. A report is returned even if
+/// members refuse or do not respond: [`KeyReport::result`] shows whether all succeeded, and
+/// [`KeyReport::messages`] holds the errors of those that failed.
 ///
-/// To rotate the cluster's key, install the new key, use it, and then remove the old key, checking that each step
-/// succeeded before the next. A member that was down during the rotation does not get the new key: put the new key
-/// first in its keyring file before restarting it.
+/// To rotate the cluster's key, install the new key, use it, and then remove the old key, checking
+/// that each step succeeded before the next. A member that was down during the rotation does not
+/// get the new key: put the new key first in its keyring file before restarting it.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -34,7 +34,8 @@ use crate::node::Node;
 /// # }
 /// ```
 impl Node {
-    /// Adds a key to every member's keyring. The key is then accepted for decryption, but not yet used for encryption.
+    /// Adds a key to every member's keyring. The key is then accepted for decryption, but not yet
+    /// used for encryption.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -42,9 +43,10 @@ impl Node {
         self.keys(KeyCommand::Install(key), 0).await
     }
 
-    /// Makes an installed key the primary key, which every member encrypts with. First checks which members have the
-    /// key. Nothing changes if a live member is missing the key, returns a truncated list without it, or does not
-    /// respond, because that member could no longer decrypt the others' messages. The report then names those members.
+    /// Makes an installed key the primary key, which every member encrypts with. First checks which
+    /// members have the key. Nothing changes if a live member is missing the key, returns a
+    /// truncated list without it, or does not respond, because that member could no longer decrypt
+    /// the others' messages. The report then names those members.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -52,9 +54,9 @@ impl Node {
         self.keys(KeyCommand::Use(key), 0).await
     }
 
-    /// Removes a key from every member's keyring. First checks which members encrypt with the key. Nothing changes if a
-    /// live member does so or does not respond, because the others could no longer decrypt its messages. The report
-    /// then names those members.
+    /// Removes a key from every member's keyring. First checks which members encrypt with the key.
+    /// Nothing changes if a live member does so or does not respond, because the others could no
+    /// longer decrypt its messages. The report then names those members.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -62,8 +64,8 @@ impl Node {
         self.keys(KeyCommand::Remove(key), 0).await
     }
 
-    /// Lists the keys of all members. For each key, in base64, the report counts the members that have it and the
-    /// members that encrypt with it.
+    /// Lists the keys of all members. For each key, in base64, the report counts the members that
+    /// have it and the members that encrypt with it.
     ///
     /// # Errors
     /// If the query could not be sent.
@@ -71,20 +73,21 @@ impl Node {
         self.keys(KeyCommand::List, 0).await
     }
 
-    /// Returns this node's usage of each key since it started, with the current key last. At most 16 keys are tracked.
-    /// Empty if encryption is disabled.
+    /// Returns this node's usage of each key since it started, with the current key last. At most
+    /// 16 keys are tracked. Empty if encryption is disabled.
     ///
-    /// The cluster as a whole should encrypt no more than 2³² packets with one key, because nonces are random and may
-    /// repeat beyond that. A member sends about two packets per second, so 1,000 members reach the limit in 25 days.
+    /// The cluster as a whole should encrypt no more than 2³² packets with one key, because nonces
+    /// are random and may repeat beyond that. A member sends about two packets per second, so 1,000
+    /// members reach the limit in 25 days.
     pub async fn key_uses(&self) -> Vec<KeyUse> {
         self.read(|core| core.key_uses().to_vec())
             .await
             .unwrap_or_default()
     }
 
-    /// Returns a lower bound on how long the current key has been in use: the time since the keyring file was written
-    /// ([`crate::Builder::keyring_file`]), or since this node first encrypted with the key. `None` if the node has not
-    /// encrypted anything.
+    /// Returns a lower bound on how long the current key has been in use: the time since the
+    /// keyring file was written ([`crate::Builder::keyring_file`]), or since this node first
+    /// encrypted with the key. `None` if the node has not encrypted anything.
     pub async fn key_age(&self) -> Option<Duration> {
         let uses = self.key_uses().await;
         let here = self.now().since(uses.last()?.since);
@@ -96,14 +99,14 @@ impl Node {
         })
     }
 
-    /// Runs any of the four key commands. Each response is also relayed through up to `relay_factor` members, to guard
-    /// against packet loss.
+    /// Runs any of the four key commands. Each response is also relayed through up to
+    /// `relay_factor` members, to guard against packet loss.
     ///
     /// If the future is dropped, the command still takes effect.
     ///
     /// # Errors
-    /// If the query could not be sent: this node has too many queries running, the query is too large, or the node has
-    /// stopped.
+    /// If the query could not be sent: this node has too many queries running, the query is too
+    /// large, or the node has stopped.
     pub async fn keys(
         &self,
         command: KeyCommand,

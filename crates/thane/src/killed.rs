@@ -1,7 +1,7 @@
 //! Processes that tests kill (`kill -9`) in the middle of their work.
 //!
-//! The victim is this same test binary, started with a single test that does nothing unless it runs as a victim. It
-//! prints a line for each completed step.
+//! The victim is this same test binary, started with a single test that does nothing unless it runs
+//! as a victim. It prints a line for each completed step.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,8 @@ impl Progress {
 }
 
 impl Victim {
-    /// Starts the test with this full name as a victim that works on `path` and numbers its steps starting at `from`.
+    /// Starts the test with this full name as a victim that works on `path` and numbers its steps
+    /// starting at `from`.
     pub(crate) fn start(test: &str, path: &Path, from: u64) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", test, "--nocapture"])

@@ -21,12 +21,12 @@
 //! # }
 //! ```
 //!
-//! Every member that enables [`Builder::kv`](crate::Builder::kv) has a replica, and writes reach all replicas within
-//! moments. Serf members and members without a store are not affected.
+//! Every member that enables [`Builder::kv`](crate::Builder::kv) has a replica, and writes reach
+//! all replicas within moments. Serf members and members without a store are not affected.
 //!
-//! Every member can still read and write during a partition. Concurrent writes are merged afterward: the last writer
-//! wins, and [`Entry::others`] holds the other values. If all members must agree on the order of writes, use
-//! [topics](crate::topics) with `order=total` instead.
+//! Every member can still read and write during a partition. Concurrent writes are merged
+//! afterward: the last writer wins, and [`Entry::others`] holds the other values. If all members
+//! must agree on the order of writes, use [topics](crate::topics) with `order=total` instead.
 
 #[doc(hidden)]
 pub mod backup;
@@ -111,8 +111,9 @@ impl From<WriteError> for Error {
 
 /// A handle to the key-value store. Clones are cheap.
 ///
-/// Reads are local and take about a microsecond. Writes wait until the value is durable on this member, if it has
-/// storage ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for the disk.
+/// Reads are local and take about a microsecond. Writes wait until the value is durable on this
+/// member, if it has storage ([`Builder::storage`](crate::Builder::storage)). Replication does not
+/// wait for the disk.
 #[derive(Debug, Clone)]
 pub struct Kv {
     node: Node,
@@ -128,8 +129,8 @@ enum Which {
 }
 
 impl Node {
-    /// Returns the key-value store. On a node without [`Builder::kv`](crate::Builder::kv), it is empty and rejects
-    /// writes.
+    /// Returns the key-value store. On a node without [`Builder::kv`](crate::Builder::kv), it is
+    /// empty and rejects writes.
     pub fn kv(&self) -> Kv {
         Kv {
             node: self.clone(),
@@ -137,8 +138,8 @@ impl Node {
         }
     }
 
-    /// Returns the small store shared by all [cells](crate::cells) of the fleet. On a node without a cell, it is empty
-    /// and rejects writes.
+    /// Returns the small store shared by all [cells](crate::cells) of the fleet. On a node without
+    /// a cell, it is empty and rejects writes.
     pub fn shared(&self) -> Kv {
         Kv {
             node: self.clone(),
@@ -146,10 +147,12 @@ impl Node {
         }
     }
 
-    /// The records that Thane keeps for the whole cluster, such as [external services](crate::services::external).
-    /// Only nodes with [`Builder::services`](crate::Builder::services) have them.
+    /// The records that Thane keeps for the whole cluster, such as [external
+    /// services](crate::services::external). Only nodes with
+    /// [`Builder::services`](crate::Builder::services) have them.
     ///
-    /// This handle is for backups. Each prefix belongs to one feature, which defines the format of its values.
+    /// This handle is for backups. Each prefix belongs to one feature, which defines the format of
+    /// its values.
     #[doc(hidden)]
     pub fn system(&self) -> Kv {
         Kv {
@@ -162,14 +165,16 @@ impl Node {
 impl Kv {
     /// Returns whether the local replica is loading, current or stale. This takes no lock.
     ///
-    /// * `Loading` lasts from startup until the first copy from another member is complete. A node without
-    ///   [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
-    /// * `Stale` means that the seeds were unreachable, or that this member is cut off: it has lost a majority of the
-    ///   voters or, if no side has such a majority, more than half of the replicas in one outage. It ends once the
-    ///   partition has healed and this member has compared its replica with another member's.
+    /// * `Loading` lasts from startup until the first copy from another member is complete. A node
+    ///   without [seeds](crate::Builder::seeds) is `Current` until it meets another replica.
+    /// * `Stale` means that the seeds were unreachable, or that this member is cut off: it has lost
+    ///   a majority of the voters or, if no side has such a majority, more than half of the
+    ///   replicas in one outage. It ends once the partition has healed and this member has compared
+    ///   its replica with another member's.
     ///
-    /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be misleading. Removals and
-    /// compare-and-set act only on values that this replica has, so on [`Node::kv`] they first wait up to [`LOADING_WAIT_MAX`] for it to load.
+    /// Reads and writes work in every state. Call [`Kv::loaded`] first if a missing key would be
+    /// misleading. Removals and compare-and-set act only on values that this replica has, so on
+    /// [`Node::kv`] they first wait up to [`LOADING_WAIT_MAX`] for it to load.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
         self.node
@@ -181,7 +186,8 @@ impl Kv {
     /// Waits up to [`LOADING_WAIT_MAX`] for the local replica to finish loading.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the
+    /// node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         self.node.ensure_running()?;
         loading::wait(
@@ -195,7 +201,8 @@ impl Kv {
     /// Like [`Kv::loaded`], but does not wait.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the local replica is loading.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) while the local replica is
+    /// loading.
     pub fn ensure_loaded(&self) -> Result<(), Error> {
         if self.freshness().is_loaded() {
             Ok(())
@@ -212,7 +219,8 @@ impl Kv {
             Which::System => "system store",
         };
         Error::unavailable(format!(
-            "the {store} is still loading on {member}, so its keys may be incomplete; retry shortly, or use another agent"
+            "the {store} is still loading on {member}, so its keys may be incomplete; retry \
+             shortly, or use another agent"
         ))
     }
 
@@ -221,8 +229,8 @@ impl Kv {
         self.view().get(key)
     }
 
-    /// Lists all entries with this prefix, ordered by key. Entries are read in batches, so concurrent changes may or
-    /// may not be included.
+    /// Lists all entries with this prefix, ordered by key. Entries are read in batches, so
+    /// concurrent changes may or may not be included.
     pub fn list(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
         self.view().all(prefix)
     }
@@ -232,8 +240,8 @@ impl Kv {
         self.view().list(prefix, after, most)
     }
 
-    /// Watches a prefix: yields the current entries and then every change, with no gap in between. A slow reader gets
-    /// the latest value of each key rather than every change.
+    /// Watches a prefix: yields the current entries and then every change, with no gap in between.
+    /// A slow reader gets the latest value of each key rather than every change.
     ///
     /// # Errors
     /// If this member already has [`limits::WATCHES_MAX`] watches.
@@ -241,8 +249,8 @@ impl Kv {
         begun(self, self.view().watch(prefix))
     }
 
-    /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips the current entries,
-    /// and the entries that this member copies when it joins.
+    /// Watches a prefix for changes only, for actions that must run only when a key changes. Skips
+    /// the current entries, and the entries that this member copies when it joins.
     ///
     /// # Errors
     /// See [`Kv::watch`].
@@ -253,13 +261,14 @@ impl Kv {
     /// Sets a value unconditionally.
     ///
     /// # Errors
-    /// See [`WriteError`]. If the future is dropped, the value may or may not be written. The same applies to the
-    /// methods below.
+    /// See [`WriteError`]. If the future is dropped, the value may or may not be written. The same
+    /// applies to the methods below.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<(), WriteError> {
         self.edit(key, Action::Put(value.into())).await.map(drop)
     }
 
-    /// Sets a value with a lease. It expires after this time on all members, even if their clocks disagree.
+    /// Sets a value with a lease. It expires after this time on all members, even if their clocks
+    /// disagree.
     ///
     /// # Errors
     /// If the lease is shorter than a millisecond. See also [`Kv::put`].
@@ -280,9 +289,9 @@ impl Kv {
         .map(drop)
     }
 
-    /// Compare-and-set: sets the value only if the key still has this [version](Entry::version). Pass 0 to require that
-    /// the key does not exist. Only the local replica is checked: if another member writes at the same time, both
-    /// values are kept as concurrent values.
+    /// Compare-and-set: sets the value only if the key still has this [version](Entry::version).
+    /// Pass 0 to require that the key does not exist. Only the local replica is checked: if another
+    /// member writes at the same time, both values are kept as concurrent values.
     ///
     /// # Errors
     /// [`WriteError::Differs`] if the version differs. See also [`Kv::put`].
@@ -311,7 +320,8 @@ impl Kv {
         self.edit(key, Action::Delete).await.map(drop)
     }
 
-    /// Adds to a counter, and returns its total on this replica. Concurrent additions are all counted.
+    /// Adds to a counter, and returns its total on this replica. Concurrent additions are all
+    /// counted.
     ///
     /// # Errors
     /// If the key has a different type. See also [`Kv::put`].
@@ -365,8 +375,8 @@ impl Kv {
             .map(drop)
     }
 
-    /// Applies up to [`limits::EDITS_MAX`] edits, atomically on this replica. Other replicas may apply them one by one.
-    /// Returns the new totals of the edited counters.
+    /// Applies up to [`limits::EDITS_MAX`] edits, atomically on this replica. Other replicas may
+    /// apply them one by one. Returns the new totals of the edited counters.
     ///
     /// # Errors
     /// See [`Kv::put`].
@@ -387,7 +397,8 @@ impl Kv {
         Ok(sums)
     }
 
-    /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to [`Kv::persisted`].
+    /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to
+    /// [`Kv::persisted`].
     pub(crate) async fn write_to_memory(
         &self,
         edits: Vec<Edit>,
@@ -481,8 +492,8 @@ impl Kv {
     }
 }
 
-/// Waits until a write is durable. Concurrent writes share an fsync (group commit). While the disk is failing, returns
-/// the error instead of waiting for a retry.
+/// Waits until a write is durable. Concurrent writes share an fsync (group commit). While the disk
+/// is failing, returns the error instead of waiting for a retry.
 pub(crate) async fn wait_for_disk(
     mut progress: watch::Receiver<OnDisk>,
     number: u64,
@@ -513,8 +524,8 @@ fn begun(kv: &Kv, watch: Option<thane_core::kv::Watch>) -> Result<Watch, Command
     Ok(Watch(watch.ok_or_else(refused)?.complete_when_loaded()))
 }
 
-/// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
-/// application.
+/// The error for a response that does not match its command. This is a bug in Thane, but must not
+/// crash the application.
 fn unexpected(answer: &KvAnswer) -> CommandError {
     CommandError::Layer(format!(
         "unexpected response from the store: {answer:?}; this is a bug in thane, please report it"
@@ -534,13 +545,14 @@ pub enum KvEvent {
     Deleted(Arc<str>),
     /// The replica has loaded, and all its entries have been sent. Changes follow.
     Synced,
-    /// The watch was too slow, and missed changes. All current entries follow again, up to [`KvEvent::Synced`]; any key
-    /// that is not among them was deleted.
+    /// The watch was too slow, and missed changes. All current entries follow again, up to
+    /// [`KvEvent::Synced`]; any key that is not among them was deleted.
     Reset,
 }
 
 impl Watch {
-    /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping the future loses no event.
+    /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping
+    /// the future loses no event.
     pub async fn next_event(&mut self) -> Option<KvEvent> {
         Some(
             match std::future::poll_fn(|context| self.0.poll(context)).await? {

@@ -2,7 +2,8 @@
 //!
 //! Register a layer with [`Builder::layer`](crate::Builder::layer), and send it commands with
 //! [`Node::command_layer`](crate::Node::command_layer). Its messages to the application arrive as
-//! [`Event::Told`](crate::Event::Told), and its records go to [`Builder::keep_records`](crate::Builder::keep_records).
+//! [`Event::Told`](crate::Event::Told), and its records go to
+//! [`Builder::keep_records`](crate::Builder::keep_records).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -39,7 +40,8 @@
 
 pub use bytes::Bytes;
 pub use thane_core::layer::*;
-/// The member events that layers receive ([`Layer::member_changed`]), and the ID of a layer's stream.
+/// The member events that layers receive ([`Layer::member_changed`]), and the ID of a layer's
+/// stream.
 pub use thane_core::{Event, StreamId};
 
 /// A message from a layer to the application.

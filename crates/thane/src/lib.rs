@@ -1,6 +1,6 @@
-//! Embeddable cluster membership: discover the other members of a service, get notified when one joins, leaves or
-//! fails, and broadcast messages to all of them. A node can join a [Serf](https://github.com/hashicorp/serf) cluster as
-//! a full member, alongside Serf agents.
+//! Embeddable cluster membership: discover the other members of a service, get notified when one
+//! joins, leaves or fails, and broadcast messages to all of them. A node can join a
+//! [Serf](https://github.com/hashicorp/serf) cluster as a full member, alongside Serf agents.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), thane::Error> {
@@ -14,8 +14,8 @@
 //! # }
 //! ```
 //!
-//! [`Builder`] configures and starts a node, and [`Node`] is the handle to it. The errors of both convert into [`Error`],
-//! whose [kind](ErrorKind) tells you whether to retry.
+//! [`Builder`] configures and starts a node, and [`Node`] is the handle to it. The errors of both
+//! convert into [`Error`], whose [kind](ErrorKind) tells you whether to retry.
 //!
 //! | Task | Enable with | Start at |
 //! | --- | --- | --- |
@@ -34,20 +34,21 @@
 //!
 //! # Leaving and shutting down
 //!
-//! [`Node::leave`] announces a graceful departure, after which the node stays up to respond to other members.
-//! [`Node::shutdown`] stops the node and frees its ports. Without a prior leave, the other members see the node fail
-//! after a few seconds, which is right for a crash but wrong for a deployment. Dropping the last handle starts a
-//! shutdown without waiting for it.
+//! [`Node::leave`] announces a graceful departure, after which the node stays up to respond to
+//! other members. [`Node::shutdown`] stops the node and frees its ports. Without a prior leave, the
+//! other members see the node fail after a few seconds, which is right for a crash but wrong for a
+//! deployment. Dropping the last handle starts a shutdown without waiting for it.
 //!
-//! A service should leave when it is asked to stop. Docker and systemd send SIGTERM, which PID 1 ignores unless it has
-//! a handler. [`tokio::signal`](https://docs.rs/tokio/latest/tokio/signal/unix/index.html) installs one, as this
-//! crate's `embedded` example shows. A leave takes two or three seconds to reach every member. If you have less time,
-//! drop the future early: most members will have been notified by then.
+//! A service should leave when it is asked to stop. Docker and systemd send SIGTERM, which PID 1
+//! ignores unless it has a handler.
+//! [`tokio::signal`](https://docs.rs/tokio/latest/tokio/signal/unix/index.html) installs one, as
+//! this crate's `embedded` example shows. A leave takes two or three seconds to reach every member.
+//! If you have less time, drop the future early: most members will have been notified by then.
 //!
 //! # Without async
 //!
-//! A synchronous application gives the node a dedicated runtime with a worker thread, and makes every call through
-//! `block_on`:
+//! A synchronous application gives the node a dedicated runtime with a worker thread, and makes
+//! every call through `block_on`:
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -60,33 +61,38 @@
 //! # }
 //! ```
 //!
-//! Any thread may do this. To receive events, loop over [`Events::next`]. The node runs for as long as the runtime
-//! exists. Do not use `new_current_thread`: that runtime has no worker, so the node stalls outside `block_on` and other
-//! members declare it failed. The `blocking` example is a complete program.
+//! Any thread may do this. To receive events, loop over [`Events::next`]. The node runs for as long
+//! as the runtime exists. Do not use `new_current_thread`: that runtime has no worker, so the node
+//! stalls outside `block_on` and other members declare it failed. The `blocking` example is a
+//! complete program.
 //!
-//! Only [`Builder::start`] must be called in a tokio runtime. The node's other futures can be awaited in any executor.
+//! Only [`Builder::start`] must be called in a tokio runtime. The node's other futures can be
+//! awaited in any executor.
 //!
 //! # Runtime model
 //!
-//! One tokio task owns the protocol state machine ([`thane_core`], which does no I/O) and both sockets. Each TCP stream
-//! has a separate task, and all tasks exit with the node. Both current-thread and multi-thread runtimes work. There is
-//! no global state, so several nodes can run in one process. Logs go to [`tracing`] under the targets
-//! `thane::memberlist`, `thane::serf` and `thane::driver`, with the fields `kind`, `member` and `suppressed`.
+//! One tokio task owns the protocol state machine ([`thane_core`], which does no I/O) and both
+//! sockets. Each TCP stream has a separate task, and all tasks exit with the node. Both
+//! current-thread and multi-thread runtimes work. There is no global state, so several nodes can
+//! run in one process. Logs go to [`tracing`] under the targets `thane::memberlist`, `thane::serf`
+//! and `thane::driver`, with the fields `kind`, `member` and `suppressed`.
 //!
-//! [`Builder::own_thread`] gives a node a dedicated thread and runtime, which exit with the node. Work on the
-//! application's runtime then cannot delay the protocol, and the node can start and run without an existing runtime.
+//! [`Builder::own_thread`] gives a node a dedicated thread and runtime, which exit with the node.
+//! Work on the application's runtime then cannot delay the protocol, and the node can start and run
+//! without an existing runtime.
 //!
-//! A bug in Thane never takes the process down: the node stops and logs one error, and [`Node::stopped`] returns
-//! [`Stopped::Failed`].
+//! A bug in Thane never takes the process down: the node stops and logs one error, and
+//! [`Node::stopped`] returns [`Stopped::Failed`].
 //!
 //! # Cargo features
 //!
-//! `dns` (default) compiles in a DNS client, which resolves SRV records and serves [`Builder::dns_servers`]. Disable it
-//! with `default-features = false` to drop the `domain` crate and its dependencies. The API stays the same, and the
-//! operating system still resolves host names. Joining a service name or configuring DNS servers then returns an error.
+//! `dns` (default) compiles in a DNS client, which resolves SRV records and serves
+//! [`Builder::dns_servers`]. Disable it with `default-features = false` to drop the `domain` crate
+//! and its dependencies. The API stays the same, and the operating system still resolves host
+//! names. Joining a service name or configuring DNS servers then returns an error.
 //!
-//! `identity` (default) compiles in TLS, which [`Builder::identity`] requires. Disable it to drop `rustls`. The API stays the
-//! same, and starting a node with an identity then returns an error.
+//! `identity` (default) compiles in TLS, which [`Builder::identity`] requires. Disable it to drop
+//! `rustls`. The API stays the same, and starting a node with an identity then returns an error.
 //!
 //! `testing` adds the `testing` module, an in-memory network. Enable it in `[dev-dependencies]`.
 

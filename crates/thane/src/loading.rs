@@ -6,12 +6,14 @@ use tokio::time::Instant;
 
 use crate::{Backoff, CommandError, Error};
 
-/// Maximum time that a request waits for a view that is loading. Consul holds a request equally long while it has no leader.
+/// Maximum time that a request waits for a view that is loading. Consul holds a request equally
+/// long while it has no leader.
 pub const LOADING_WAIT_MAX: Duration = Duration::from_secs(7);
 /// The intervals between checks.
 const CHECK_INTERVALS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
-/// Repeats `ensure_loaded` until it succeeds, and returns its error after `limit`. `pause_until` returns `None` if the node has stopped.
+/// Repeats `ensure_loaded` until it succeeds, and returns its error after `limit`. `pause_until`
+/// returns `None` if the node has stopped.
 pub(crate) async fn wait<Pause: Future<Output = Option<()>>>(
     limit: Duration,
     ensure_loaded: impl Fn() -> Result<(), Error>,

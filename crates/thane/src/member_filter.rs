@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use thane_core::{Member, Pattern};
 use thane_wire::tags;
 
-/// Regular expressions that must all match. Each is anchored at both ends. The default filter matches every member.
+/// Regular expressions that must all match. Each is anchored at both ends. The default filter
+/// matches every member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberFilter {
     /// The pattern for the name. Ignored if empty.

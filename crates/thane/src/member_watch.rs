@@ -10,7 +10,8 @@ use crate::driver::events::{Event, Events};
 use crate::driver::{Command, Search};
 use crate::node::{Inner, Node};
 
-/// Minimum interval between two reads of the member list, so that a burst of changes costs the node only a few reads.
+/// Minimum interval between two reads of the member list, so that a burst of changes costs the node
+/// only a few reads.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The error message for a request that fails during [`Node::awaits_first_join`].
@@ -22,17 +23,19 @@ type List = Option<Arc<[Member]>>;
 
 /// The live members, ordered by name: see [`Node::watch_members`].
 ///
-/// The list changes when a member joins, leaves or fails, or changes its address or tags. A member that is suspected or
-/// [unreachable](Node::unreachable_members) stays in the list, so that a brief outage does not move work that is assigned by
-/// this list. A slow reader skips to the latest list. Clones are cheap, and do not keep the node running.
+/// The list changes when a member joins, leaves or fails, or changes its address or tags. A member
+/// that is suspected or [unreachable](Node::unreachable_members) stays in the list, so that a brief
+/// outage does not move work that is assigned by this list. A slow reader skips to the latest list.
+/// Clones are cheap, and do not keep the node running.
 #[derive(Debug, Clone)]
 pub struct MemberWatch(watch::Receiver<List>);
 
 impl Node {
-    /// Watches the live members that have all of these tags, including this node. Pass `&[]` to watch every member.
+    /// Watches the live members that have all of these tags, including this node. Pass `&[]` to
+    /// watch every member.
     ///
-    /// A node with [seeds](crate::Builder::seeds) has no list until it has joined through them, so an empty list means that
-    /// no member matches. A node without seeds starts as a cluster of one.
+    /// A node with [seeds](crate::Builder::seeds) has no list until it has joined through them, so
+    /// an empty list means that no member matches. A node without seeds starts as a cluster of one.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -63,7 +66,8 @@ impl Node {
         MemberWatch(receiver)
     }
 
-    /// Whether this node has seeds, but has no member list from a peer. A node that is cut off still knows its failed peers.
+    /// Whether this node has seeds, but has no member list from a peer. A node that is cut off
+    /// still knows its failed peers.
     pub(crate) async fn awaits_first_join(&self) -> bool {
         matches!(
             self.ask(|reply| Command::Search { reply }).await,
@@ -79,8 +83,9 @@ impl MemberWatch {
     /// Returns the latest list without waiting.
     ///
     /// # Errors
-    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the list is not known yet, or the node has stopped. Use
-    /// [`MemberWatch::changed`] to wait for the first list, which takes a moment even on a node that has joined.
+    /// [`Unavailable`](crate::ErrorKind::Unavailable) if the list is not known yet, or the node has
+    /// stopped. Use [`MemberWatch::changed`] to wait for the first list, which takes a moment even
+    /// on a node that has joined.
     pub fn current(&self) -> Result<Arc<[Member]>, Error> {
         self.0
             .has_changed()
@@ -92,8 +97,8 @@ impl MemberWatch {
         })
     }
 
-    /// Waits for a list that this receiver has not waited for yet. The first call returns as soon as the list is known.
-    /// Cancel-safe.
+    /// Waits for a list that this receiver has not waited for yet. The first call returns as soon
+    /// as the list is known. Cancel-safe.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -127,7 +132,8 @@ impl MemberWatch {
     }
 }
 
-/// Keeps `list` up to date until the node stops. Events only trigger a new read, so missing some does no harm.
+/// Keeps `list` up to date until the node stops. Events only trigger a new read, so missing some
+/// does no harm.
 async fn follow(
     node: Weak<Inner>,
     tags: Vec<(String, String)>,

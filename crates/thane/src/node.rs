@@ -1,7 +1,7 @@
 //! The application's handle to a running node.
 //!
-//! A handle holds no protocol state. Each call is one message to the driver task and one response. No call takes a lock
-//! that gossip needs.
+//! A handle holds no protocol state. Each call is one message to the driver task and one response.
+//! No call takes a lock that gossip needs.
 
 mod admission;
 
@@ -33,8 +33,8 @@ use crate::driver::query::{Query, QueryReplies};
 use crate::driver::{Command, IoCounters, Response, Search, Stopped};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, QueryError, SetTagsError};
 
-/// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node stops without
-/// leaving.
+/// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node
+/// stops without leaving.
 ///
 /// Several nodes may run in one process; they share nothing.
 ///
@@ -66,7 +66,8 @@ const SEARCH_CHECK: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct JoinReport {
-    /// The number of addresses with which state was exchanged. A name with several addresses counts once for each.
+    /// The number of addresses with which state was exchanged. A name with several addresses counts
+    /// once for each.
     pub contacted: usize,
     /// The addresses that failed, as they were given, each with its error message.
     pub failed: Vec<(String, String)>,
@@ -87,18 +88,20 @@ impl Node {
         &self.inner.name
     }
 
-    /// The address that the node listens on for both UDP and TCP. The IP may be a wildcard; the port is the actual
-    /// port.
+    /// The address that the node listens on for both UDP and TCP. The IP may be a wildcard; the
+    /// port is the actual port.
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.addresses.borrow().local
     }
 
-    /// The address that the node advertises. It can change while the node runs; see [`Builder::advertise`](crate::Builder::advertise).
+    /// The address that the node advertises. It can change while the node runs; see
+    /// [`Builder::advertise`](crate::Builder::advertise).
     pub fn advertise_addr(&self) -> SocketAddr {
         self.inner.addresses.borrow().advertised
     }
 
-    /// Waits until the node advertises an address other than `known`, and returns it. Returns `None` once the node has stopped.
+    /// Waits until the node advertises an address other than `known`, and returns it. Returns
+    /// `None` once the node has stopped.
     #[doc(hidden)]
     pub async fn advertise_addr_changed(&self, known: SocketAddr) -> Option<SocketAddr> {
         let mut addresses = self.inner.addresses.clone();
@@ -119,24 +122,26 @@ impl Node {
         &self.inner.networks
     }
 
-    /// The current time on the node's clock, which starts with the node. [`Member::state_since`] and the times in
-    /// [`Evidence`] and [`crate::Cause`] use this clock.
+    /// The current time on the node's clock, which starts with the node. [`Member::state_since`]
+    /// and the times in [`Evidence`] and [`crate::Cause`] use this clock.
     pub fn now(&self) -> Time {
         Time::from_start(self.inner.start.elapsed())
     }
 
-    /// How long the latest write to the node's storage took, or has taken so far. It is zero after an idle minute.
+    /// How long the latest write to the node's storage took, or has taken so far. It is zero after
+    /// an idle minute.
     pub fn disk_write_time(&self) -> Duration {
         self.inner.disk_timer.latest()
     }
 
     /// Joins a cluster through these addresses. User events from before the join are not delivered.
     ///
-    /// Each address has the form `[name/]host[:port]`, and the port defaults to this node's port. A host name expands
-    /// to all its addresses (at most 64). A name that starts with an underscore (`_serf._tcp.example.com`), or that is
-    /// written `dnssrv+NAME`, expands to the hosts and ports of its SRV records, in priority order. Names are resolved
-    /// on every call; see [`Builder::dns_servers`](crate::Builder::dns_servers). All addresses are tried, and the join succeeds if at least one
-    /// responds. An empty list also succeeds.
+    /// Each address has the form `[name/]host[:port]`, and the port defaults to this node's port. A
+    /// host name expands to all its addresses (at most 64). A name that starts with an underscore
+    /// (`_serf._tcp.example.com`), or that is written `dnssrv+NAME`, expands to the hosts and ports
+    /// of its SRV records, in priority order. Names are resolved on every call; see
+    /// [`Builder::dns_servers`](crate::Builder::dns_servers). All addresses are tried, and the join
+    /// succeeds if at least one responds. An empty list also succeeds.
     ///
     /// The argument can also be a single address, and need not be a string: see [`PeerAddresses`].
     ///
@@ -144,8 +149,8 @@ impl Node {
     ///
     /// # Errors
     /// [`JoinError::NoneContacted`] with the error for each address, [`JoinError::AfterLeave`] or
-    /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on `NoneContacted`; use
-    /// [`Builder::seeds`](crate::Builder::seeds), which keeps retrying.
+    /// [`JoinError::Stopped`]. A service that may start before its peers should not exit on
+    /// `NoneContacted`; use [`Builder::seeds`](crate::Builder::seeds), which keeps retrying.
     pub async fn join<I, Kind>(&self, addrs: I) -> Result<JoinReport, JoinError>
     where
         I: PeerAddresses<Kind>,
@@ -187,7 +192,8 @@ impl Node {
         let mut withheld = 0;
         if !failed.is_empty() {
             let resolved = addrs.clone();
-            // The cluster may be behind the names that did not resolve, so the core must see this attempt fail.
+            // The cluster may be behind the names that did not resolve, so the core must see this
+            // attempt fail.
             if self.read(move |core| core.is_only_seed(&resolved)).await == Some(true) {
                 withheld = std::mem::take(&mut addrs).len();
             }
@@ -209,9 +215,10 @@ impl Node {
         Ok(JoinReport { contacted, failed })
     }
 
-    /// Waits until the node has joined the cluster through its [seeds](crate::Builder::seeds): a member has responded and the
-    /// two have exchanged state, including topic definitions. Messages and keys may still be in transit. Returns
-    /// immediately if the node has no seeds, or is its own only seed.
+    /// Waits until the node has joined the cluster through its [seeds](crate::Builder::seeds): a
+    /// member has responded and the two have exchanged state, including topic definitions. Messages
+    /// and keys may still be in transit. Returns immediately if the node has no seeds, or is its
+    /// own only seed.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -228,9 +235,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`JoinError::NoneContacted`], with the error for each seed, if no member responds within `timeout`. The node
-    /// keeps trying, so the first member of a cluster can ignore this error. Also [`JoinError::AfterLeave`] or
-    /// [`JoinError::Stopped`].
+    /// [`JoinError::NoneContacted`], with the error for each seed, if no member responds within
+    /// `timeout`. The node keeps trying, so the first member of a cluster can ignore this error.
+    /// Also [`JoinError::AfterLeave`] or [`JoinError::Stopped`].
     pub async fn joined(&self, timeout: Duration) -> Result<(), JoinError> {
         let begun = Instant::now();
         loop {
@@ -265,8 +272,9 @@ impl Node {
         }
     }
 
-    /// Replaces the seeds that [`Builder::seeds`](crate::Builder::seeds) set at startup. An empty list disables discovery. Discovery starts
-    /// immediately if the node knows no other live member.
+    /// Replaces the seeds that [`Builder::seeds`](crate::Builder::seeds) set at startup. An empty
+    /// list disables discovery. Discovery starts immediately if the node knows no other live
+    /// member.
     ///
     /// If the future is dropped, the change still takes effect. A node that has stopped ignores it.
     pub async fn set_seeds<I, Kind>(&self, names: I)
@@ -284,9 +292,10 @@ impl Node {
             .await;
     }
 
-    /// Like [`Node::set_seeds`], but each lookup also calls `source` for more addresses, for example from a cloud's API. The
-    /// members of a cluster take turns, so the total rate of calls does not grow with the cluster. A node that is alone calls
-    /// it with a backoff. `source` runs on the node's runtime, and must end within a bounded time.
+    /// Like [`Node::set_seeds`], but each lookup also calls `source` for more addresses, for
+    /// example from a cloud's API. The members of a cluster take turns, so the total rate of calls
+    /// does not grow with the cluster. A node that is alone calls it with a backoff. `source` runs
+    /// on the node's runtime, and must end within a bounded time.
     pub async fn set_seeds_with<I, Kind, F>(
         &self,
         names: I,
@@ -306,8 +315,9 @@ impl Node {
             .await;
     }
 
-    /// The seeds that respond but belong to another cluster, each with the evidence. If this node has not tried its seeds
-    /// recently and `timeout` is not zero, it tries them first, and waits that long for the result.
+    /// The seeds that respond but belong to another cluster, each with the evidence. If this node
+    /// has not tried its seeds recently and `timeout` is not zero, it tries them first, and waits
+    /// that long for the result.
     pub async fn foreign_seeds(&self, timeout: Duration) -> Vec<(SocketAddr, String)> {
         let deadline = Instant::now() + timeout;
         if !timeout.is_zero() {
@@ -326,8 +336,9 @@ impl Node {
         self.read(Core::last_http_client).await.flatten()
     }
 
-    /// Leaves the cluster gracefully: announces the leave and waits until it has propagated. The node keeps running
-    /// afterward to respond to probes and queries, so stop it with [`Node::shutdown`]. It cannot join again.
+    /// Leaves the cluster gracefully: announces the leave and waits until it has propagated. The
+    /// node keeps running afterward to respond to probes and queries, so stop it with
+    /// [`Node::shutdown`]. It cannot join again.
     ///
     /// Does nothing if the node has already left. If the future is dropped, the leave continues.
     ///
@@ -344,8 +355,8 @@ impl Node {
         })
     }
 
-    /// Announces that a failed member has left permanently. [`Prune::Erase`] also removes it from the member list
-    /// immediately.
+    /// Announces that a failed member has left permanently. [`Prune::Erase`] also removes it from
+    /// the member list immediately.
     ///
     /// If the future is dropped, the force-leave still takes effect.
     ///
@@ -368,14 +379,15 @@ impl Node {
 
     /// Sends a user event to every member, including this one. Returns its Lamport time.
     ///
-    /// Members forget events quickly when many arrive. This method therefore waits while the cluster is sending more
-    /// than members can absorb, and concurrent callers take turns. Once sent, an event reaches every live member.
+    /// Members forget events quickly when many arrive. This method therefore waits while the
+    /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
+    /// sent, an event reaches every live member.
     ///
     /// If the future is dropped, the event may or may not be sent.
     ///
     /// # Errors
-    /// If the event is too large, it could not be sent within 10 s ([`CommandError::NotYet`]), or the node has stopped.
-    /// Nothing is sent in these cases.
+    /// If the event is too large, it could not be sent within 10 s ([`CommandError::NotYet`]), or
+    /// the node has stopped. Nothing is sent in these cases.
     pub async fn user_event(
         &self,
         name: &str,
@@ -401,8 +413,8 @@ impl Node {
             .unwrap_or(Err(CommandError::Stopped))
     }
 
-    /// Sends a query to some or all members, including this node. It reaches the others through gossip, in about a
-    /// second. Drop the replies once you have enough.
+    /// Sends a query to some or all members, including this node. It reaches the others through
+    /// gossip, in about a second. Drop the replies once you have enough.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -429,9 +441,10 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// If the query is too large (over 1024 bytes encoded), or this node already has 1024 queries in progress. Also if
-    /// queries are being sent faster than members can absorb them and this one could not be sent within 10 s
-    /// ([`thane_core::CommandError::NotYet`]). Nothing is sent in these cases.
+    /// If the query is too large (over 1024 bytes encoded), or this node already has 1024 queries
+    /// in progress. Also if queries are being sent faster than members can absorb them and this one
+    /// could not be sent within 10 s ([`thane_core::CommandError::NotYet`]). Nothing is sent in
+    /// these cases.
     pub async fn query(&self, query: Query) -> Result<QueryReplies, QueryError> {
         self.ensure_admitted()?;
         let send = async || {
@@ -461,12 +474,14 @@ impl Node {
             .ok_or(QueryError::Stopped)??)
     }
 
-    /// Sends a command to a layer and returns its response. See [`Builder::layer`](crate::Builder::layer).
+    /// Sends a command to a layer and returns its response. See
+    /// [`Builder::layer`](crate::Builder::layer).
     ///
     /// If the future is dropped, the layer may or may not have received the command.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or [`CommandError::Stopped`].
+    /// [`CommandError::Layer`] with the layer's error message, [`CommandError::NoLayer`] or
+    /// [`CommandError::Stopped`].
     pub async fn command_layer(
         &self,
         layer: u8,
@@ -498,8 +513,8 @@ impl Node {
 
     /// The node's own tags.
     ///
-    /// Once the node has stopped, this method and the accessors below return its last known state. Dropping their
-    /// futures has no effect.
+    /// Once the node has stopped, this method and the accessors below return its last known state.
+    /// Dropping their futures has no effect.
     pub async fn tags(&self) -> Tags {
         self.read(|core| core.config().tags.clone())
             .await
@@ -513,9 +528,9 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// A counter that increases whenever this node receives or does anything. As long as the counter is unchanged,
-    /// [`Node::members`] and their statuses are unchanged too, so a frequent reader can cache them. Reading it does not
-    /// involve the driver task.
+    /// A counter that increases whenever this node receives or does anything. As long as the
+    /// counter is unchanged, [`Node::members`] and their statuses are unchanged too, so a frequent
+    /// reader can cache them. Reading it does not involve the driver task.
     pub fn revision(&self) -> u64 {
         self.inner.revision.load(Ordering::Acquire)
     }
@@ -530,7 +545,8 @@ impl Node {
         self.read_member(name, Core::is_unreachable).await
     }
 
-    /// The names of the members that are marked as [unreachable](crate::Event::Unreachable), in order.
+    /// The names of the members that are marked as [unreachable](crate::Event::Unreachable), in
+    /// order.
     pub async fn unreachable_members(&self) -> Vec<Arc<str>> {
         self.read(Core::unreachable_members)
             .await
@@ -554,15 +570,16 @@ impl Node {
         self.read(Core::stats).await.unwrap_or_default()
     }
 
-    /// Whether this node knows live members, but none has reached it at its [advertised address](Self::advertise_addr) yet. If this lasts
-    /// for more than a few seconds after a join, the node is probably behind NAT or a firewall.
+    /// Whether this node knows live members, but none has reached it at its [advertised
+    /// address](Self::advertise_addr) yet. If this lasts for more than a few seconds after a join,
+    /// the node is probably behind NAT or a firewall.
     #[doc(hidden)]
     pub async fn is_unreached(&self) -> bool {
         self.read(Core::is_unreached).await.unwrap_or_default()
     }
 
-    /// The address from which a member joined this node, if the member advertises a different address and has never responded
-    /// there. Such a member is usually behind NAT.
+    /// The address from which a member joined this node, if the member advertises a different
+    /// address and has never responded there. Such a member is usually behind NAT.
     #[doc(hidden)]
     pub async fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
         self.read_member(name, Core::joined_from_elsewhere).await
@@ -573,7 +590,8 @@ impl Node {
         self.read(Core::counters).await.unwrap_or_default()
     }
 
-    /// The node's I/O counters, which track what was lost between the operating system and the protocol.
+    /// The node's I/O counters, which track what was lost between the operating system and the
+    /// protocol.
     pub async fn io_counters(&self) -> IoCounters {
         match self.ask(|reply| Command::ReadIo { reply }).await {
             Some(counters) => counters,
@@ -586,19 +604,20 @@ impl Node {
         }
     }
 
-    /// Takes the measurements collected since the last call: durations and sizes of individual operations, for metrics
-    /// that need more than a sum. Collection starts with the first call. Empty once the node has stopped.
+    /// Takes the measurements collected since the last call: durations and sizes of individual
+    /// operations, for metrics that need more than a sum. Collection starts with the first call.
+    /// Empty once the node has stopped.
     ///
-    /// Each call removes the measurements that it returns, so there should be only one reader. If the future is
-    /// dropped, they may be lost.
+    /// Each call removes the measurements that it returns, so there should be only one reader. If
+    /// the future is dropped, they may be lost.
     pub async fn take_measurements(&self) -> Measurements {
         self.ask(|reply| Command::TakeMeasurements { reply })
             .await
             .unwrap_or_default()
     }
 
-    /// Explains a member's current state with its most recent state changes, as this node observed them, oldest first.
-    /// At most eight are kept.
+    /// Explains a member's current state with its most recent state changes, as this node observed
+    /// them, oldest first. At most eight are kept.
     pub async fn evidence(&self, name: &str) -> Vec<Evidence> {
         self.read_member(name, Core::evidence).await
     }
@@ -630,21 +649,22 @@ impl Node {
         members.await.unwrap_or_default()
     }
 
-    /// The last comparison of this node's member list with another member's, which is part of each periodic state
-    /// exchange. `None` before the first comparison, or if all other members run Serf.
+    /// The last comparison of this node's member list with another member's, which is part of each
+    /// periodic state exchange. `None` before the first comparison, or if all other members run
+    /// Serf.
     #[doc(hidden)]
     pub async fn last_comparison(&self) -> Option<Comparison> {
         self.read(Core::last_comparison).await.flatten()
     }
 
-    /// The time, on the clock of [`Node::now`], at which a suspect will be declared dead if it does not refute and no
-    /// other member accuses it. `None` if the member is not a suspect.
+    /// The time, on the clock of [`Node::now`], at which a suspect will be declared dead if it does
+    /// not refute and no other member accuses it. `None` if the member is not a suspect.
     pub async fn suspicion_ends(&self, name: &str) -> Option<Time> {
         self.read_member(name, Core::suspicion_ends).await
     }
 
-    /// The last packet that was dropped as unusable. Helps to find a peer that uses a different key or label, or sends
-    /// something other than gossip.
+    /// The last packet that was dropped as unusable. Helps to find a peer that uses a different key
+    /// or label, or sends something other than gossip.
     #[doc(hidden)]
     pub async fn last_dropped_packet(&self) -> Option<DroppedPacket> {
         self.read(|core| core.last_dropped_packet().cloned())
@@ -652,27 +672,29 @@ impl Node {
             .flatten()
     }
 
-    /// The current configuration, including the current tags and keys. `None` if the node failed without preserving it.
+    /// The current configuration, including the current tags and keys. `None` if the node failed
+    /// without preserving it.
     pub async fn config(&self) -> Option<Config> {
         self.read(|core| core.config().clone()).await
     }
 
-    /// The node's network coordinate. The distance between two coordinates estimates their round-trip time. `None` if
-    /// coordinates are disabled ([`crate::Config::coordinates`]).
+    /// The node's network coordinate. The distance between two coordinates estimates their
+    /// round-trip time. `None` if coordinates are disabled ([`crate::Config::coordinates`]).
     pub async fn coordinate(&self) -> Option<Coordinate> {
         self.read(Core::coordinate).await.flatten()
     }
 
-    /// The coordinate from a member's last ack to this node. `None` if the member is unknown or has not been probed
-    /// yet.
+    /// The coordinate from a member's last ack to this node. `None` if the member is unknown or has
+    /// not been probed yet.
     pub async fn cached_coordinate(&self, name: &str) -> Option<Coordinate> {
         self.read_member(name, Core::cached_coordinate).await
     }
 
-    /// The estimated round-trip time between two members, either of which may be this node. `None` until both have a
-    /// coordinate.
+    /// The estimated round-trip time between two members, either of which may be this node. `None`
+    /// until both have a coordinate.
     ///
-    /// Each member measures one round trip per probe interval, so an estimate takes a few dozen intervals to converge.
+    /// Each member measures one round trip per probe interval, so an estimate takes a few dozen
+    /// intervals to converge.
     pub async fn rtt(&self, a: &str, b: &str) -> Option<Duration> {
         let a = a.to_owned();
         let b = b.to_owned();
@@ -696,8 +718,8 @@ impl Node {
         all.await.unwrap_or_default()
     }
 
-    /// The estimated round-trip time from a member to every member, with zero for itself; see [`Node::rtt`]. Members
-    /// without a coordinate are omitted.
+    /// The estimated round-trip time from a member to every member, with zero for itself; see
+    /// [`Node::rtt`]. Members without a coordinate are omitted.
     pub async fn round_trips(&self, from: &str) -> BTreeMap<Arc<str>, Duration> {
         let from = from.to_owned();
         let all = self.read(move |core| {
@@ -727,15 +749,16 @@ impl Node {
             .unwrap_or(LifeState::Alive)
     }
 
-    /// Subscribes to future events. To get the current state as well, call [`Node::members`] after subscribing. To
-    /// receive every event from the start, use [`Builder::start_with_events`](crate::Builder::start_with_events).
+    /// Subscribes to future events. To get the current state as well, call [`Node::members`] after
+    /// subscribing. To receive every event from the start, use
+    /// [`Builder::start_with_events`](crate::Builder::start_with_events).
     pub fn events(&self) -> Events {
         self.inner.hub.subscribe()
     }
 
-    /// Stops the node immediately, without leaving. Other members will see it fail unless [`Node::leave`] was called
-    /// first. When this returns, all of the node's tasks have exited and its ports are free. Calling it again does
-    /// nothing.
+    /// Stops the node immediately, without leaving. Other members will see it fail unless
+    /// [`Node::leave`] was called first. When this returns, all of the node's tasks have exited and
+    /// its ports are free. Calling it again does nothing.
     ///
     /// If the future is dropped, the node still stops.
     pub async fn shutdown(&self) {
@@ -787,7 +810,8 @@ impl Node {
             .ok()
     }
 
-    /// Wraps an error from one of Thane's own layers in the variant that the application has chosen.
+    /// Wraps an error from one of Thane's own layers in the variant that the application has
+    /// chosen.
     pub(crate) fn layer_error(&self, error: Error) -> CommandError {
         if self.inner.has_typed_errors {
             CommandError::Typed(error)
@@ -801,8 +825,8 @@ impl Node {
         self.ask(|reply| Command::Submit { input, reply }).await
     }
 
-    /// Runs a long-running command in the core and waits for it to complete. `read` extracts the expected kind of
-    /// outcome, and returns any other as an error.
+    /// Runs a long-running command in the core and waits for it to complete. `read` extracts the
+    /// expected kind of outcome, and returns any other as an error.
     pub(crate) async fn carry_out<T>(
         &self,
         command: Input,
@@ -827,7 +851,8 @@ impl Node {
         answer.await.ok()
     }
 
-    /// Retries `send` until the cluster can absorb the message. Returns `None` if the node has stopped.
+    /// Retries `send` until the cluster can absorb the message. Returns `None` if the node has
+    /// stopped.
     pub(crate) async fn in_turn<T, F>(
         &self,
         turns: &Mutex<()>,
@@ -858,8 +883,8 @@ impl Node {
         }
     }
 
-    /// The runtime that runs this node. Its tasks exchange messages with the node without waking another thread, and
-    /// delay gossip if they block.
+    /// The runtime that runs this node. Its tasks exchange messages with the node without waking
+    /// another thread, and delay gossip if they block.
     #[doc(hidden)]
     pub fn runtime(&self) -> &Handle {
         &self.inner.runtime
@@ -889,7 +914,8 @@ impl Node {
         }
     }
 
-    /// Sleeps on the node's runtime, because the caller may have none. Returns `None` if that runtime has shut down.
+    /// Sleeps on the node's runtime, because the caller may have none. Returns `None` if that
+    /// runtime has shut down.
     pub(crate) async fn pause_until(&self, moment: Instant) -> Option<()> {
         if Handle::try_current().is_ok_and(|handle| handle.id() == self.inner.runtime.id()) {
             sleep_until(moment).await;
@@ -914,7 +940,8 @@ impl Node {
             .unwrap_or_else(|_stopped| panic!("the node has stopped"));
     }
 
-    /// Like [`Node::read`], but for a fact about one member. Returns the default value if there is no core to read.
+    /// Like [`Node::read`], but for a fact about one member. Returns the default value if there is
+    /// no core to read.
     pub(crate) async fn read_member<T: Default + Send + 'static>(
         &self,
         name: &str,
@@ -926,7 +953,8 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Reads from the core, or from its final state if the node has stopped. Returns `None` if neither is available.
+    /// Reads from the core, or from its final state if the node has stopped. Returns `None` if
+    /// neither is available.
     pub(crate) async fn read<T, F>(&self, read: F) -> Option<T>
     where
         T: Send + 'static,

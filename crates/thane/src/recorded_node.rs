@@ -16,7 +16,8 @@ use crate::recorder::{Opened, Recorder};
 /// A core and the recorder of its inputs. Dereferences to the core for read access.
 #[derive(Debug)]
 pub(crate) struct RecordedNode {
-    /// Boxed, because its several kilobytes would otherwise be part of every future and stack frame that it moves through.
+    /// Boxed, because its several kilobytes would otherwise be part of every future and stack frame
+    /// that it moves through.
     core: Box<Core>,
     recorder: Option<Recorder>,
     /// The number of inputs.
@@ -52,11 +53,11 @@ impl RecordedNode {
 
     /// Passes an input to the core. The caller must drain the outputs next.
     pub(crate) fn handle(&mut self, now: Time, input: Input) -> Answer {
-        // Draw entropy only once the input is fixed. If a virtual machine is cloned after this point, every clone
-        // handles the same input with the same entropy.
+        // Draw entropy only once the input is fixed. If a virtual machine is cloned after this
+        // point, every clone handles the same input with the same entropy.
         if self.core.wants_entropy(&input) {
-            // The system already provided the seed, so this should not fail. Even if it did, the seed and the plaintext
-            // would still make nonces differ.
+            // The system already provided the seed, so this should not fail. Even if it did, the
+            // seed and the plaintext would still make nonces differ.
             let entropy = Entropy(self.host.random().unwrap_or_default());
             self.record_and_handle(now, Input::Entropy(entropy));
         }
@@ -68,7 +69,8 @@ impl RecordedNode {
             recorder.input(now, &input);
         }
         let answer: Answer = self.core.handle(now, input);
-        // Increment before any output is visible, so that a caller reacting to an output sees a new revision.
+        // Increment before any output is visible, so that a caller reacting to an output sees a new
+        // revision.
         self.revision.fetch_add(1, Ordering::Release);
         answer
     }

@@ -1,8 +1,9 @@
 //! Writes every input of the core to a file, for replay.
 //!
-//! As with the snapshot, a dedicated thread does the writing. The core's task encodes entries and hands them over in
-//! chunks, without ever blocking. If the disk is too slow, the buffer grows up to a limit and the recording then ends
-//! cleanly. A recording never has gaps, because everything after a gap would be useless.
+//! As with the snapshot, a dedicated thread does the writing. The core's task encodes entries and
+//! hands them over in chunks, without ever blocking. If the disk is too slow, the buffer grows up
+//! to a limit and the recording then ends cleanly. A recording never has gaps, because everything
+//! after a gap would be useless.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -43,8 +44,8 @@ pub(crate) struct Opened {
     claim: Claim,
 }
 
-/// Returns an error if a node with this configuration cannot be recorded. Called before an earlier recording is
-/// renamed.
+/// Returns an error if a node with this configuration cannot be recorded. Called before an earlier
+/// recording is renamed.
 pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
     if config.delegate.is_none() {
         return Ok(());
@@ -59,8 +60,8 @@ pub(crate) fn check(path: &Path, config: &Config) -> Result<(), StartError> {
     })
 }
 
-/// Creates the file, readable only by its owner because a recording contains the keys. An earlier recording is renamed
-/// with the suffix `.1`, unless another node is writing to it.
+/// Creates the file, readable only by its owner because a recording contains the keys. An earlier
+/// recording is renamed with the suffix `.1`, unless another node is writing to it.
 pub(crate) fn open(path: PathBuf, limit: u64) -> Result<Opened, StartError> {
     // Follow links, which may point to a disk with enough space for the recording.
     let target = files::target(&path);
@@ -89,7 +90,8 @@ fn make(path: &Path) -> Result<File, Error> {
                 && let Some(other) = other_kind(taken).map_err(failed)?
             {
                 return Err(Error::conflict(format!(
-                    "{} exists and is not a recording but {other}; choose a different file, or remove it",
+                    "{} exists and is not a recording but {other}; choose a different file, or \
+                     remove it",
                     taken.display()
                 )));
             }
@@ -161,7 +163,8 @@ impl Opened {
         );
         let mut piece = Vec::new();
         let entries = recording::Recorder::new(&header, &mut piece);
-        tracing::info!(target: "thane::driver", kind = "recording", "recording to {}; the file contains this node's keys and all its messages, so keep it private", path.display());
+        tracing::info!(target: "thane::driver", kind = "recording", "recording to {}; the file contains this node's keys and all its messages, so keep it \
+             private", path.display());
         let state = State {
             path,
             entries,
@@ -224,12 +227,13 @@ impl Recorder {
         } else if state.bytes + state.piece.len() as u64 >= state.limit {
             let path = state.path.display();
             let limit = state.limit;
-            tracing::warn!(target: "thane::driver", kind = "recording_full", "the recording {path} has reached \
-                 its limit of {limit} bytes; recording has stopped, but the node keeps running");
+            tracing::warn!(target: "thane::driver", kind = "recording_full", "the recording {path} has reached its limit of {limit} bytes; recording has \
+                 stopped, but the node keeps running");
             self.end(End::SizeLimit);
         } else if !state.hand_over(now) {
             let path = state.path.display();
-            tracing::error!(target: "thane::driver", kind = "recording_behind", "the disk cannot keep up with the recording {path}; recording has stopped, but the node keeps running");
+            tracing::error!(target: "thane::driver", kind = "recording_behind", "the disk cannot keep up with the recording {path}; recording has stopped, but the \
+                 node keeps running");
             self.end(End::Behind);
         }
     }
@@ -267,13 +271,14 @@ impl Recorder {
     pub(crate) async fn finish(mut self) {
         self.end(End::Stopped);
         if let Some((piece, pieces)) = self.ending.take() {
-            // The disk is slow, so block for the remaining time on a plain thread. A runtime task would keep the
-            // runtime from shutting down.
+            // The disk is slow, so block for the remaining time on a plain thread. A runtime task
+            // would keep the runtime from shutting down.
             std::thread::spawn(move || pieces.send(piece));
         }
         let finished = std::mem::replace(&mut self.finished, oneshot::channel().1);
         if tokio::time::timeout(FINISH_MAX, finished).await.is_err() {
-            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording was not flushed to disk within {FINISH_MAX:?}; its end may be missing");
+            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording was not flushed to disk within {FINISH_MAX:?}; its end may be \
+                 missing");
         }
     }
 }
@@ -289,7 +294,8 @@ impl Drop for Recorder {
 }
 
 impl State {
-    /// Hands over the current chunk if it is large or old enough. Returns false if too much data is buffered.
+    /// Hands over the current chunk if it is large or old enough. Returns false if too much data is
+    /// buffered.
     fn hand_over(&mut self, now: Time) -> bool {
         if self.piece.len() < PIECE_BYTES && now.since(self.piece_since) < PIECE_AGE {
             return true;
@@ -327,7 +333,8 @@ impl Writer {
             .try_for_each(|piece| self.file.write_all(&piece));
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
             self.failed.store(true, Ordering::Relaxed);
-            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording {} cannot be written: {}; recording has stopped, but the node keeps running", self.path.display(), file_error(&error));
+            tracing::error!(target: "thane::driver", kind = "recording_error", "the recording {} cannot be written: {}; recording has stopped, but the node keeps \
+                 running", self.path.display(), file_error(&error));
         }
     }
 }

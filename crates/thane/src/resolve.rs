@@ -1,13 +1,13 @@
 //! Name resolution, repeated for each join.
 //!
-//! A host name expands to all its A and AAAA records. A service name (one that starts with an underscore, such as
-//! `_serf._tcp.example.com`, or is written `dnssrv+NAME`) expands to the hosts and ports of its SRV records. The
-//! operating system resolves host names, which includes the hosts file. It cannot resolve services, so those are looked
-//! up directly on its DNS servers. If the node has its own DNS servers configured, they are used for both, except for
-//! names without a dot.
+//! A host name expands to all its A and AAAA records. A service name (one that starts with an
+//! underscore, such as `_serf._tcp.example.com`, or is written `dnssrv+NAME`) expands to the hosts
+//! and ports of its SRV records. The operating system resolves host names, which includes the hosts
+//! file. It cannot resolve services, so those are looked up directly on its DNS servers. If the
+//! node has its own DNS servers configured, they are used for both, except for names without a dot.
 //!
-//! Without the `dns` feature there is no DNS client: the operating system still resolves host names, but service names
-//! and configured DNS servers are rejected.
+//! Without the `dns` feature there is no DNS client: the operating system still resolves host
+//! names, but service names and configured DNS servers are rejected.
 
 #[cfg(feature = "dns")]
 mod dns;
@@ -28,16 +28,16 @@ use self::servers::Servers;
 use crate::error::StartError;
 use crate::host::Host;
 
-/// Marks a service name that has SRV records but no leading underscore, as Consul's names do. Thanos and Loki, which
-/// also gossip, use the same prefix.
+/// Marks a service name that has SRV records but no leading underscore, as Consul's names do.
+/// Thanos and Loki, which also gossip, use the same prefix.
 const SERVICE_PREFIX: &str = "dnssrv+";
 /// Maximum number of addresses that one name expands to. The rest are ignored.
 const ADDRESSES_MAX: usize = 64;
-/// Maximum time to resolve one name, across all servers and all of a service's hosts. The system waits 5 s for a dead
-/// server, once per search domain.
+/// Maximum time to resolve one name, across all servers and all of a service's hosts. The system
+/// waits 5 s for a dead server, once per search domain.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
-/// Shortly before the lookup times out, a service's unresolved hosts are skipped, provided that some of its hosts have
-/// resolved.
+/// Shortly before the lookup times out, a service's unresolved hosts are skipped, provided that
+/// some of its hosts have resolved.
 #[cfg(feature = "dns")]
 const TARGETS_TIME_MAX: Duration = Duration::from_millis(29_500);
 /// Maximum number of configured DNS servers.
@@ -84,7 +84,8 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Creates a resolver that queries these servers in order, or the system's servers if the list is empty.
+    /// Creates a resolver that queries these servers in order, or the system's servers if the list
+    /// is empty.
     pub(crate) fn new(host: Host, servers: &[String]) -> Result<Self, StartError> {
         if let Some(surplus) = servers.get(SERVERS_MAX) {
             let problem = format!(
@@ -136,8 +137,8 @@ impl Resolver {
         if let Some(ip) = literal::ip(host)? {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        // A single label names this machine or a host on its network, most often `localhost`. (memberlist does not
-        // query a DNS server for these either: `memberlist.go`, resolveAddr.)
+        // A single label names this machine or a host on its network, most often `localhost`.
+        // (memberlist does not query a DNS server for these either: `memberlist.go`, resolveAddr.)
         if self.servers.is_empty() || !host.contains('.') {
             return system(host, port).await;
         }
@@ -220,7 +221,8 @@ fn unusable_server(given: &str, problem: &str) -> StartError {
     }
 }
 
-/// Resolves a host through the operating system, which applies the hosts file, search domains and more.
+/// Resolves a host through the operating system, which applies the hosts file, search domains and
+/// more.
 pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Problem> {
     if let Some(ip) = literal::ip(host)? {
         return Ok(vec![SocketAddr::new(ip, port)]);
@@ -238,20 +240,22 @@ pub(crate) async fn system(host: &str, port: u16) -> Result<Vec<SocketAddr>, Pro
     Ok(addrs)
 }
 
-/// Resolves a host through the operating system, and returns its addresses with this port. The lookup runs on a
-/// separate thread, so that an unresponsive DNS server delays neither the runtime nor its blocking tasks. It times out
-/// after 30 s. If the result arrives later, the next call uses it.
+/// Resolves a host through the operating system, and returns its addresses with this port. The
+/// lookup runs on a separate thread, so that an unresponsive DNS server delays neither the runtime
+/// nor its blocking tasks. It times out after 30 s. If the result arrives later, the next call uses
+/// it.
 ///
 /// # Errors
-/// If the host has no addresses, with the reason. Numeric forms that only some software accepts as an address, such as
-/// `010.0.0.1` or `127.1`, are rejected.
+/// If the host has no addresses, with the reason. Numeric forms that only some software accepts as
+/// an address, such as `010.0.0.1` or `127.1`, are rejected.
 pub async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     system(host, port)
         .await
         .map_err(|problem| problem.to_string())
 }
 
-/// Parses an IP address. Returns `None` if the string can only be a host name, which still has to be resolved.
+/// Parses an IP address. Returns `None` if the string can only be a host name, which still has to
+/// be resolved.
 ///
 /// # Errors
 /// If the string is numeric but not an unambiguous address, such as `010.0.0.1` or `127.1`.

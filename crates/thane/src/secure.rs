@@ -1,9 +1,9 @@
-//! The authenticated transport of members with [identities](crate::identity): TLS streams, and datagrams whose keys come
-//! from a TLS handshake.
+//! The authenticated transport of members with [identities](crate::identity): TLS streams, and
+//! datagrams whose keys come from a TLS handshake.
 //!
-//! There is no policy here. The core chooses the transport, writes and checks the hello messages that follow a
-//! handshake, and decides which keys to keep and to use. The core sees only plaintext, and the public key that the peer
-//! authenticated with.
+//! There is no policy here. The core chooses the transport, writes and checks the hello messages
+//! that follow a handshake, and decides which keys to keep and to use. The core sees only
+//! plaintext, and the public key that the peer authenticated with.
 
 mod datagram;
 mod greeting;

@@ -1,4 +1,5 @@
-//! Service discovery: each member announces its own services and can look up those of every other member.
+//! Service discovery: each member announces its own services and can look up those of every other
+//! member.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -18,10 +19,11 @@
 //! # }
 //! ```
 //!
-//! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and only the owner of a
-//! service can change it. When a member fails or is unreachable, its services become critical, but mere silence
-//! [never empties a result](Index::select). When the member leaves, its services are removed. Services on machines without an agent
-//! are [`external`], and belong to the whole cluster. [`prepared`] queries also belong to the whole cluster.
+//! Every member with [`Builder::services`](crate::Builder::services) has the whole [`Catalog`], and
+//! only the owner of a service can change it. When a member fails or is unreachable, its services
+//! become critical, but mere silence [never empties a result](Index::select). When the member
+//! leaves, its services are removed. Services on machines without an agent are [`external`], and
+//! belong to the whole cluster. [`prepared`] queries also belong to the whole cluster.
 
 mod absence;
 pub mod catalog;
@@ -55,8 +57,8 @@ use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
 use crate::node::Node;
 
-/// Maximum length of an output that is stored with its check. A longer output gets a separate record, so that it does not
-/// delay status changes.
+/// Maximum length of an output that is stored with its check. A longer output gets a separate
+/// record, so that it does not delay status changes.
 const OUTPUT_BYTES_MAX: usize = 128;
 
 /// The state that a node's handles share to access its service directory.
@@ -103,8 +105,9 @@ pub struct Write {
 }
 
 impl Node {
-    /// The services of the cluster. On a node without [`Builder::services`](crate::Builder::services) the catalog is empty, and
-    /// registrations are refused.
+    /// The services of the cluster. On a node without
+    /// [`Builder::services`](crate::Builder::services) the catalog is empty, and registrations are
+    /// refused.
     pub fn services(&self) -> Services {
         Services { node: self.clone() }
     }
@@ -116,10 +119,12 @@ impl Services {
         &self.directory().catalog
     }
 
-    /// Waits until the catalog is no longer [loading](Catalog::freshness), for at most [`LOADING_WAIT_MAX`].
+    /// Waits until the catalog is no longer [loading](Catalog::freshness), for at most
+    /// [`LOADING_WAIT_MAX`].
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the node has stopped.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if it is still loading, or the
+    /// node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         let ensure_loaded = || self.catalog().ensure_loaded();
         loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| {
@@ -128,7 +133,8 @@ impl Services {
         .await
     }
 
-    /// Registers a service of this member, or replaces the service with the same ID. `private` is stored with it on this member's disk.
+    /// Registers a service of this member, or replaces the service with the same ID. `private` is
+    /// stored with it on this member's disk.
     ///
     /// # Errors
     /// The same as for [`Services::write`].
@@ -158,8 +164,9 @@ impl Services {
         .await
     }
 
-    /// Announces this member's HTTP API as the service `consul`, given its URL scheme and the address at which other machines reach it.
-    /// `None` withdraws the announcement. A registered service with that ID is left alone.
+    /// Announces this member's HTTP API as the service `consul`, given its URL scheme and the
+    /// address at which other machines reach it. `None` withdraws the announcement. A registered
+    /// service with that ID is left alone.
     ///
     /// # Errors
     /// Like [`Services::write`].
@@ -198,9 +205,9 @@ impl Services {
         .await
     }
 
-    /// Writes records of this member atomically: if one is rejected, none is written. On return they are in the catalog,
-    /// and are durable if this member has a disk ([`Builder::storage`](crate::Builder::storage)). Replication does not wait
-    /// for the disk.
+    /// Writes records of this member atomically: if one is rejected, none is written. On return
+    /// they are in the catalog, and are durable if this member has a disk
+    /// ([`Builder::storage`](crate::Builder::storage)). Replication does not wait for the disk.
     ///
     /// # Errors
     /// If a limit is exceeded, or the records cannot be persisted.
@@ -238,8 +245,8 @@ impl Services {
         }
     }
 
-    /// Returns this member's records, as written by [`Services::write`]. After a restart, these are the records of the
-    /// previous run.
+    /// Returns this member's records, as written by [`Services::write`]. After a restart, these are
+    /// the records of the previous run.
     pub fn own(&self) -> Vec<Write> {
         let read = |own: OwnRecord| {
             let id = RecordId::decode(&own.id)?;
@@ -278,7 +285,8 @@ impl Services {
         own
     }
 
-    /// Moves long outputs into separate records, and removes output records that are no longer needed.
+    /// Moves long outputs into separate records, and removes output records that are no longer
+    /// needed.
     fn encode(&self, writes: Vec<Write>) -> Vec<OwnRecord> {
         let view = &self.directory().view;
         let mut records = Vec::new();
@@ -342,7 +350,8 @@ impl Services {
 }
 
 impl Principal {
-    /// Like [`Principal::sees`], for a service instance. Both the service and its node must be readable.
+    /// Like [`Principal::sees`], for a service instance. Both the service and its node must be
+    /// readable.
     pub fn sees_instance(&self, instance: &Instance) -> bool {
         !self.is_restricted()
             || self.sees(Kind::Service, &instance.service.name)
@@ -360,9 +369,11 @@ impl Record {
     }
 }
 
-/// The error for a result that does not match the command. That is a bug in Thane, but it must not crash the application.
+/// The error for a result that does not match the command. That is a bug in Thane, but it must not
+/// crash the application.
 fn unexpected(answer: &ServicesAnswer) -> CommandError {
     CommandError::Layer(format!(
-        "unexpected result from the service directory: {answer:?}; this is a bug in Thane, please report it"
+        "unexpected result from the service directory: {answer:?}; this is a bug in Thane, please \
+         report it"
     ))
 }

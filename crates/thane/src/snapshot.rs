@@ -1,8 +1,9 @@
 //! The snapshot file, which is read at startup and appended to while the node runs.
 //!
-//! A dedicated thread does the writing. The driver sends it records through a bounded queue and never blocks. When the
-//! queue is full, records are counted and dropped, and the full state is sent as soon as there is space. If the disk is
-//! full or the file is unwritable, one error is logged, and the unwritten data is buffered up to a limit and retried.
+//! A dedicated thread does the writing. The driver sends it records through a bounded queue and
+//! never blocks. When the queue is full, records are counted and dropped, and the full state is
+//! sent as soon as there is space. If the disk is full or the file is unwritable, one error is
+//! logged, and the unwritten data is buffered up to a limit and retried.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -20,12 +21,14 @@ use crate::error::{StartError, file_error};
 use crate::files::{self, Claim, foreign};
 use crate::sync::lock;
 
-/// Maximum number of records queued for the disk. Additional records are dropped, and the full state is sent later.
+/// Maximum number of records queued for the disk. Additional records are dropped, and the full
+/// state is sent later.
 const RECORDS_MAX: usize = 2048;
-/// Maximum time that a line is buffered before it is written. (Serf: `snapshot.go`, `flushInterval`, but without a
-/// timer.)
+/// Maximum time that a line is buffered before it is written. (Serf: `snapshot.go`,
+/// `flushInterval`, but without a timer.)
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum backoff between attempts to write to a failing disk. (Serf: `snapshot.go`, `snapshotErrorRecoveryInterval`.)
+/// Maximum backoff between attempts to write to a failing disk. (Serf: `snapshot.go`,
+/// `snapshotErrorRecoveryInterval`.)
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of a snapshot. A larger file must be something else.
 const FILE_BYTES_MAX: u64 = 256 << 20;
@@ -33,7 +36,8 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 const OWN_FILE: &str = "give the snapshot its own file, which is created if it does not exist";
 /// Maximum time that shutdown waits for the disk.
 const FINISH_MAX: Duration = Duration::from_secs(5);
-/// The time after a start at which the members of the previous run are expected to be in the member list.
+/// The time after a start at which the members of the previous run are expected to be in the member
+/// list.
 const REJOIN_TIME: Duration = Duration::from_secs(30);
 
 /// A file that has been opened and read.
@@ -47,11 +51,11 @@ pub(crate) struct Opened {
     claim: Claim,
 }
 
-/// Opens or creates the file, and reads it. A file that is not a snapshot, or that another node is using, is rejected
-/// and left unchanged.
+/// Opens or creates the file, and reads it. A file that is not a snapshot, or that another node is
+/// using, is rejected and left unchanged.
 ///
-/// A truncated last line is removed. If the file is missing but an interrupted compaction left its replacement behind,
-/// the replacement is used.
+/// A truncated last line is removed. If the file is missing but an interrupted compaction left its
+/// replacement behind, the replacement is used.
 #[expect(
     clippy::needless_pass_by_value,
     reason = "the thread that runs this function must own its arguments"
@@ -206,12 +210,13 @@ pub(crate) struct SnapshotWriter {
     measured: Measured,
 }
 
-/// The members that the file listed as alive at the start. No event reports those that departed while this node was down, so they
-/// would accumulate with every restart.
+/// The members that the file listed as alive at the start. No event reports those that departed
+/// while this node was down, so they would accumulate with every restart.
 #[derive(Debug)]
 struct PreviousRun {
     members: Vec<Peer>,
-    /// After this time, the members that have not been found are recorded as lost, of which the file keeps a limited number.
+    /// After this time, the members that have not been found are recorded as lost, of which the
+    /// file keeps a limited number.
     until: Instant,
 }
 
@@ -271,7 +276,8 @@ impl SnapshotWriter {
         self.lost
     }
 
-    /// Takes the write timings collected since the last call. Collection starts with the first call.
+    /// Takes the write timings collected since the last call. Collection starts with the first
+    /// call.
     pub(crate) fn take_measurements(&self) -> Measurements {
         let mut measured = lock(&self.measured);
         std::mem::take(measured.get_or_insert_default())
@@ -294,7 +300,8 @@ impl SnapshotWriter {
             .await
             .is_err()
         {
-            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot was not flushed to disk within {FINISH_MAX:?}; its last lines may be missing");
+            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot was not flushed to disk within {FINISH_MAX:?}; its last lines may be \
+                 missing");
         }
     }
 }
@@ -358,8 +365,8 @@ impl Writer {
         self.sync();
     }
 
-    /// When the next flush is due: half a second after the last one, or later during backoff. `None` if nothing is
-    /// buffered.
+    /// When the next flush is due: half a second after the last one, or later during backoff.
+    /// `None` if nothing is buffered.
     fn flush_due(&self, last: Option<Instant>) -> Option<Instant> {
         if !self.log.is_dirty() {
             return None;
@@ -368,8 +375,8 @@ impl Writer {
         Some(self.retry_at.map_or(due, |at| at.max(due)))
     }
 
-    /// Appends the buffered lines. Rewrites the whole file if it has grown too long or is missing, or if too much is
-    /// buffered.
+    /// Appends the buffered lines. Rewrites the whole file if it has grown too long or is missing,
+    /// or if too much is buffered.
     fn flush(&mut self) {
         if self.retry_at.is_some_and(|at| at > Instant::now()) {
             return;
@@ -416,7 +423,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Compacts the file if it has grown too long. A failure only costs disk space, and is retried later.
+    /// Compacts the file if it has grown too long. A failure only costs disk space, and is retried
+    /// later.
     fn shorten(&mut self) {
         let may = self
             .compact_after
@@ -432,8 +440,8 @@ impl Writer {
             }
             Err(error) => {
                 if self.compact_after.is_none() {
-                    tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be \
-                         compacted: {}; it will keep growing. Make sure that its directory is writable", self.path.display(), file_error(&error));
+                    tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be compacted: {}; it will keep growing. Make sure \
+                         that its directory is writable", self.path.display(), file_error(&error));
                 }
                 self.compact_after = Some(Instant::now() + RETRY_MAX);
             }
@@ -468,10 +476,10 @@ impl Writer {
     fn failed(&mut self, error: &io::Error) {
         if self.retry_at.is_none() {
             self.backoff.reset();
-            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be written: \
-                 {}; free some disk space, or make the file and its directory writable. The node keeps running \
-                 and will retry; if it stops before a write succeeds, it may not rejoin its cluster \
-                 automatically, and may deliver events again", self.path.display(), file_error(error));
+            tracing::error!(target: "thane::serf", kind = "snapshot_error", "the snapshot {} cannot be written: {}; free some disk space, or make the file and \
+                 its directory writable. The node keeps running and will retry; if it stops before \
+                 a write succeeds, it may not rejoin its cluster automatically, and may deliver \
+                 events again", self.path.display(), file_error(error));
         }
         self.retry_at = Some(Instant::now() + self.backoff.advance());
     }
@@ -485,7 +493,8 @@ impl Writer {
     fn log_unwritable(&mut self) {
         let count = self.log.unwritable();
         if count > 0 && self.unwritable_logged == 0 {
-            tracing::warn!(target: "thane::serf", kind = "snapshot_name", "a member was omitted from the snapshot because its name contains a line break; rename the member");
+            tracing::warn!(target: "thane::serf", kind = "snapshot_name", "a member was omitted from the snapshot because its name contains a line break; \
+                 rename the member");
         }
         self.unwritable_logged = count;
     }

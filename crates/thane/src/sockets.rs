@@ -12,11 +12,11 @@ use crate::error::StartError;
 #[cfg(feature = "testing")]
 pub(crate) use crate::testing::sockets::{TcpListener, TcpStream, UdpSocket};
 
-/// Maximum number of attempts to find a port that is free for both UDP and TCP. (memberlist: `memberlist.go`,
-/// newMemberlist.)
+/// Maximum number of attempts to find a port that is free for both UDP and TCP. (memberlist:
+/// `memberlist.go`, newMemberlist.)
 const PORT_ATTEMPTS_MAX: usize = 10;
-/// The requested receive buffer of the UDP socket, in bytes: a burst of gossip must survive while the node is busy.
-/// (memberlist: `net_transport.go`, udpRecvBufSize.)
+/// The requested receive buffer of the UDP socket, in bytes: a burst of gossip must survive while
+/// the node is busy. (memberlist: `net_transport.go`, udpRecvBufSize.)
 const RECEIVE_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
@@ -62,7 +62,8 @@ fn listen_once(wanted: SocketAddr) -> Result<Sockets, StartError> {
 
 fn listen_tcp(addr: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
-    // Except on Windows, this only lets a restarted node bind the port while old connections are still closing.
+    // Except on Windows, this only lets a restarted node bind the port while old connections are
+    // still closing.
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     bind(&socket, addr)?;
@@ -88,7 +89,8 @@ fn bind(socket: &Socket, addr: SocketAddr) -> io::Result<()> {
     socket.bind(&addr.into())
 }
 
-/// Requests a large buffer, halving the size until the kernel accepts it. A small buffer does not prevent startup.
+/// Requests a large buffer, halving the size until the kernel accepts it. A small buffer does not
+/// prevent startup.
 fn enlarge_receive_buffer(socket: &Socket) {
     let mut bytes = RECEIVE_BUFFER_BYTES;
     while let Err(error) = socket.set_recv_buffer_size(bytes) {
@@ -100,7 +102,8 @@ fn enlarge_receive_buffer(socket: &Socket) {
     }
 }
 
-/// Converts a destination for a socket bound to `local`. An IPv6 socket needs IPv4 destinations in mapped form.
+/// Converts a destination for a socket bound to `local`. An IPv6 socket needs IPv4 destinations in
+/// mapped form.
 pub(crate) fn as_seen_by(local: SocketAddr, to: SocketAddr) -> SocketAddr {
     match (local, to.ip()) {
         (SocketAddr::V6(_), IpAddr::V4(ip)) => {

@@ -1,7 +1,8 @@
 //! Storage for the state that a node persists across restarts.
 //!
-//! The `thane-storage` crate provides a directory-backed implementation. An application that already has a database can
-//! use that instead. A node needs only ordered rows of bytes, and atomic batches of changes.
+//! The `thane-storage` crate provides a directory-backed implementation. An application that
+//! already has a database can use that instead. A node needs only ordered rows of bytes, and atomic
+//! batches of changes.
 
 use bytes::Bytes;
 pub use thane_core::layer::rows::Change;
@@ -26,8 +27,8 @@ impl Changes {
     }
 }
 
-/// Durable, ordered rows of bytes; see [`Builder::storage`](crate::Builder::storage). The methods may block on disk
-/// I/O.
+/// Durable, ordered rows of bytes; see [`Builder::storage`](crate::Builder::storage). The methods
+/// may block on disk I/O.
 pub trait Storage: Send + 'static {
     /// Returns all rows of a layer, sorted bytewise by key.
     ///
@@ -35,9 +36,9 @@ pub trait Storage: Send + 'static {
     /// A human-readable reason. The node then fails to start.
     fn rows(&mut self, layer: u8) -> Result<Vec<Row>, String>;
 
-    /// Returns a layer's rows in the same order, starting at the key `from`: about `bytes` bytes of rows, or a single
-    /// larger row. An empty result means that there are no more. The default implementation reads all rows on every
-    /// call, so a large storage should override it.
+    /// Returns a layer's rows in the same order, starting at the key `from`: about `bytes` bytes of
+    /// rows, or a single larger row. An empty result means that there are no more. The default
+    /// implementation reads all rows on every call, so a large storage should override it.
     ///
     /// # Errors
     /// See [`Storage::rows`].
@@ -55,11 +56,13 @@ pub trait Storage: Send + 'static {
     /// A human-readable reason. The node keeps running and retries later.
     fn write(&mut self, changes: &[Changes]) -> Result<(), String>;
 
-    /// Saves a durable copy of all rows, and returns where it is. A node calls this when it starts in a different
-    /// [cell](crate::cells), before it deletes the rows of the previous one. `label` names the origin of the data.
+    /// Saves a durable copy of all rows, and returns where it is. A node calls this when it starts
+    /// in a different [cell](crate::cells), before it deletes the rows of the previous one. `label`
+    /// names the origin of the data.
     ///
     /// # Errors
-    /// A human-readable reason. The node then fails to start. The default implementation always fails.
+    /// A human-readable reason. The node then fails to start. The default implementation always
+    /// fails.
     fn set_aside(&mut self, _label: &str) -> Result<String, String> {
         Err("this storage cannot make a copy of its rows".to_owned())
     }

@@ -1,9 +1,10 @@
 //! TCP streams: one task each, with bounded queues in both directions.
 //!
-//! While the driver is busy, incoming data stays in the kernel and applies backpressure to the peer: a task reads the
-//! next chunk only after the previous one has entered the queue that all streams share. Outgoing data waits in a bounded
-//! per-task queue. When the core closes a stream, it is unregistered immediately, and its task flushes the remaining
-//! data within a time limit and exits.
+//! While the driver is busy, incoming data stays in the kernel and applies backpressure to the
+//! peer: a task reads the next chunk only after the previous one has entered the queue that all
+//! streams share. Outgoing data waits in a bounded per-task queue. When the core closes a stream,
+//! it is unregistered immediately, and its task flushes the remaining data within a time limit and
+//! exits.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,17 +26,20 @@ use crate::sockets::{TcpStream, disable_nagle};
 
 /// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Maximum number of events queued for the driver across all streams. Their chunks total at most 1 MiB.
+/// Maximum number of events queued for the driver across all streams. Their chunks total at most 1
+/// MiB.
 const EVENTS_MAX: usize = 64;
-/// Maximum number of bytes queued for one stream, which exceeds the window of a link between cells. Each write counts
-/// as at least `WRITE_BYTES_MIN`, and at most `WRITE_BYTES_MAX`, so that a few writes of any size always fit.
+/// Maximum number of bytes queued for one stream, which exceeds the window of a link between cells.
+/// Each write counts as at least `WRITE_BYTES_MIN`, and at most `WRITE_BYTES_MAX`, so that a few
+/// writes of any size always fit.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 const WRITE_BYTES_MIN: usize = 128;
 const WRITE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 16;
-/// Maximum number of tasks, including those still flushing after the core has closed their stream. The core's own limit
-/// on open streams is lower.
+/// Maximum number of tasks, including those still flushing after the core has closed their stream.
+/// The core's own limit on open streams is lower.
 const TASKS_MAX: usize = 1024;
-/// How long a closed stream waits for the peer to close too, so that a reset does not overtake the last bytes.
+/// How long a closed stream waits for the peer to close too, so that a reset does not overtake the
+/// last bytes.
 const LINGER: Duration = Duration::from_secs(1);
 /// Maximum number of bytes that the peer may still send during that time.
 const LINGER_BYTES_MAX: usize = 64 * 1024;
@@ -67,8 +71,8 @@ pub(crate) struct Overflow;
 /// The streams of a node.
 #[derive(Debug)]
 pub(crate) struct Streams {
-    /// Events, in order for each stream. Some may belong to streams that have since been closed; see
-    /// [`Streams::is_open`].
+    /// Events, in order for each stream. Some may belong to streams that have since been closed;
+    /// see [`Streams::is_open`].
     pub(crate) events: mpsc::Receiver<StreamEvent>,
     /// The tasks, which must be reaped as they exit.
     pub(crate) tasks: JoinSet<()>,
@@ -127,7 +131,8 @@ impl Streams {
         })
     }
 
-    /// Connects to a peer with TLS, and exchanges hellos. [`What::Greeted`], [`What::NotTls`] or [`What::Failed`] follows.
+    /// Connects to a peer with TLS, and exchanges hellos. [`What::Greeted`], [`What::NotTls`] or
+    /// [`What::Failed`] follows.
     pub(crate) fn dial_secure(
         &mut self,
         stream: StreamId,
@@ -252,7 +257,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Unregisters a stream. Its task flushes the remaining data and closes it, or is aborted if it never connected.
+    /// Unregisters a stream. Its task flushes the remaining data and closes it, or is aborted if it
+    /// never connected.
     pub(crate) fn close(&mut self, stream: StreamId) {
         if let Some(handle) = self.open.remove(&stream)
             && !handle.connected
@@ -340,7 +346,8 @@ async fn report(events: &mpsc::Sender<StreamEvent>, stream: StreamId, what: What
     events.send(StreamEvent { stream, what }).await.is_ok()
 }
 
-/// Copies bytes in both directions. Succeeds once the core has closed the stream and everything is written.
+/// Copies bytes in both directions. Succeeds once the core has closed the stream and everything is
+/// written.
 async fn pump(
     stream: StreamId,
     events: &mpsc::Sender<StreamEvent>,
@@ -359,7 +366,8 @@ async fn pump(
     let reading = async {
         let mut buffer = BytesMut::new();
         loop {
-            // Earlier chunks may still use the buffer, so reserving a whole chunk would allocate for every small message.
+            // Earlier chunks may still use the buffer, so reserving a whole chunk would allocate
+            // for every small message.
             if buffer.capacity() < CHUNK_BYTES / 4 {
                 buffer.reserve(CHUNK_BYTES);
             }
@@ -370,7 +378,8 @@ async fn pump(
             {
                 Ok(0) => What::Ended,
                 Ok(_) => What::Data(buffer.split().freeze()),
-                // TLS has ended without `close_notify`. Messages are framed, so the core notices a truncated one.
+                // TLS has ended without `close_notify`. Messages are framed, so the core notices a
+                // truncated one.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => What::Ended,
                 Err(error) => return Err(error),
             };
@@ -380,14 +389,15 @@ async fn pump(
             }
         }
     };
-    // The result travels as the error, which ends the join. Unlike `select!`, a join is fair without being random.
+    // The result travels as the error, which ends the join. Unlike `select!`, a join is fair
+    // without being random.
     let writing = async { Err::<Infallible, _>(writing.await) };
     let Err(result) = tokio::try_join!(writing, async { reading.await.map_err(Err) });
     result
 }
 
-/// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes would reset the
-/// connection, and the peer might miss the last bytes.
+/// Closes this side, and waits briefly for the peer to close. Closing immediately with unread bytes
+/// would reset the connection, and the peer might miss the last bytes.
 async fn linger(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) {
     let drain = async {
         if writer.shutdown().await.is_err() {

@@ -1,7 +1,8 @@
 //! Time that includes the suspension of the machine, for leases.
 //!
-//! The monotonic clock stands still while a laptop sleeps or a VM is paused, but a lease runs out on the voters all
-//! the same. Timers stand still too, so whoever waits for the end of a lease reads the clock every [`CHECK_INTERVAL`].
+//! The monotonic clock stands still while a laptop sleeps or a VM is paused, but a lease runs out
+//! on the voters all the same. Timers stand still too, so whoever waits for the end of a lease
+//! reads the clock every [`CHECK_INTERVAL`].
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,8 @@ pub fn total() -> Duration {
     static START: OnceLock<Option<(Instant, Duration)>> = OnceLock::new();
     static TOTAL_MS: AtomicU64 = AtomicU64::new(0);
 
-    // The clocks are read in such an order that a delay between two readings never counts as suspension.
+    // The clocks are read in such an order that a delay between two readings never counts as
+    // suspension.
     let start = START.get_or_init(|| Some((Instant::now(), since_boot()?)));
     let (Some((started, booted)), Some(now)) = (start, since_boot()) else {
         return Duration::ZERO;

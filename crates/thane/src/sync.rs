@@ -1,4 +1,5 @@
-//! Locks that ignore poisoning. The guarded data is consistent between any two statements, so a panic cannot corrupt it.
+//! Locks that ignore poisoning. The guarded data is consistent between any two statements, so a
+//! panic cannot corrupt it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

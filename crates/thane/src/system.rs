@@ -15,8 +15,8 @@ pub(crate) fn milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Uses the operating system directly. A library generator would first gather its own entropy, which takes longer than
-/// the rest of a node's startup.
+/// Uses the operating system directly. A library generator would first gather its own entropy,
+/// which takes longer than the rest of a node's startup.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)

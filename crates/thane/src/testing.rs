@@ -1,8 +1,10 @@
-//! An in-memory network, for tests without sockets or real time. Requires the Cargo feature `testing`.
+//! An in-memory network, for tests without sockets or real time. Requires the Cargo feature
+//! `testing`.
 //!
-//! The nodes are the same as in production, including their storage and voters. On Tokio's paused clock, time jumps ahead
-//! whenever every task is waiting, so a test takes only the CPU time that its nodes need. For long scenarios, optimize the
-//! dependencies: set `opt-level = 2` in `[profile.dev.package."*"]`.
+//! The nodes are the same as in production, including their storage and voters. On Tokio's paused
+//! clock, time jumps ahead whenever every task is waiting, so a test takes only the CPU time that
+//! its nodes need. For long scenarios, optimize the dependencies: set `opt-level = 2` in
+//! `[profile.dev.package."*"]`.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
@@ -25,12 +27,14 @@
 //!
 //! # Reproducing a run
 //!
-//! The seed determines the nodes' random numbers and which packets are lost, and the wall clock always starts at the same
-//! time. The same seed therefore gives the same run, provided that the test itself is deterministic. Tokio has a generator
-//! that cannot be seeded, so write `biased;` in a `tokio::select!` whose branches can be ready at the same instant.
+//! The seed determines the nodes' random numbers and which packets are lost, and the wall clock
+//! always starts at the same time. The same seed therefore gives the same run, provided that the
+//! test itself is deterministic. Tokio has a generator that cannot be seeded, so write `biased;` in
+//! a `tokio::select!` whose branches can be ready at the same instant.
 //!
-//! Snapshots of the member list and recordings are still written by real threads, and token expiry follows the real clock.
-//! Keys that nodes generate on a test network are predictable: never reuse its data directories in production.
+//! Snapshots of the member list and recordings are still written by real threads, and token expiry
+//! follows the real clock. Keys that nodes generate on a test network are predictable: never reuse
+//! its data directories in production.
 
 mod links;
 mod machine;
@@ -50,13 +54,16 @@ pub(crate) use self::machine::Machine;
 use crate::sync::lock;
 use crate::system;
 
-/// The first machine's address. A node does not look for loopback addresses on the real machine's interfaces.
+/// The first machine's address. A node does not look for loopback addresses on the real machine's
+/// interfaces.
 const FIRST_IP: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 const PORT: u16 = 7946;
 
-/// A simulated network of machines, each named after the node that it runs. Clones refer to the same network.
+/// A simulated network of machines, each named after the node that it runs. Clones refer to the
+/// same network.
 ///
-/// [`Builder::test_network`](crate::Builder::test_network) puts a node on it. Faults take effect immediately.
+/// [`Builder::test_network`](crate::Builder::test_network) puts a node on it. Faults take effect
+/// immediately.
 #[derive(Clone)]
 pub struct Network(Arc<Shared>);
 
@@ -94,8 +101,8 @@ impl Network {
         }))
     }
 
-    /// Blocks all traffic between two sets of nodes, in addition to earlier cuts. Packets are lost, and connections stall
-    /// until [`Network::heal`].
+    /// Blocks all traffic between two sets of nodes, in addition to earlier cuts. Packets are lost,
+    /// and connections stall until [`Network::heal`].
     ///
     /// # Panics
     /// If no node with one of these names has been started.
@@ -114,7 +121,8 @@ impl Network {
         }
     }
 
-    /// Blocks the packets from one node to another, but not the reverse. Connections need both directions, so they stall.
+    /// Blocks the packets from one node to another, but not the reverse. Connections need both
+    /// directions, so they stall.
     ///
     /// # Panics
     /// If no node with one of these names has been started.
@@ -144,14 +152,15 @@ impl Network {
         self.0.links.set_loss(fraction);
     }
 
-    /// Sets the time that all traffic takes in each direction. The minimum is 1 ms, the resolution of Tokio's timers.
+    /// Sets the time that all traffic takes in each direction. The minimum is 1 ms, the resolution
+    /// of Tokio's timers.
     pub fn delay(&self, delay: Duration) {
         self.0.links.set_delay(delay);
     }
 
-    /// Stops a node and its voter as if their process had been killed: the node does not leave, and its connections close.
-    /// When this returns, the node's address and data directory are free. The application's own tasks keep running, and
-    /// their calls to the node fail.
+    /// Stops a node and its voter as if their process had been killed: the node does not leave, and
+    /// its connections close. When this returns, the node's address and data directory are free.
+    /// The application's own tasks keep running, and their calls to the node fail.
     ///
     /// # Panics
     /// If no node with this name has been started.
@@ -162,7 +171,8 @@ impl Network {
         }
     }
 
-    /// Crashes a node, and then calls the function that starts it again. A node with the same name gets the same address.
+    /// Crashes a node, and then calls the function that starts it again. A node with the same name
+    /// gets the same address.
     ///
     /// # Panics
     /// If no node with this name has been started.
@@ -171,8 +181,9 @@ impl Network {
         start().await
     }
 
-    /// Returns a directory for a node's storage and voter. It survives restarts, and is deleted once the network and its
-    /// nodes are dropped. To simulate a lost disk, crash the node and delete the directory.
+    /// Returns a directory for a node's storage and voter. It survives restarts, and is deleted
+    /// once the network and its nodes are dropped. To simulate a lost disk, crash the node and
+    /// delete the directory.
     ///
     /// # Panics
     /// If the directory cannot be created.
@@ -225,7 +236,8 @@ fn site<'a>(sites: &'a BTreeMap<String, Site>, name: &str) -> &'a Site {
     site
 }
 
-/// Derives up to 32 pseudorandom bytes. Unlike a shared generator, the result does not depend on the order in which tasks run.
+/// Derives up to 32 pseudorandom bytes. Unlike a shared generator, the result does not depend on
+/// the order in which tasks run.
 fn derive<const N: usize>(seed: u64, purpose: fmt::Arguments<'_>) -> [u8; N] {
     let hash = aws_lc_rs::digest::digest(
         &aws_lc_rs::digest::SHA256,

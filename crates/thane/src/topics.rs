@@ -16,11 +16,11 @@
 //! # }
 //! ```
 //!
-//! All members that enable [`Builder::topics`](crate::Builder::topics) take part. Other members, such as Serf agents,
-//! are not affected.
+//! All members that enable [`Builder::topics`](crate::Builder::topics) take part. Other members,
+//! such as Serf agents, are not affected.
 //!
-//! A new node does not know the cluster's topics yet. Until it does, a call that lists topics or names an unknown topic
-//! waits, and then fails as unavailable: see [`Node::topics_loaded`].
+//! A new node does not know the cluster's topics yet. Until it does, a call that lists topics or
+//! names an unknown topic waits, and then fails as unavailable: see [`Node::topics_loaded`].
 
 #[doc(hidden)]
 pub mod authority;
@@ -73,14 +73,15 @@ use crate::{Error, Freshness};
 
 /// Maximum number of items and bytes that a subscription reads in one batch.
 const AT_ONCE: (u32, u32) = (1024, 1 << 20);
-/// Maximum time that the first read after an unread burst waits for the rest of that burst to reach the disk.
+/// Maximum time that the first read after an unread burst waits for the rest of that burst to reach
+/// the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between attempts to publish while gossip is backlogged.
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
-/// Maximum time that creating a topic waits for the cluster's topics. It outlasts the first attempt to reach the seeds,
-/// so that a node can be provisioned while its seeds are down.
+/// Maximum time that creating a topic waits for the cluster's topics. It outlasts the first attempt
+/// to reach the seeds, so that a node can be provisioned while its seeds are down.
 const CREATE_WAIT_MAX: Duration = Duration::from_secs(16);
 
 /// The state that a node's publishers share.
@@ -117,14 +118,16 @@ pub struct Published {
     pub sender: Sender,
     /// The sequence number of the first message. Numbering starts at 1.
     pub first: u64,
-    /// The authority's group, if the topic is totally ordered. `first` is then the position in that order. A large set
-    /// of messages may be split into several batches, interleaved with other publishers' messages.
+    /// The authority's group, if the topic is totally ordered. `first` is then the position in that
+    /// order. A large set of messages may be split into several batches, interleaved with other
+    /// publishers' messages.
     pub group: Option<u32>,
 }
 
 impl Node {
-    /// Returns whether this member's topic definitions are loading, current or stale, by the
-    /// [same rules as the store](crate::kv::Kv::freshness). Messages may still be in transit in every state.
+    /// Returns whether this member's topic definitions are loading, current or stale, by the [same
+    /// rules as the store](crate::kv::Kv::freshness). Messages may still be in transit in every
+    /// state.
     pub fn topics_freshness(&self) -> Freshness {
         let now = self.now();
         self.inner
@@ -132,11 +135,12 @@ impl Node {
             .limit(self.feature::<View>().freshness(now), now)
     }
 
-    /// Waits up to 7 s for the topic definitions to finish loading. Calls that depend on them wait automatically, and
-    /// [`Node::create_topic`] waits up to 16 s.
+    /// Waits up to 7 s for the topic definitions to finish loading. Calls that depend on them wait
+    /// automatically, and [`Node::create_topic`] waits up to 16 s.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the node has stopped.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the
+    /// node has stopped.
     pub async fn topics_loaded(&self) -> Result<(), Error> {
         self.wait_for_topics(LOADING_WAIT_MAX).await
     }
@@ -180,12 +184,13 @@ impl Node {
         loaded.map_err(|error| self.layer_error(error))
     }
 
-    /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does nothing if the
-    /// topic already exists with the same settings. With storage, this and all other changes return once they are durable.
+    /// Creates a topic on all members. [`Settings`] documents the settings and their defaults. Does
+    /// nothing if the topic already exists with the same settings. With storage, this and all other
+    /// changes return once they are durable.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] with a description of the problem, [`CommandError::NoLayer`] on a node without topics,
-    /// or [`CommandError::Stopped`].
+    /// [`CommandError::Layer`] with a description of the problem, [`CommandError::NoLayer`] on a
+    /// node without topics, or [`CommandError::Stopped`].
     pub async fn create_topic<K, V>(
         &self,
         name: &str,
@@ -232,8 +237,8 @@ impl Node {
         }
     }
 
-    /// Lists the members' signing keys, and whether this member trusts them. Members announce their keys if any topic
-    /// has `token=ed25519`.
+    /// Lists the members' signing keys, and whether this member trusts them. Members announce their
+    /// keys if any topic has `token=ed25519`.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -244,8 +249,8 @@ impl Node {
         }
     }
 
-    /// Accepts messages signed with this key from now on. If `key` is `None`, trusts the member's newest untrusted key.
-    /// Returns the key.
+    /// Accepts messages signed with this key from now on. If `key` is `None`, trusts the member's
+    /// newest untrusted key. Returns the key.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -278,8 +283,8 @@ impl Node {
         .map(drop)
     }
 
-    /// Generates and returns a new signing key for this member. The current key signs the new key, so other members
-    /// trust the new key too.
+    /// Generates and returns a new signing key for this member. The current key signs the new key,
+    /// so other members trust the new key too.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -297,8 +302,8 @@ impl Node {
         .await
     }
 
-    /// Lists the members that do not trust this member's key. They drop its messages to topics with `token=ed25519`
-    /// until they are told to [trust it](Node::trust_member_key).
+    /// Lists the members that do not trust this member's key. They drop its messages to topics with
+    /// `token=ed25519` until they are told to [trust it](Node::trust_member_key).
     ///
     /// The first call after startup waits up to a second for their responses.
     ///
@@ -352,8 +357,8 @@ impl Node {
         }
     }
 
-    /// Sets the source of the highest revision of the consistent keys that this member has seen, which every request to
-    /// the voters reports.
+    /// Sets the source of the highest revision of the consistent keys that this member has seen,
+    /// which every request to the voters reports.
     pub(crate) fn track_highest_revision(&self, source: impl Fn() -> u64 + Send + Sync + 'static) {
         self.feature::<Shared>()
             .highest_revision
@@ -375,8 +380,8 @@ impl Node {
         Ok(answer)
     }
 
-    /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers share an fsync. `done`
-    /// describes what has happened even if the disk fails.
+    /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers
+    /// share an fsync. `done` describes what has happened even if the disk fails.
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
         let Some(persisted) = &self.feature::<Notifications>().persisted else {
             return Ok(());
@@ -413,11 +418,12 @@ impl Node {
     }
 }
 
-/// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
-/// application.
+/// The error for a response that does not match its command. This is a bug in Thane, but must not
+/// crash the application.
 fn unexpected(answer: &impl std::fmt::Debug) -> CommandError {
     CommandError::Layer(format!(
-        "unexpected response from the topics layer: {answer:?}; this is a bug in thane, please report it"
+        "unexpected response from the topics layer: {answer:?}; this is a bug in thane, please \
+         report it"
     ))
 }
 
@@ -440,15 +446,16 @@ impl Topic {
     /// If the future is dropped, the message may or may not be published.
     ///
     /// # Errors
-    /// [`CommandError::NotYet`] if gossip stays backlogged, or [`CommandError::Layer`] if the topic does not exist or
-    /// the message is too long. Nothing is published in these cases. If the disk fails, the message is published, but the
-    /// result is a [`CommandError::Layer`], because the message would not survive a crash.
+    /// [`CommandError::NotYet`] if gossip stays backlogged, or [`CommandError::Layer`] if the topic
+    /// does not exist or the message is too long. Nothing is published in these cases. If the disk
+    /// fails, the message is published, but the result is a [`CommandError::Layer`], because the
+    /// message would not survive a crash.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<Published, CommandError> {
         self.publish_all([payload.into()]).await
     }
 
-    /// Publishes several messages in order. They are sent as a batch, which is far cheaper than publishing them one by
-    /// one.
+    /// Publishes several messages in order. They are sent as a batch, which is far cheaper than
+    /// publishing them one by one.
     ///
     /// # Errors
     /// See [`Topic::publish`].
@@ -459,8 +466,8 @@ impl Topic {
         self.publish_with_key(None, payloads).await
     }
 
-    /// Like [`Topic::publish_all`], but with a key. In a topic with `shard=key`, messages with the same key are totally
-    /// ordered.
+    /// Like [`Topic::publish_all`], but with a key. In a topic with `shard=key`, messages with the
+    /// same key are totally ordered.
     ///
     /// # Errors
     /// See [`Topic::publish`].
@@ -507,7 +514,8 @@ impl Topic {
         })
     }
 
-    /// Like [`Topic::publish_all`], but waits neither for gossip nor for the disk. Fails for a totally ordered topic.
+    /// Like [`Topic::publish_all`], but waits neither for gossip nor for the disk. Fails for a
+    /// totally ordered topic.
     ///
     /// # Errors
     /// See [`Topic::publish`].
@@ -540,7 +548,8 @@ impl Topic {
         .ok_or_else(|| is_ordered(&self.node))
     }
 
-    /// Returns `None` if nothing was published because the authority has to order the messages first.
+    /// Returns `None` if nothing was published because the authority has to order the messages
+    /// first.
     async fn send(&self, publish: TopicCommand) -> Result<Option<Published>, CommandError> {
         match self.node.ask_topics(publish).await? {
             TopicAnswer::Published { sender, first } => Ok(Some(Published {
@@ -557,8 +566,8 @@ impl Topic {
         }
     }
 
-    /// Lists the members that drop this member's messages to this topic, and whether that is every other member. See
-    /// [`Node::key_distrusted_by`].
+    /// Lists the members that drop this member's messages to this topic, and whether that is every
+    /// other member. See [`Node::key_distrusted_by`].
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -572,8 +581,9 @@ impl Topic {
         self.distrusted_by().await
     }
 
-    /// Translates a cursor from any member into a cursor on this member. If the position is not exactly the same, also
-    /// returns the reason. [`StartAt::Cursor`] does the same translation silently.
+    /// Translates a cursor from any member into a cursor on this member. If the position is not
+    /// exactly the same, also returns the reason. [`StartAt::Cursor`] does the same translation
+    /// silently.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -591,8 +601,8 @@ impl Topic {
         }
     }
 
-    /// Subscribes, starting at `from`. A slow subscriber can still read messages for as long as the topic retains them.
-    /// After that, it gets a [gap](Delivery::Gap).
+    /// Subscribes, starting at `from`. A slow subscriber can still read messages for as long as the
+    /// topic retains them. After that, it gets a [gap](Delivery::Gap).
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
             node: Arc::downgrade(&self.node.inner),
@@ -605,8 +615,9 @@ impl Topic {
         }
     }
 
-    /// Resumes a subscription that was started on any member, and delivers exactly the messages that were not read on
-    /// that member. If some messages may be redelivered, also returns the reason.
+    /// Resumes a subscription that was started on any member, and delivers exactly the messages
+    /// that were not read on that member. If some messages may be redelivered, also returns the
+    /// reason.
     ///
     /// # Errors
     /// See [`Messages::next`].
@@ -641,15 +652,16 @@ impl Messages {
     /// Cancel-safe: dropping the future consumes no message.
     ///
     /// # Errors
-    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Layer`] if the topic does not exist or was
-    /// deleted.
+    /// [`CommandError::Stopped`] if the node has stopped, or [`CommandError::Layer`] if the topic
+    /// does not exist or was deleted.
     pub async fn next(&mut self) -> Result<Delivery, CommandError> {
         loop {
             if let Some((item, cursor)) = self.read.pop_front() {
                 self.has_read(&item, cursor);
                 return Ok(item);
             }
-            // Mark the notification as seen before reading, so that a message that arrives in between is not missed.
+            // Mark the notification as seen before reading, so that a message that arrives in
+            // between is not missed.
             self.news.borrow_and_update();
             if !self.read_on().await? {
                 self.news
@@ -660,8 +672,8 @@ impl Messages {
         }
     }
 
-    /// Waits for messages or gaps, and returns up to `most` of those available, each with the cursor that follows it.
-    /// Cancel-safe.
+    /// Waits for messages or gaps, and returns up to `most` of those available, each with the
+    /// cursor that follows it. Cancel-safe.
     ///
     /// # Errors
     /// See [`Messages::next`].
@@ -691,9 +703,9 @@ impl Messages {
         } = place;
     }
 
-    /// The cursor after the last item returned, or the starting position if there was none. To handle each message
-    /// exactly once, store the cursor in the same transaction as the messages' effects, and resume from it with
-    /// [`StartAt::Cursor`].
+    /// The cursor after the last item returned, or the starting position if there was none. To
+    /// handle each message exactly once, store the cursor in the same transaction as the messages'
+    /// effects, and resume from it with [`StartAt::Cursor`].
     ///
     /// # Errors
     /// Only if nothing has been read yet; see [`Messages::next`].
@@ -704,8 +716,8 @@ impl Messages {
         Ok(self.cursor)
     }
 
-    /// Like [`Messages::cursor`], but includes a version vector, with which [`Topic::resume`] finds the exact position
-    /// on any member.
+    /// Like [`Messages::cursor`], but includes a version vector, with which [`Topic::resume`] finds
+    /// the exact position on any member.
     ///
     /// # Errors
     /// See [`Messages::next`].
@@ -769,8 +781,8 @@ impl Messages {
         }
         Ok(!self.read.is_empty())
     }
-    /// Reads ahead, skipping the messages that the version vector covers. If some may be redelivered, returns the
-    /// reason.
+    /// Reads ahead, skipping the messages that the version vector covers. If some may be
+    /// redelivered, returns the reason.
     async fn read_unread(
         &mut self,
         mut from: PortableCursor,
@@ -832,7 +844,8 @@ impl Messages {
     async fn ask(&self, read: TopicCommand) -> Result<TopicAnswer, CommandError> {
         let node = Node::upgrade(&self.node).ok_or(CommandError::Stopped)?;
         if node.feature::<Notifications>().pacer.note_read() {
-            // Messages that wait for the disk are not readable yet. If the disk is slow or failing, the read continues without them.
+            // Messages that wait for the disk are not readable yet. If the disk is slow or failing,
+            // the read continues without them.
             node.within(
                 FLUSH_TIMEOUT,
                 Box::pin(node.commit_topics("nothing was changed")),

@@ -1,7 +1,8 @@
 //! Spaces out the disk writes of topic records, so that a busy topic does not monopolize the disk.
 //!
-//! Subscribers receive a message only once it is on disk, so the gap is short while any of them reads. Otherwise, each
-//! sync would only compete with those of the Raft log. A write that a caller waits for ends the gap.
+//! Subscribers receive a message only once it is on disk, so the gap is short while any of them
+//! reads. Otherwise, each sync would only compete with those of the Raft log. A write that a caller
+//! waits for ends the gap.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use crate::sync::lock;
 pub(crate) const PACED_LAYER: u8 = thane_core::topics::NUMBER;
 /// The interval between two writes.
 const GAP: Duration = Duration::from_millis(10);
-/// The interval once records have kept arriving for [`UNREAD_AFTER`] without a subscriber or a waiting caller.
+/// The interval once records have kept arriving for [`UNREAD_AFTER`] without a subscriber or a
+/// waiting caller.
 const UNREAD_GAP: Duration = Duration::from_millis(50);
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
 
@@ -47,7 +49,8 @@ impl State {
             .is_some_and(|since| now - since >= UNREAD_AFTER)
     }
 
-    /// The rest of the pause. A caller that ends it waits for a later write, so that write skips its pause too.
+    /// The rest of the pause. A caller that ends it waits for a later write, so that write skips
+    /// its pause too.
     fn remaining(&self, now: Instant) -> Option<Duration> {
         let gap = if self.is_unread(now) { UNREAD_GAP } else { GAP };
         gap.checked_sub(now - self.last_write?)
@@ -56,7 +59,8 @@ impl State {
 }
 
 impl WritePacer {
-    /// Makes the next write skip its pause. Call this before the change, since its write can begin immediately.
+    /// Makes the next write skip its pause. Call this before the change, since its write can begin
+    /// immediately.
     pub(crate) fn expedite(&self) {
         let mut state = lock(&self.state);
         state.is_awaited = true;
@@ -66,7 +70,8 @@ impl WritePacer {
         }
     }
 
-    /// Keeps the gap short, because a subscriber is reading. Returns whether the gap was long until now.
+    /// Keeps the gap short, because a subscriber is reading. Returns whether the gap was long until
+    /// now.
     pub(crate) fn note_read(&self) -> bool {
         let mut state = lock(&self.state);
         let was_unread = state.is_unread(Instant::now());

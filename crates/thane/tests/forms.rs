@@ -1,5 +1,5 @@
-//! Every form in which applications pass addresses. This is mostly a compile test: code that compiled before must still
-//! compile.
+//! Every form in which applications pass addresses. This is mostly a compile test: code that
+//! compiled before must still compile.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 

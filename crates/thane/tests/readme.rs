@@ -35,7 +35,8 @@ struct Sample(Child);
 
 impl Sample {
     fn start() -> Self {
-        // `cargo xtask test` has built it, and may hold Cargo's lock on the target directory for minutes.
+        // `cargo xtask test` has built it, and may hold Cargo's lock on the target directory for
+        // minutes.
         if std::env::var_os("THANE_EXAMPLES_BUILT").is_none() {
             let build = ["build", "--quiet", "--workspace", "--example=readme"];
             assert!(
@@ -84,7 +85,8 @@ fn the_sample_runs_without_its_seed_reports_errors_and_exits_promptly_on_sigterm
         .lines()
         .map_while(Result::ok);
     let is_up = lines.any(|line| line == "web-1 is at 127.0.0.1:7948");
-    // Another process on this machine may hold its port, in which case the first instance fails like the second.
+    // Another process on this machine may hold its port, in which case the first instance fails
+    // like the second.
     let mut second = Sample::start();
     let errors = second.errors();
     assert_eq!(second.0.wait().unwrap().code(), Some(1));

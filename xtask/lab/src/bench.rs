@@ -1,7 +1,8 @@
 //! `cargo xtask bench`: runs the same workloads on Thane, Serf and mixed clusters.
 //!
-//! The clusters take turns, so that a temporary slowdown of the machine affects them equally. They run in private
-//! network and PID namespaces, which keeps other traffic out of the loopback counters and leaves nothing behind.
+//! The clusters take turns, so that a temporary slowdown of the machine affects them equally. They
+//! run in private network and PID namespaces, which keeps other traffic out of the loopback
+//! counters and leaves nothing behind.
 
 mod compare;
 mod detection;

@@ -1,8 +1,10 @@
-//! `cargo xtask calibrate`: checks whether the simulator predicts the behavior of real agents on this machine.
+//! `cargo xtask calibrate`: checks whether the simulator predicts the behavior of real agents on
+//! this machine.
 //!
-//! A real cluster on loopback and a simulated cluster with the same size and settings run the same scenario: user
-//! events are sent, and a few members at a time are killed and restarted. The task compares the mean times until the
-//! first and the last member detect a failure, and until half and all of the members have an event.
+//! A real cluster on loopback and a simulated cluster with the same size and settings run the same
+//! scenario: user events are sent, and a few members at a time are killed and restarted. The task
+//! compares the mean times until the first and the last member detect a failure, and until half and
+//! all of the members have an event.
 
 mod real;
 mod simulated;
@@ -18,12 +20,15 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(2);
 /// Time for gossip about the joins to die down.
 const SETTLE: Duration = Duration::from_secs(10);
-/// The number of members killed simultaneously. Detection time is random, so a good mean needs many samples.
+/// The number of members killed simultaneously. Detection time is random, so a good mean needs many
+/// samples.
 const KILLED_AT_ONCE: usize = 5;
-/// Seconds by which gossip has finished. For one event in a few hundred, gossip misses a member, which gets the event
-/// from a state exchange up to a minute later. Such outliers would dominate the mean, so they are counted separately.
+/// Seconds by which gossip has finished. For one event in a few hundred, gossip misses a member,
+/// which gets the event from a state exchange up to a minute later. Such outliers would dominate
+/// the mean, so they are counted separately.
 const GOSSIP_OVER: f64 = 5.0;
-/// Simulated failures and events per real sample, so that the prediction is more precise than the measurement.
+/// Simulated failures and events per real sample, so that the prediction is more precise than the
+/// measurement.
 const SIMULATED_FOR_EACH: usize = 10;
 
 /// The scenario that both clusters run.
@@ -109,7 +114,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     Ok(report(&real, &simulated, within))
 }
 
-/// Picks the next victims, and a random delay that can fall anywhere in the other members' probe intervals.
+/// Picks the next victims, and a random delay that can fall anywhere in the other members' probe
+/// intervals.
 fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     let mut victims = Vec::new();
     while victims.len() < KILLED_AT_ONCE {
@@ -121,7 +127,8 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     (victims, rng.span(REST, REST + Duration::from_secs(1)))
 }
 
-/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need no CPU time.
+/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need
+/// no CPU time.
 const PROCESSING_SECONDS: f64 = 0.01;
 
 fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
@@ -172,7 +179,8 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
         missed(simulated)
     );
     println!(
-        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures and {} events",
+        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures and \
+         {} events",
         if held { "held" } else { "DID NOT HOLD" },
         real.all_know.len(),
         real.event_at_half.len()

@@ -1,8 +1,9 @@
 //! `cargo xtask chaos`: injects real faults into a cluster of real agents.
 //!
-//! Each agent runs in its own network namespace, and one bridge connects them all. Every second agent is a Serf agent.
-//! The task re-runs itself in new mount, network and PID namespaces, so everything in them disappears when its first
-//! process exits for any reason. There are no clock faults, because stepping a clock would affect the whole machine.
+//! Each agent runs in its own network namespace, and one bridge connects them all. Every second
+//! agent is a Serf agent. The task re-runs itself in new mount, network and PID namespaces, so
+//! everything in them disappears when its first process exits for any reason. There are no clock
+//! faults, because stepping a clock would affect the whole machine.
 
 pub(crate) mod network;
 mod phases;

@@ -4,14 +4,16 @@ use crate::process::output_of;
 use anyhow::{Context as _, Result};
 use std::{fs, process::Command, time::Duration};
 
-/// The proportional set size of a process in KiB: its private memory, plus its share of shared memory.
+/// The proportional set size of a process in KiB: its private memory, plus its share of shared
+/// memory.
 pub(crate) fn pss_kib(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     kib_in(&text, "Pss:").with_context(|| format!("no Pss in {path}"))
 }
 
-/// The anonymous memory of a process in KiB. This excludes its code, which the kernel can reload from disk.
+/// The anonymous memory of a process in KiB. This excludes its code, which the kernel can reload
+/// from disk.
 pub(crate) fn own_memory_kib(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/smaps_rollup");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;

@@ -1,4 +1,5 @@
-//! Checks the membership and resource usage of many agents that run the same binary. [`Herd`] runs them.
+//! Checks the membership and resource usage of many agents that run the same binary. [`Herd`] runs
+//! them.
 
 use crate::{
     costs::{cpu_time, pss_kib},
@@ -39,7 +40,8 @@ struct Counts {
 }
 
 impl Fleet {
-    /// Starts `count` agents of `program` with the default timing. All but the first join the first.
+    /// Starts `count` agents of `program` with the default timing. All but the first join the
+    /// first.
     pub(crate) fn start(program: &Path, count: usize) -> Result<Self> {
         let logs = Logs(env::temp_dir().join(format!("thane-fleet-{}", process::id())));
         let herd = Herd::start(&vec![program; count], Place::crowd(), Some(&logs.0))?;
@@ -55,8 +57,8 @@ impl Fleet {
         self.herd.all_run()
     }
 
-    /// Waits until every agent counts all agents as alive, and returns how long that took. `progress` receives the
-    /// number that do.
+    /// Waits until every agent counts all agents as alive, and returns how long that took.
+    /// `progress` receives the number that do.
     pub(crate) fn wait_for_full_membership(
         &mut self,
         patience: Duration,
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn counts_are_read_from_the_text_of_info() {
-        let text = "serf:\n\tencrypted = false\n\tfailed = 1\n\tleft = 2\n\tmember_time = 9\n\tmembers = 50\n";
+        let text = "serf:\n\tencrypted = false\n\tfailed = 1\n\tleft = 2\n\tmember_time = 9\n\
+                    \tmembers = 50\n";
         assert_eq!(
             counts_in(text),
             Some(Counts {

@@ -1,5 +1,5 @@
-//! Runs agents as local processes, and tails their logs to timestamp each event to the millisecond. A herd may mix
-//! Thane and Serf agents, since both write the same log lines.
+//! Runs agents as local processes, and tails their logs to timestamp each event to the millisecond.
+//! A herd may mix Thane and Serf agents, since both write the same log lines.
 
 use crate::process::{Killed, output_of, succeeds_quietly, tied_to_us};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -38,7 +38,8 @@ pub(crate) enum What {
     Left(String),
     /// A user event was delivered.
     Event(String),
-    /// A member's instance disappeared from a query for passing instances. A watcher reports this, not the log.
+    /// A member's instance disappeared from a query for passing instances. A watcher reports this,
+    /// not the log.
     OutOfDiscovery(String),
 }
 
@@ -72,18 +73,20 @@ pub(crate) struct Herd {
 pub(crate) enum Place {
     /// On loopback addresses with this second and third byte.
     Loopback(u8, u8),
-    /// On any loopback addresses with this second byte, which allows thousands of agents. They log at the default
-    /// level, directly to files, because a pipe and a thread each would cost too much. They therefore produce no
-    /// [`News`].
+    /// On any loopback addresses with this second byte, which allows thousands of agents. They log
+    /// at the default level, directly to files, because a pipe and a thread each would cost too
+    /// much. They therefore produce no [`News`].
     Crowd(u8),
-    /// On loopback addresses with this third byte, inside this process's private network and PID namespaces. This is
-    /// for benchmarks, so agents log at the default level and are started without a wrapper.
+    /// On loopback addresses with this third byte, inside this process's private network and PID
+    /// namespaces. This is for benchmarks, so agents log at the default level and are started
+    /// without a wrapper.
     Apart(u8),
-    /// Each in an existing network namespace that is named after the agent. The last byte of its address is the agent's
-    /// number plus one.
+    /// Each in an existing network namespace that is named after the agent. The last byte of its
+    /// address is the agent's number plus one.
     Namespaces([u8; 3]),
-    /// Each in an existing [namespace](host_namespace) on the network with this number, so that several herds can run
-    /// concurrently. This is for benchmarks, so agents log at the default level.
+    /// Each in an existing [namespace](host_namespace) on the network with this number, so that
+    /// several herds can run concurrently. This is for benchmarks, so agents log at the default
+    /// level.
     Hosts(u8),
 }
 
@@ -160,8 +163,8 @@ struct Agent {
 }
 
 impl Herd {
-    /// Starts one agent per binary, in order and with default timing. They all join the first. Logs go to the directory
-    /// `logs`, one file per agent.
+    /// Starts one agent per binary, in order and with default timing. They all join the first. Logs
+    /// go to the directory `logs`, one file per agent.
     pub(crate) fn start(programs: &[&Path], place: Place, logs: Option<&Path>) -> Result<Self> {
         Self::start_with(programs, place, logs, None)
     }
@@ -212,7 +215,8 @@ impl Herd {
         Ok(herd)
     }
 
-    /// Waits until the first agent is listening. Otherwise the others would have to wait for their retry interval.
+    /// Waits until the first agent is listening. Otherwise the others would have to wait for their
+    /// retry interval.
     fn wait_for_seed(&mut self) -> Result<()> {
         if !matches!(self.place, Place::Crowd(_)) {
             return self
@@ -253,7 +257,8 @@ impl Herd {
         output_of(command.arg(verb).args(rest))
     }
 
-    /// A client command for an agent, without a subcommand yet. If `tied`, its process dies with this process.
+    /// A client command for an agent, without a subcommand yet. If `tied`, its process dies with
+    /// this process.
     pub(crate) fn client(&self, agent: usize, program: &Path, tied: bool) -> Command {
         let mut command = self.place.command(agent, program, tied);
         command.env("SERF_RPC_ADDR", format!("{}:7373", self.place.rpc(agent)));
@@ -305,8 +310,8 @@ impl Herd {
             command.arg("-log-level=debug");
         }
         if let Some(seed) = self.oldest_but(agent) {
-            // Do not use `-join`, which gives up immediately. A seed handles 127 state exchanges at a time and closes
-            // further connections, so agents must retry.
+            // Do not use `-join`, which gives up immediately. A seed handles 127 state exchanges at
+            // a time and closes further connections, so agents must retry.
             command
                 .arg(format!("-retry-join={}", self.place.ip(seed)))
                 .arg("-retry-interval=1s");
@@ -403,8 +408,8 @@ impl Herd {
         Ok(())
     }
 
-    /// Waits until every agent has logged the join of every agent, and returns the time of the last. Consumes the
-    /// events.
+    /// Waits until every agent has logged the join of every agent, and returns the time of the
+    /// last. Consumes the events.
     pub(crate) fn wait_for_all(&mut self, patience: Duration) -> Result<Instant> {
         let count = self.len();
         let deadline = Instant::now() + patience;
@@ -432,8 +437,8 @@ impl Herd {
         }
     }
 
-    /// Waits until every agent except `victim` has logged this event, and returns the first and last time. Does not
-    /// consume the events.
+    /// Waits until every agent except `victim` has logged this event, and returns the first and
+    /// last time. Does not consume the events.
     pub(crate) fn wait_for_others(
         &mut self,
         victim: usize,
@@ -468,7 +473,8 @@ impl Herd {
     }
 }
 
-/// Derives the second address byte from the PID, so that concurrent runs are unlikely to share addresses.
+/// Derives the second address byte from the PID, so that concurrent runs are unlikely to share
+/// addresses.
 fn own_byte() -> u8 {
     1 + (process::id() % 254) as u8
 }
@@ -491,7 +497,8 @@ pub(crate) fn failed(agent: usize) -> What {
     What::Failed(name(agent))
 }
 
-/// Forwards the events in a log until it closes, and copies each line with the time of day in seconds.
+/// Forwards the events in a log until it closes, and copies each line with the time of day in
+/// seconds.
 fn read(log: PipeReader, agent: usize, teller: &Sender<News>, mut copy: Option<File>) {
     // Logs contain data from peers, so they may not be valid UTF-8.
     for line in BufReader::new(log).split(b'\n') {

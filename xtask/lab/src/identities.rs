@@ -40,7 +40,8 @@ impl Operator {
         )
     }
 
-    /// Creates a token, and returns the flags of an agent that joins with it. The agent also needs `-data-dir`.
+    /// Creates a token, and returns the flags of an agent that joins with it. The agent also needs
+    /// `-data-dir`.
     pub(crate) fn flags(&self, names: &str, role: &str) -> Result<Vec<String>> {
         let arguments = [
             "identity",

@@ -1,4 +1,5 @@
-//! Benchmarks and fault injection with real agents. `cargo xtask` starts this binary, and `cargo xtask help` describes it.
+//! Benchmarks and fault injection with real agents. `cargo xtask` starts this binary, and
+//! `cargo xtask help` describes it.
 
 #![allow(
     clippy::print_stdout,

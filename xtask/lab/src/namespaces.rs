@@ -1,7 +1,8 @@
 //! Runs a task again inside new network, mount and PID namespaces.
 //!
-//! The task can then create interfaces, firewall rules and file systems without affecting the machine. The kernel removes all of
-//! them, and kills every process that the task started, when the task exits.
+//! The task can then create interfaces, firewall rules and file systems without affecting the
+//! machine. The kernel removes all of them, and kills every process that the task started, when the
+//! task exits.
 
 use crate::{
     Outcome,
@@ -19,8 +20,9 @@ use std::{
 const PROGRAMS: &str = "THANE_CHAOS_PROGRAMS";
 
 /// Uses each kernel feature that the tasks need.
-const PROBE: &str = "mount -t tmpfs tmpfs /run && ip link add bridge type bridge && ip link add port type veth peer name eth0 \
-                     && tc qdisc add dev port root tbf rate 1mbit burst 32k latency 1s && nft add table inet probe";
+const PROBE: &str = "mount -t tmpfs tmpfs /run && ip link add bridge type bridge && ip link add port type veth \
+     peer name eth0 && tc qdisc add dev port root tbf rate 1mbit burst 32k latency 1s && nft add \
+     table inet probe";
 
 /// The binaries under test if this process is inside the namespaces, and otherwise `None`.
 pub(crate) fn programs() -> Option<Vec<PathBuf>> {
@@ -55,7 +57,8 @@ pub(crate) fn run(
     arguments: impl IntoIterator<Item = String>,
 ) -> Result<Outcome> {
     let mut command = unshare()?;
-    // The first process of a PID namespace inherits all orphans. A shell reaps them, as `init` would.
+    // The first process of a PID namespace inherits all orphans. A shell reaps them, as `init`
+    // would.
     command.args(["sh", "-c", r#""$@"; exit $?"#, "sh"]);
     command
         .arg(env::current_exe()?)

@@ -33,7 +33,8 @@ const VOTERS: usize = 3;
 /// Maximum time for an agent to respond.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PORT: u16 = 7373;
-/// The API token of all agents. An agent requires one to serve HTTP on an address other than loopback.
+/// The API token of all agents. An agent requires one to serve HTTP on an address other than
+/// loopback.
 pub(crate) const TOKEN: &str = "lab";
 /// The configuration file that contains the token.
 const CONFIG: &str = "agent.json";
@@ -62,7 +63,8 @@ impl Folders {
         self.0.join(name(agent))
     }
 
-    /// The flags that make the first agents of a herd voters, and give the first `disks` agents a data directory.
+    /// The flags that make the first agents of a herd voters, and give the first `disks` agents a
+    /// data directory.
     fn flags(&self, place: Place, disks: usize) -> Extra {
         let folders: Vec<_> = (0..disks).map(|agent| self.of(agent)).collect();
         let voters: Vec<_> = (0..VOTERS).map(name).collect();

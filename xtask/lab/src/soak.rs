@@ -1,8 +1,10 @@
-//! `cargo xtask soak`: checks that a cluster with steady live state neither grows nor loses data as members come and go.
+//! `cargo xtask soak`: checks that a cluster with steady live state neither grows nor loses data as
+//! members come and go.
 //!
-//! The run consists of rounds. In each round, short-lived members visit the cluster while its permanent agents take locks, save
-//! backups and replace topics ([`workload`]). The [`ledger`] then checks that every permanent agent has every acknowledged write.
-//! Once the visitors have been reaped, the round ends with a sample of the [`figures`].
+//! The run consists of rounds. In each round, short-lived members visit the cluster while its
+//! permanent agents take locks, save backups and replace topics ([`workload`]). The [`ledger`] then
+//! checks that every permanent agent has every acknowledged write. Once the visitors have been
+//! reaped, the round ends with a sample of the [`figures`].
 
 mod agent;
 mod figures;
@@ -73,7 +75,8 @@ fn soak(program: &Path, duration: Duration, visitors: u32) -> Result<Outcome> {
     let started = Instant::now();
     for round in 1.. {
         ledger.check(workload.run(&agents, CHURN), &agents, &tally);
-        // On a slow machine, the last visitors may be reaped during the sample. The figures show that.
+        // On a slow machine, the last visitors may be reaped during the sample. The figures show
+        // that.
         _ = wait_for(REAPING, || {
             agents
                 .iter()

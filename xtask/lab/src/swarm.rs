@@ -67,7 +67,8 @@ pub(crate) fn join_all(fleet: &mut Fleet, patience: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Polls until `watched` has elapsed, and returns whether every agent counted all agents as alive each time.
+/// Polls until `watched` has elapsed, and returns whether every agent counted all agents as alive
+/// each time.
 fn watch(fleet: &mut Fleet, watched: Duration) -> Result<bool> {
     let started = Instant::now();
     let cpu_before = fleet.cpu_time()?;

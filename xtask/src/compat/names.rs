@@ -1,7 +1,8 @@
 //! Finds a test in the source by its full name, without compiling anything.
 //!
-//! This catches a renamed, moved or deleted test within seconds. It does not evaluate macros or `cfg` attributes, so
-//! `cargo xtask test` repeats the check with the test binaries once they are built.
+//! This catches a renamed, moved or deleted test within seconds. It does not evaluate macros or
+//! `cfg` attributes, so `cargo xtask test` repeats the check with the test binaries once they are
+//! built.
 
 use std::{
     fs,

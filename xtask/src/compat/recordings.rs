@@ -23,7 +23,8 @@ pub(super) struct Set {
     pub(super) cases: usize,
     /// The number of cases in which Thane matches the recording.
     pub(super) same: usize,
-    /// The number of intentional differences, each explained in `COMPATIBILITY.md` or in the test's own list.
+    /// The number of intentional differences, each explained in `COMPATIBILITY.md` or in the test's
+    /// own list.
     pub(super) listed: usize,
 }
 
@@ -33,7 +34,8 @@ pub(super) type Replayed = (Vec<Set>, Vec<String>);
 /// Runs the tests that replay recordings.
 ///
 /// # Errors
-/// If a source file cannot be read, or a test binary cannot be started. Failed tests are reported as complaints.
+/// If a source file cannot be read, or a test binary cannot be started. Failed tests are reported
+/// as complaints.
 pub(super) fn replay(binaries: &[TestBinary]) -> Result<Replayed> {
     let mut complaints = Vec::new();
     let mut sets: Vec<Set> = Vec::new();

@@ -17,7 +17,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Formats the human-readable report: the recordings (if replayed), the topics, the complaints and the totals.
+    /// Formats the human-readable report: the recordings (if replayed), the topics, the complaints
+    /// and the totals.
     pub(super) fn tables(&self, replayed: bool) -> String {
         let mut text = String::new();
         if replayed {

@@ -1,13 +1,16 @@
 //! Scans the source for the functions that print a recording's summary line.
 //!
-//! This relies on `rustfmt` formatting: a function ends at the first lone closing brace with the same indentation.
+//! This relies on `rustfmt` formatting: a function ends at the first lone closing brace with the
+//! same indentation.
 
 use std::collections::BTreeSet;
 
-/// The start of a summary line as it appears in source code. It is concatenated so that this file does not match.
+/// The start of a summary line as it appears in source code. It is concatenated so that this file
+/// does not match.
 const PRINTED: &str = concat!("\"compat", ": ");
 
-/// The 1-based numbers of the lines that hard-code a recording's number of cases instead of counting them.
+/// The 1-based numbers of the lines that hard-code a recording's number of cases instead of
+/// counting them.
 pub(super) fn uncounted(source: &str) -> Vec<usize> {
     let is_uncounted = |line: &str| {
         let Some((_, counts)) = line
@@ -36,8 +39,8 @@ struct Function<'a> {
     body: String,
 }
 
-/// For each source file of a package, lists the tests that print a summary line, directly or through a function that
-/// they call. Functions in other files count only if they are public.
+/// For each source file of a package, lists the tests that print a summary line, directly or
+/// through a function that they call. Functions in other files count only if they are public.
 pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
     let files: Vec<Vec<Function<'_>>> = sources.iter().map(|source| functions(source)).collect();
     let mut shared = BTreeSet::new();
@@ -65,7 +68,8 @@ pub(super) fn printing_tests(sources: &[String]) -> Vec<Vec<String>> {
     }
 }
 
-/// The functions in one file that print, given the printing functions that it can call in other files.
+/// The functions in one file that print, given the printing functions that it can call in other
+/// files.
 fn printing_in<'f, 'a>(
     file: &'f [Function<'a>],
     shared: &BTreeSet<&'a str>,
@@ -218,7 +222,8 @@ fn tell(n: u8) {
     #[test]
     fn counts_must_have_been_counted() {
         let source = format!(
-            "fn f() {{\n    eprintln!({PRINTED}x | cases=3 same=3\");\n    g({PRINTED}x | cases={{n}}\");\n}}"
+            "fn f() {{\n    eprintln!({PRINTED}x | cases=3 same=3\");\n    g({PRINTED}x | \
+             cases={{n}}\");\n}}"
         );
         assert_eq!(uncounted(&source), [2]);
     }

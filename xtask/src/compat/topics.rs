@@ -1,4 +1,5 @@
-//! The topics of Serf's behavior, each with the tests that cover it or the text that documents a difference.
+//! The topics of Serf's behavior, each with the tests that cover it or the text that documents a
+//! difference.
 //!
 //! `xtask/compat/AREA.toml` has one entry per topic:
 //!
@@ -9,8 +10,9 @@
 //! differs = ["judges a state exchange as a whole"]
 //! ```
 //!
-//! A test is named `PACKAGE/TARGET::PATH`. The target is `lib`, a binary or an integration test, and the path is as
-//! printed by `cargo test -- --list`. A difference is quoted verbatim from `COMPATIBILITY.md`.
+//! A test is named `PACKAGE/TARGET::PATH`. The target is `lib`, a binary or an integration test,
+//! and the path is as printed by `cargo test -- --list`. A difference is quoted verbatim from
+//! `COMPATIBILITY.md`.
 
 use anyhow::{Context as _, Result, bail};
 use std::{collections::BTreeSet, fs};

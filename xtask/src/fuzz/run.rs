@@ -170,7 +170,8 @@ impl fmt::Display for Findings {
         let found = if self.ended_well { "-" } else { &self.reason };
         write!(
             f,
-            "{target:<14} {runs:>10} {runs_per_second:>8} {coverage:>9} {features:>9} {new_inputs:>6}  {found}"
+            "{target:<14} {runs:>10} {runs_per_second:>8} {coverage:>9} {features:>9} \
+             {new_inputs:>6}  {found}"
         )
     }
 }
@@ -182,7 +183,8 @@ mod tests {
     #[test]
     fn libfuzzer_output_is_parsed() {
         let said = "#2\tINITED cov: 12 ft: 13 corp: 1/1b exec/s: 0 rss: 40Mb\n\
-                    #90\tNEW    cov: 15 ft: 17 corp: 2/4b lim: 4 exec/s: 0 rss: 40Mb L: 3/3 MS: 1 CopyPart-\n\
+                    #90\tNEW    cov: 15 ft: 17 corp: 2/4b lim: 4 exec/s: 0 rss: 40Mb L: 3/3 MS: 1 \
+                    CopyPart-\n\
                     #4096\tpulse  cov: 15 ft: 18 corp: 2/4b lim: 4 exec/s: 2048 rss: 41Mb\n\
                     thread '<unnamed>' panicked at fuzz/src/wire.rs:42:5:\n\
                     left is not right\n\

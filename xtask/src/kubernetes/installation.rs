@@ -5,8 +5,7 @@ use anyhow::{Result, ensure};
 use std::{fs, path::Path, process::Command};
 
 /// The test cluster has one node and a local image.
-const VALUES: &str = "image.repository=localhost/thane,image.tag=first,voters.antiAffinity=preferred,\
-                      voters.storage.size=1Gi,expose.rpc=true";
+const VALUES: &str = "image.repository=localhost/thane,image.tag=first,voters.antiAffinity=preferred,voters.storage.size=1Gi,expose.rpc=true";
 
 pub(super) const CHART: &str = "charts/thane";
 /// The first released chart, whose installations must upgrade in place.
@@ -17,7 +16,8 @@ pub(super) struct Installation {
 }
 
 impl Installation {
-    /// Installs the chart with additional values, in a namespace that enforces the strictest Pod Security Standard.
+    /// Installs the chart with additional values, in a namespace that enforces the strictest Pod
+    /// Security Standard.
     pub(super) fn create(
         namespace: &'static str,
         chart: &str,

@@ -1,4 +1,5 @@
-//! The procedures of docs/operations/kubernetes.md. Each starts and ends with three voters and one node agent.
+//! The procedures of docs/operations/kubernetes.md. Each starts and ends with three voters and one
+//! node agent.
 
 use super::{
     installation::{CHART, FIRST_CHART, Installation},
@@ -86,7 +87,8 @@ impl Cluster {
         expect_refusal(admin.run(&rpc(&ip), "doctor"), "alive: 1 warning.")
     }
 
-    /// Upgrades the chart and replaces every voter, while the node agent serves a writer and a lock holder.
+    /// Upgrades the chart and replaces every voter, while the node agent serves a writer and a lock
+    /// holder.
     fn upgrade(&self) -> Result<()> {
         let Self {
             admin,
@@ -207,7 +209,8 @@ impl Cluster {
         admin.expect(&first, "kv get voters", "five")
     }
 
-    /// A second installation stays separate, although it has the same names and the same Secret. It also covers HTTPS.
+    /// A second installation stays separate, although it has the same names and the same Secret. It
+    /// also covers HTTPS.
     fn isolation(&self) -> Result<()> {
         let Self { admin, chart, .. } = self;
         let other = Installation::create("second", CHART, &admin.files, "expose.dns=true")?;
@@ -222,7 +225,8 @@ impl Cluster {
         admin.expect_alive(&rpc(&theirs), 3)?;
         admin.expect(&rpc(&ours), "kv get owner", "first")?;
 
-        // The readiness probe does not verify certificates, so the API server's certificate is good enough.
+        // The readiness probe does not verify certificates, so the API server's certificate is good
+        // enough.
         let mut secret = other.command("create secret tls https --cert=cert.pem --key=key.pem");
         output_of(secret.current_dir(target_folder().join("kubernetes")))?;
         other.apply("tlsSecretName=https,config.tags.stage=test")?;

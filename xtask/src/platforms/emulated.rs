@@ -78,12 +78,14 @@ impl Cluster<'_> {
         drop(serf);
         eventually(|| admin.expect(&a.rpc, "members -name=c", "failed"))?;
         println!(
-            "    with Serf and a gossip key: membership, queries, handlers and failure detection work"
+            "    with Serf and a gossip key: membership, queries, handlers and failure detection \
+             work"
         );
         Ok(())
     }
 
-    /// The emulator runs a different voter in each round, so data directories move in both directions.
+    /// The emulator runs a different voter in each round, so data directories move in both
+    /// directions.
     fn with_voters(&self) -> Result<()> {
         let Self {
             admin,
@@ -120,7 +122,8 @@ impl Cluster<'_> {
                 admin.run(&host.rpc, "kv put -store flushed yes")?;
             }
             println!(
-                "    with identities, and {} as the emulated leader: both key spaces and locks work",
+                "    with identities, and {} as the emulated leader: both key spaces and locks \
+                 work",
                 emulated.name
             );
         }

@@ -1,4 +1,5 @@
-//! Builds the embedding example for Windows, and runs it under Wine in a cluster with a native agent.
+//! Builds the embedding example for Windows, and runs it under Wine in a cluster with a native
+//! agent.
 
 use super::host::Host;
 use crate::{
@@ -77,7 +78,8 @@ fn build(directory: &Path) -> Result<PathBuf> {
         "-shared xtask/support/process_prng.c",
         "bcryptprimitives.dll",
     )?;
-    // A standard library that is built from source has no startup objects. On x86-64, they contain no code.
+    // A standard library that is built from source has no startup objects. On x86-64, they contain
+    // no code.
     for object in ["rsbegin.o", "rsend.o"] {
         compile("-c -xc /dev/null", object)?;
     }

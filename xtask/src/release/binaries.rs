@@ -107,7 +107,8 @@ pub(super) fn image(release: &Release) -> Result<()> {
 
 /// The health check has no token, and must pass with the files of `thane init`.
 fn check_health(tag: &str) -> Result<()> {
-    let script = "thane init -voters=a -seeds=127.0.0.1 files && exec thane agent -config-file=files/a.toml -bind=127.0.0.1";
+    let script = "thane init -voters=a -seeds=127.0.0.1 files && exec thane agent \
+                  -config-file=files/a.toml -bind=127.0.0.1";
     let container = output_of(
         docker("run --detach --network=none --entrypoint=sh")?.args([tag, "-c", script]),
     )?;
@@ -121,7 +122,8 @@ fn check_health(tag: &str) -> Result<()> {
     result
 }
 
-/// Writes and reads a consistent key. An emulated binary cannot run `thane demo`, which starts copies of itself.
+/// Writes and reads a consistent key. An emulated binary cannot run `thane demo`, which starts
+/// copies of itself.
 fn smoke_test(architecture: Architecture, program: &Path) -> Result<()> {
     let socket = env::temp_dir().join(format!("thane-release-{}.sock", std::process::id()));
     let address = format!("unix://{}", socket.display());

@@ -18,8 +18,7 @@ pub(super) fn chart(release: &Release) -> Result<()> {
             .args(["package", "charts/thane", "--destination"])
             .arg(&release.out),
     )?;
-    let every_option = "agents.enabled=true,agents.hostPath=/srv/thane,metrics.podMonitor=true,tlsSecretName=tls,\
-                        expose.rpc=true,expose.dns=true,voters.storage.className=fast";
+    let every_option = "agents.enabled=true,agents.hostPath=/srv/thane,metrics.podMonitor=true,tlsSecretName=tls,expose.rpc=true,expose.dns=true,voters.storage.className=fast";
     for values in ["", every_option] {
         let mut lint = Command::new(&helm);
         lint.args([
@@ -87,7 +86,8 @@ pub(super) fn go(release: &Release) -> Result<()> {
     process::run(go.current_dir(release.archive(&parent, &name)?))
 }
 
-/// Packages every publishable crate. Cargo verifies each one by building it against the other packages.
+/// Packages every publishable crate. Cargo verifies each one by building it against the other
+/// packages.
 pub(super) fn crates(release: &Release) -> Result<()> {
     let metadata = output_of(cargo().args(["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;

@@ -12,16 +12,18 @@ use std::{
 };
 use xtask::UNAVAILABLE;
 
-/// Maximum run time of a real-time test. This only catches hangs; the longest test takes about a minute.
+/// Maximum run time of a real-time test. This only catches hangs; the longest test takes about a
+/// minute.
 const TEST_TIME_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Maximum run time of any other job, which may get little CPU time while the real-time tests run.
 const OTHER_TIME_MAX: Duration = Duration::from_secs(45 * 60);
 
-/// The niceness of background Cargo commands. Each gets about 10 % of the CPU time that a competing real-time test gets.
+/// The niceness of background Cargo commands. Each gets about 10 % of the CPU time that a competing
+/// real-time test gets.
 const CARGO_NICENESS: &str = "10";
-/// The niceness of background tests. They yield to the Cargo commands, which must run one after the other and often use
-/// only one core, so that there are still tests to fill the other cores.
+/// The niceness of background tests. They yield to the Cargo commands, which must run one after the
+/// other and often use only one core, so that there are still tests to fill the other cores.
 const TEST_NICENESS: &str = "19";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +156,8 @@ impl Job {
         } else if !status.success() {
             Verdict::Failed(status.to_string())
         } else if self.kind == Kind::Test && passed_counts(output).last() != Some(1) {
-            // libtest also exits with status 0 if no test has this name, or if the test exits the process.
+            // libtest also exits with status 0 if no test has this name, or if the test exits the
+            // process.
             Verdict::Failed("the binary did not report that this test passed".to_owned())
         } else {
             self.skip_reason

@@ -1,6 +1,7 @@
 //! Assigns each test to a tier and a lane.
 //!
-//! The input is what the test binaries list, and every test gets exactly one tier, so a new test cannot be forgotten.
+//! The input is what the test binaries list, and every test gets exactly one tier, so a new test
+//! cannot be forgotten.
 
 use crate::{binaries::TestBinary, process::OPTIMIZED};
 use std::collections::BTreeMap;
@@ -196,7 +197,8 @@ mod tests {
             describe_left_out(&left_out),
             [
                 "Tests left to `cargo xtask clients --all` (see --list): 1 in thane-agent/clients",
-                "Tests left to `cargo xtask test --all` (see --list): 1 in thane-agent/clients, 1 in thane-sim/worlds",
+                "Tests left to `cargo xtask test --all` (see --list): 1 in thane-agent/clients, 1 \
+                 in thane-sim/worlds",
             ]
         );
     }

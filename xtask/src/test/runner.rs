@@ -20,7 +20,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum number of failed real-time tests that are retried. If more fail, the machine is not the cause.
+/// Maximum number of failed real-time tests that are retried. If more fail, the machine is not the
+/// cause.
 const RETRIES_MAX: usize = 3;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
@@ -116,7 +117,8 @@ impl Runner {
         });
     }
 
-    /// Runs the jobs, at most `slots` at a time. Those that took longest in the last run start first.
+    /// Runs the jobs, at most `slots` at a time. Those that took longest in the last run start
+    /// first.
     pub(super) fn run_all(&self, mut jobs: Vec<Job>, slots: usize) {
         let state = self.state();
         jobs.sort_by_key(|job| {
@@ -175,7 +177,8 @@ impl Runner {
         finished
     }
 
-    /// Runs the failed real-time tests once more, one at a time. Call this when nothing else is running.
+    /// Runs the failed real-time tests once more, one at a time. Call this when nothing else is
+    /// running.
     pub(super) fn retry_failures(&self) {
         let jobs = mem::take(&mut self.state().retries);
         if jobs.len() > RETRIES_MAX {
@@ -383,7 +386,7 @@ mod tests {
             _ = runner.run(Job {
                 may_retry: false,
                 ..flaky(runner, "a")
-            })
+            });
         };
         assert_eq!(run("no-retry", deterministic).0, Outcome::Failed);
     }

@@ -1,19 +1,21 @@
-//! Checks the dependencies between workspace crates, and the list of direct third-party dependencies.
+//! Checks the dependencies between workspace crates, and the list of direct third-party
+//! dependencies.
 
 use crate::process::{cargo, output_of};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs};
 
-/// The workspace crates that each crate may depend on. An unlisted crate is an error, so that every new crate is placed
-/// deliberately.
+/// The workspace crates that each crate may depend on. An unlisted crate is an error, so that every
+/// new crate is placed deliberately.
 const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-wire", &[]),
     ("thane-config", &[]),
     ("thane-core", &["thane-wire"]),
     ("thane", &["thane-core", "thane-wire"]),
     ("thane-storage", &["thane", "thane-wire"]),
-    // `thane-wire` provides the shared msgpack encoding. The tests need members that persist their topics.
+    // `thane-wire` provides the shared msgpack encoding. The tests need members that persist their
+    // topics.
     ("thane-order", &["thane", "thane-storage", "thane-wire"]),
     ("thane-services", &["thane", "thane-config", "thane-wire"]),
     ("thane-dns", &["thane"]),
@@ -206,7 +208,8 @@ fn forbidden(edge: &Edge) -> Option<String> {
 
 /// Formats the third-party dependencies, one per line.
 fn list(edges: &BTreeSet<Edge>) -> String {
-    let heading = "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` writes this list.\n";
+    let heading = "# The crates that each crate of ours uses directly. `cargo xtask tidy --bless` \
+                   writes this list.\n";
     // The features crate only repeats dependencies that other crates have, directly or not.
     let lines = edges
         .iter()

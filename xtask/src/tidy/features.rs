@@ -1,4 +1,5 @@
-//! The features of dependencies: development commands must share one set, and shipped builds must not see it.
+//! The features of dependencies: development commands must share one set, and shipped builds must
+//! not see it.
 
 use super::{
     Source,
@@ -10,7 +11,8 @@ use std::{collections::BTreeSet, path::Path};
 
 const MANIFEST: &str = "crates/thane-features/Cargo.toml";
 
-/// The packages that are built without dev-dependencies: the agent, the benchmarks and their load generator.
+/// The packages that are built without dev-dependencies: the agent, the benchmarks and their load
+/// generator.
 const SHIPPED: [&str; 4] = [
     "thane-agent",
     "thane-bench",
@@ -25,7 +27,8 @@ const TEST_ONLY: [(&str, &str); 2] = [("tokio", "test-util"), ("thane", "testing
 const BUILD: &str = "--edges=normal,build";
 const TEST: &str = "--edges=normal,build,dev";
 
-/// A package with the features that a command enables for it. Cargo compiles each distinct unit separately.
+/// A package with the features that a command enables for it. Cargo compiles each distinct unit
+/// separately.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Unit {
     name: String,
@@ -140,12 +143,14 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
             .iter()
             .collect();
         format!(
-            "{MANIFEST}: `{name}` is compiled with several sets of features; add this line to [dependencies], or to \
-             [build-dependencies] if macros or build scripts use the crate: \
-             {name} = {{ version = \"{version}\", default-features = false, features = {wanted:?} }}"
+            "{MANIFEST}: `{name}` is compiled with several sets of features; add this line to \
+             [dependencies], or to [build-dependencies] if macros or build scripts use the crate: \
+             {name} = {{ version = \"{version}\", default-features = false, features = {wanted:?} \
+             }}"
         )
     };
-    // Only tests enable `thane/testing`. Enabling it everywhere would make every crate depend on `thane`.
+    // Only tests enable `thane/testing`. Enabling it everywhere would make every crate depend on
+    // `thane`.
     units
         .difference(workspace)
         .filter(|unit| unit.name != "thane")
@@ -165,7 +170,10 @@ fn test_only(package: &str, units: &BTreeSet<Unit>) -> Vec<String> {
         .filter(|(name, feature)| has(name, feature));
     found
         .map(|(name, feature)| {
-            format!("{package}: is built with `{name}/{feature}`; enable that only in [dev-dependencies]")
+            format!(
+                "{package}: is built with `{name}/{feature}`; enable that only in \
+                     [dev-dependencies]"
+            )
         })
         .collect()
 }

@@ -60,7 +60,8 @@ fn links_in(text: &str) -> Vec<(usize, &str)> {
     links
 }
 
-/// Checks that a link in `source` points to an existing file and heading. External links are not checked.
+/// Checks that a link in `source` points to an existing file and heading. External links are not
+/// checked.
 fn follow(source: &Source, target: &str, sources: &[Source]) -> Result<(), &'static str> {
     if target.contains("://") || target.starts_with("mailto:") {
         return Ok(());
@@ -130,8 +131,13 @@ mod tests {
         let sources = [
             page(
                 "docs/one.md",
-                "[a](../two.md) [b](../two.md#the-second-part)\n[c](#here) [d](https://example.org)\n\
-                 ```\n[not](a-link.md)\n```\n# Here\n[e](missing.md) [f](../two.md#missing)\n",
+                "[a](../two.md) [b](../two.md#the-second-part)\n\
+                 [c](#here) [d](https://example.org)\n\
+                 ```\n\
+                 [not](a-link.md)\n\
+                 ```\n\
+                 # Here\n\
+                 [e](missing.md) [f](../two.md#missing)\n",
             ),
             page("two.md", "## The `second` part\n"),
         ];

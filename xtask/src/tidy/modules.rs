@@ -1,4 +1,5 @@
-//! Checks that a crate's modules have no import cycles, and that the node does not import the layers built on it.
+//! Checks that a crate's modules have no import cycles, and that the node does not import the
+//! layers built on it.
 
 use super::Source;
 use std::{
@@ -46,7 +47,8 @@ pub(super) fn check(sources: &[Source]) -> Vec<String> {
         for (_, module, strangers) in STRANGERS.iter().filter(|(place, ..)| *place == folder) {
             let named = imports.get(*module).into_iter().flatten();
             complaints.extend(named.filter(|name| strangers.contains(&name.as_str())).map(|name| {
-                format!("{folder}: `{module}` imports `{name}`, which is not allowed; pass what it needs as an argument")
+                format!("{folder}: `{module}` imports `{name}`, which is not allowed; pass what it \
+                         needs as an argument")
             }));
         }
     }
@@ -75,7 +77,8 @@ fn imports(folder: &str, sources: &[Source]) -> Imports {
     imports
 }
 
-/// The module of each type that the crate root re-exports, so that `crate::Node` counts as an import of `node`.
+/// The module of each type that the crate root re-exports, so that `crate::Node` counts as an
+/// import of `node`.
 fn re_exports(root: &str) -> BTreeMap<String, String> {
     let mut homes = BTreeMap::new();
     for statement in root
@@ -94,8 +97,8 @@ fn re_exports(root: &str) -> BTreeMap<String, String> {
     homes
 }
 
-/// The top-level module that a file belongs to, or `None` for the crate root and for tests. Each of the core's
-/// built-in layers counts as a top-level module.
+/// The top-level module that a file belongs to, or `None` for the crate root and for tests. Each of
+/// the core's built-in layers counts as a top-level module.
 fn module_of(path: &Path) -> Option<String> {
     let path = path.strip_prefix("layers").unwrap_or(path);
     let first: &Path = Path::new(path.components().next()?.as_os_str());
@@ -161,8 +164,8 @@ fn circles(folder: &str, imports: &Imports) -> Vec<String> {
     for (module, named) in imports {
         for other in named.iter().filter(|other| reaches(imports, other, module)) {
             complaints.push(format!(
-                "{folder}: `{module}` imports `{other}`, which depends on `{module}`; move the shared code to a \
-                 lower module"
+                "{folder}: `{module}` imports `{other}`, which depends on `{module}`; move the \
+                 shared code to a lower module"
             ));
         }
     }

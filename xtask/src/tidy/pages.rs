@@ -1,4 +1,5 @@
-//! Checks that the manual's lines are short enough to diff well, and that every page is linked from an index.
+//! Checks that the manual's lines are short enough to diff well, and that every page is linked from
+//! an index.
 
 use super::{Source, links};
 use std::{collections::BTreeSet, path::Path};

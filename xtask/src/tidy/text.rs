@@ -23,8 +23,9 @@ const MACHINE_PATHS: [&str; 4] = [
 /// A placeholder home directory that is allowed in examples.
 const EXAMPLE_HOME: &str = concat!("/ho", "me/me/");
 
-/// The crates that must be deterministic, followed by the names that would break that or perform I/O. The method bans
-/// in their `clippy.toml` see through aliases, and this check also catches names that are never called.
+/// The crates that must be deterministic, followed by the names that would break that or perform
+/// I/O. The method bans in their `clippy.toml` see through aliases, and this check also catches
+/// names that are never called.
 const DETERMINISTIC: [&str; 3] = [
     "crates/thane-wire/src",
     "crates/thane-core/src",

@@ -1,4 +1,5 @@
-//! Joins a cluster, and prints the number of live members whenever the list changes. Arguments: `ADDRESS SEED`.
+//! Joins a cluster, and prints the number of live members whenever the list changes. Arguments:
+//! `ADDRESS SEED`.
 
 use std::time::Duration;
 

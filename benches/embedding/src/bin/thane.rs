@@ -1,4 +1,5 @@
-//! Joins a cluster, and prints the number of live members whenever the list changes. Arguments: `ADDRESS SEED`.
+//! Joins a cluster, and prints the number of live members whenever the list changes. Arguments:
+//! `ADDRESS SEED`.
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

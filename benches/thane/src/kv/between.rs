@@ -1,4 +1,5 @@
-//! The store's network traffic, counted in the simulator with probes and all other exchanges disabled.
+//! The store's network traffic, counted in the simulator with probes and all other exchanges
+//! disabled.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -92,7 +93,8 @@ pub(crate) fn measure() {
     crowd();
 }
 
-/// Measures a member joining a peer that has `keys` keys, and then the repair of a single difference.
+/// Measures a member joining a peer that has `keys` keys, and then the repair of a single
+/// difference.
 fn pair(keys: usize) {
     let mut cluster: Cluster = Cluster::new(2);
     cluster.world.start(cluster.hosts[0]);

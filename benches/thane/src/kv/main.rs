@@ -1,7 +1,7 @@
 //! Benchmarks of the key-value store: `cargo bench kv`.
 //!
-//! They cover a single member, a million keys, the traffic between simulated members, and a comparison with another
-//! library.
+//! They cover a single member, a million keys, the traffic between simulated members, and a
+//! comparison with another library.
 
 #![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 #![allow(

@@ -1,4 +1,5 @@
-//! The memory, startup time and idle cost of a member with a million keys, and the cost of copying and deleting them.
+//! The memory, startup time and idle cost of a member with a million keys, and the cost of copying
+//! and deleting them.
 
 use std::path::Path;
 use std::process::Command;
@@ -73,7 +74,8 @@ pub(crate) fn hold(folder: &Path) {
     });
 }
 
-/// Joins a member with an empty data directory, and reports the cost of copying and persisting that member's keys.
+/// Joins a member with an empty data directory, and reports the cost of copying and persisting that
+/// member's keys.
 pub(crate) fn copy(peer: &str) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {

@@ -68,20 +68,22 @@ pub(crate) fn print_members(rows: &[memory::Row]) {
 /// Prints the notes that explain the numbers.
 pub(crate) fn print_notes(noise: messages::Noise) {
     println!(
-        "Times are medians. The interquartile range is typically {:.0}% of the median, and at most {:.0}%.",
+        "Times are medians. The interquartile range is typically {:.0}% of the median, and at most \
+         {:.0}%.",
         100.0 * noise.median,
         100.0 * noise.worst
     );
     println!(
-        "Encoding produces the bytes for the socket, including the checksum. Decoding reads every message."
+        "Encoding produces the bytes for the socket, including the checksum. Decoding reads every \
+         message."
     );
     println!(
-        "Memory is the requested heap size once the gossip queue is empty. The peak occurs while learning \
-         members."
+        "Memory is the requested heap size once the gossip queue is empty. The peak occurs while \
+         learning members."
     );
     println!(
-        "An idle second includes one probe and its ack, five gossip rounds, and a share of less frequent \
-         work."
+        "An idle second includes one probe and its ack, five gossip rounds, and a share of less \
+         frequent work."
     );
 }
 

@@ -14,8 +14,9 @@ use crate::timing::clock;
 
 /// The number of rounds for the learning and idle measurements. The table shows the median.
 const ROUNDS: usize = 7;
-/// The virtual seconds over which each round averages the idle cost. This captures work that happens less than once per
-/// second: reaping, reshuffling the probe ring, and starting a state exchange.
+/// The virtual seconds over which each round averages the idle cost. This captures work that
+/// happens less than once per second: reaping, reshuffling the probe ring, and starting a state
+/// exchange.
 const IDLE_SECONDS: u32 = 60;
 
 /// The costs of one node.
@@ -33,7 +34,8 @@ pub(crate) struct Row {
     pub(crate) idle_second: Duration,
 }
 
-/// Has a node learn this many members from one state exchange, gossip until its queue is empty, and then idle.
+/// Has a node learn this many members from one state exchange, gossip until its queue is empty, and
+/// then idle.
 pub(crate) fn measure(members: usize) -> Row {
     let message = push_pull(&(0..members).map(NodeRecord::new).collect::<Vec<_>>());
     let mut learning = Vec::with_capacity(ROUNDS);

@@ -81,7 +81,8 @@ pub(crate) struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Creates a typical member, with a 12-byte name, three tags (one of them unique) and a private address.
+    /// Creates a typical member, with a 12-byte name, three tags (one of them unique) and a private
+    /// address.
     pub(crate) fn new(number: usize) -> Self {
         // Use digits that differ from member to member, so that the compressed rows are realistic.
         let id = format!(

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Minimum duration of a batch. It is long enough to make the cost of reading the clock negligible, and short enough
-/// that most batches are not preempted.
+/// Minimum duration of a batch. It is long enough to make the cost of reading the clock negligible,
+/// and short enough that most batches are not preempted.
 const BATCH_MIN: Duration = Duration::from_micros(250);
 /// The number of timed batches per operation.
 const ROUNDS: usize = 101;
@@ -25,8 +25,9 @@ pub(crate) struct Timing {
     pub(crate) spread: f64,
 }
 
-/// Times all operations. Each round runs one batch of each, so a disturbance of a few seconds affects a few rounds of
-/// every operation rather than all rounds of one, and the median ignores it.
+/// Times all operations. Each round runs one batch of each, so a disturbance of a few seconds
+/// affects a few rounds of every operation rather than all rounds of one, and the median ignores
+/// it.
 pub(crate) fn measure(works: &mut [Work<'_>]) -> Vec<Timing> {
     let batches: Vec<u32> = works.iter_mut().map(calibrate).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); works.len()];

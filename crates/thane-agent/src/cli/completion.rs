@@ -189,8 +189,8 @@ fn zsh() -> String {
     push(&mut script, "    esac");
     push(&mut script, "    _files");
     push(&mut script, "}");
-    // When the script is autoloaded from `fpath`, zsh runs it as the body of the function on first use. Otherwise it is
-    // sourced.
+    // When the script is autoloaded from `fpath`, zsh runs it as the body of the function on first
+    // use. Otherwise it is sourced.
     push(
         &mut script,
         "if [[ $funcstack[1] == _thane ]]; then _thane \"$@\"; else compdef _thane thane; fi",

@@ -1,4 +1,5 @@
-//! `thane help`: the same text as `-h`, but on standard output, where a pager or `grep` can read it.
+//! `thane help`: the same text as `-h`, but on standard output, where a pager or `grep` can read
+//! it.
 
 use thane_cli::Command;
 use thane_term::consul;

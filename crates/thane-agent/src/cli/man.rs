@@ -83,7 +83,8 @@ fn overview() -> String {
     push(&mut page, ".SH ENVIRONMENT");
     push(
         &mut page,
-        ".TP\n.B SERF_RPC_ADDR, THANE_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is given.",
+        ".TP\n.B SERF_RPC_ADDR, THANE_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is \
+         given.",
     );
     push(
         &mut page,
@@ -91,7 +92,8 @@ fn overview() -> String {
     );
     push(
         &mut page,
-        ".TP\n.B THANE_OPERATOR_KEY\nFile with the operator key, unless \\-operator\\-key is given.",
+        ".TP\n.B THANE_OPERATOR_KEY\nFile with the operator key, unless \\-operator\\-key is \
+         given.",
     );
     push(&mut page, ".SH EXIT STATUS");
     push(
@@ -206,8 +208,8 @@ mod tests {
         }
     }
 
-    /// The Debian package is built without running the binary, so it uses checked-in pages. `THANE_BLESS=1` regenerates
-    /// them.
+    /// The Debian package is built without running the binary, so it uses checked-in pages.
+    /// `THANE_BLESS=1` regenerates them.
     #[test]
     fn packaged_pages_match_the_binary() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/man");
@@ -244,7 +246,8 @@ mod tests {
             .collect();
         assert!(
             differing.is_empty(),
-            "{differing:?} in {} differ; regenerate them: THANE_BLESS=1 cargo test -p thane-agent --lib cli::man",
+            "{differing:?} in {} differ; regenerate them: THANE_BLESS=1 cargo test -p thane-agent \
+             --lib cli::man",
             folder.display()
         );
     }

@@ -30,7 +30,8 @@ fn sources(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns the arguments of each `thane` command that follows a quote. Comments and test modules are skipped.
+/// Returns the arguments of each `thane` command that follows a quote. Comments and test modules
+/// are skipped.
 fn quoted(source: &str) -> Vec<String> {
     let code = source
         .split("#[cfg(test)]\nmod tests {")

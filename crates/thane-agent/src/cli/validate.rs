@@ -6,10 +6,11 @@ use thane_term::output::{Failure, Output};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "validate [flags] PATH...", "Check an agent's configuration files",
-        "Checks files and directories as an agent's whole configuration: its settings, services and health checks, and the \
-         keyring and certificate that they name. Pass every path that the agent reads. This needs no running agent, and \
-         changes nothing.",
+        "validate [flags] PATH...",
+        "Check an agent's configuration files",
+        "Checks files and directories as an agent's whole configuration: its settings, services \
+         and health checks, and the keyring and certificate that they name. Pass every path that \
+         the agent reads. This needs no running agent, and changes nothing.",
     )
     .example("thane validate /etc/thane.d")
 }
@@ -18,7 +19,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     check(parsed, output, Scope::Whole, "The configuration is valid")
 }
 
-/// Validates the paths in the arguments, and prints the findings. `verdict` is the message for a success.
+/// Validates the paths in the arguments, and prints the findings. `verdict` is the message for a
+/// success.
 fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> Result<(), Failure> {
     if parsed.args().is_empty() {
         return Err(Failure::Usage("Specify at least one file or directory."));
@@ -43,9 +45,12 @@ fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> R
 
 pub(super) fn services_flags() -> FlagSet {
     FlagSet::new(
-        "services validate [flags] PATH...", "Validate definition files without an agent",
-        "Reads files and directories as an agent would with -config-dir, and reports what would stop it from starting. Name\n\
-         all paths that the agent reads: a check may refer to a service in another file. This needs no running agent.",
+        "services validate [flags] PATH...",
+        "Validate definition files without an agent",
+        "Reads files and directories as an agent would with -config-dir, and reports what would \
+         stop it from starting. Name\n\
+         all paths that the agent reads: a check may refer to a service in another file. This \
+         needs no running agent.",
     )
     .mixed()
     .example("thane services validate /etc/thane.d")

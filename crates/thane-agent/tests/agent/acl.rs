@@ -48,7 +48,8 @@ impl Operator {
         }
     }
 
-    /// Starts an agent that enforces ACLs, on the loopback address that ends in `host`. `settings` override the defaults.
+    /// Starts an agent that enforces ACLs, on the loopback address that ends in `host`. `settings`
+    /// override the defaults.
     fn start(&self, name: &str, host: u8, settings: &Value) -> Guarded<'_> {
         let host = crate::loopback::own_host(host);
         let config = self.configure(name, &host, settings);
@@ -159,7 +160,8 @@ impl Response {
 }
 
 impl Guarded<'_> {
-    /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs otherwise.
+    /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs
+    /// otherwise.
     fn run(&self, token: &str, line: &str) -> Result<String, String> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
         command
@@ -217,7 +219,8 @@ impl Guarded<'_> {
         assert_eq!(self.http(token, "PUT agent/reload").status, 200);
     }
 
-    /// Sends `METHOD PATH [BODY]`. A relative path is below `/v1/`, and `STREAM` is a `GET` for an event stream.
+    /// Sends `METHOD PATH [BODY]`. A relative path is below `/v1/`, and `STREAM` is a `GET` for an
+    /// event stream.
     fn send(&self, token: &str, request: &str) -> BufReader<TcpStream> {
         let (method, rest) = request.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -243,7 +246,8 @@ impl Guarded<'_> {
         Response::read(&mut self.send(token, request))
     }
 
-    /// Checks lines of the form `REQUEST -> STATUS [TEXT]`. The body must contain the text, or be equal to it after `=`.
+    /// Checks lines of the form `REQUEST -> STATUS [TEXT]`. The body must contain the text, or be
+    /// equal to it after `=`.
     fn check(&self, token: &str, transcript: &str) {
         for line in transcript
             .lines()
@@ -322,7 +326,8 @@ fn a_new_agent_asks_clients_to_retry_until_it_has_the_tokens() {
     let operator = Operator::new("loading");
     let a = operator.start("a", 210, &json!({}));
     let token = a.token_with("app", "-policy=discovery");
-    // A seed that accepts the connection and never responds keeps the first attempt to join pending.
+    // A seed that accepts the connection and never responds keeps the first attempt to join
+    // pending.
     let seed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let b = operator.start(
         "b",
@@ -362,7 +367,11 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
         &json!({ "acl_dns_policy": "web", "acl_anonymous_policy": "discovery" }),
     );
     assert_eq!(names.map(|name| a.resolves(name)), [false; 3]);
-    a.check("", "GET catalog/services -> 200 db\n GET kv/a -> 403\n GET acl/token/self -> 403 ACL not found");
+    a.check(
+        "",
+        "GET catalog/services -> 200 db\n GET kv/a -> 403\n GET acl/token/self -> 403 ACL \
+                 not found",
+    );
     a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
     assert!(a.run("", "services").unwrap().contains("web"));
 

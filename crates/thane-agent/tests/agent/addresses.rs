@@ -1,4 +1,5 @@
-//! Addresses in the forms that users write, and machines that expose little information about themselves.
+//! Addresses in the forms that users write, and machines that expose little information about
+//! themselves.
 
 use std::process::Command;
 
@@ -126,7 +127,8 @@ fn ambiguous_numeric_addresses_are_rejected() {
     }
 }
 
-/// `/proc` is missing, as in a chroot or gVisor. The interface's only address has a label, which Serf's agent also handles.
+/// `/proc` is missing, as in a chroot or gVisor. The interface's only address has a label, which
+/// Serf's agent also handles.
 #[test]
 #[cfg(target_os = "linux")]
 fn an_agent_starts_without_proc_on_an_address_with_a_label() {

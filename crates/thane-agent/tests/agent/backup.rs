@@ -315,8 +315,10 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
 fn flags_survive_the_way_from_consul_through_the_store_to_the_consistent_keys() {
     let folders = Folders::new("export-flags");
     let a = voter(&folders, "a");
-    let of_consul = "[\n\t{\"key\": \"app/lock\", \"flags\": 3304740253564472344, \"value\": \"aGVsbG8=\"},\n\t{\"key\": \"app/\", \"flags\": 0, \"value\": \"\"}\n]";
-    let exported = "{\"key\":\"app/\",\"value\":\"\"}\n{\"key\":\"app/lock\",\"value\":\"hello\",\"flags\":\"3304740253564472344\"}\n";
+    let of_consul = "[\n\t{\"key\": \"app/lock\", \"flags\": 3304740253564472344, \"value\": \
+                     \"aGVsbG8=\"},\n\t{\"key\": \"app/\", \"flags\": 0, \"value\": \"\"}\n]";
+    let exported = "{\"key\":\"app/\",\"value\":\"\"}\n\
+                    {\"key\":\"app/lock\",\"value\":\"hello\",\"flags\":\"3304740253564472344\"}\n";
     import(&a, &folders, "", of_consul);
     assert_eq!(
         [run(&a, "kv export"), run(&a, "kv export app/")],
@@ -331,7 +333,8 @@ fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read()
     let folders = Folders::new("export-atomic");
     let a = voter(&folders, "a");
     let line = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
-    // The first page is larger than a pipe's buffer, so the command waits for the reader before it requests the second.
+    // The first page is larger than a pipe's buffer, so the command waits for the reader before it
+    // requests the second.
     let keys = line("a", &"x".repeat(300 << 10)) + &line("z", "before");
     import(&a, &folders, "-consistent ", &keys);
     let mut export = Command::new(env!("CARGO_BIN_EXE_thane"));

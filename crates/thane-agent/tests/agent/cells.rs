@@ -122,7 +122,8 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
         1
     );
 
-    // Without a seed and at another address, it finds the fleet by its disk, and gets what it has missed.
+    // Without a seed and at another address, it finds the fleet by its disk, and gets what it has
+    // missed.
     succeeds(&a, "kv -shared put config/color red");
     let (status, refusal) = Agent::spawn(&["-node=b", "-cell=us", "-fleet=test", &data]).wait();
     assert!(
@@ -378,7 +379,8 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
     );
 }
 
-/// Follows "Sites behind NAT" in the manual. The gateway's public address leads nowhere from inside its site.
+/// Follows "Sites behind NAT" in the manual. The gateway's public address leads nowhere from inside
+/// its site.
 #[test]
 fn members_behind_nat_reach_their_gateway_at_its_private_address() {
     let router = TcpListener::bind("127.0.24.2:0").unwrap();
@@ -496,7 +498,8 @@ fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
     for lookup in lookups {
         let answer = http(&web, lookup, "");
         let is_declined = answer.contains(" 500 ") && answer.contains("lost most of its cell");
-        // Whether the gateway has proof of the first crash depends on how soon the second one follows.
+        // Whether the gateway has proof of the first crash depends on how soon the second one
+        // follows.
         let is_last_known = lookup == lookups[0] && answer.contains(r#""Service":"web""#);
         assert!(is_declined || is_last_known, "{answer}");
     }

@@ -183,7 +183,8 @@ fn coalescing_delivers_only_the_newest_user_event_of_a_name() {
         ),
         [ok(2)]
     );
-    // Send them in one write, so that all three arrive during the second for which the first is held.
+    // Send them in one write, so that all three arrive during the second for which the first is
+    // held.
     let mut bytes = Vec::new();
     for (seq, name, coalesce) in [
         (3, "deploy", true),
@@ -343,7 +344,8 @@ fn hostile_bytes_cost_their_connection_and_nothing_else() {
     ] {
         let mut client = agent.connect();
         client.send(&bytes);
-        // Some inputs only declare more data than they contain. Those fail when the client disconnects.
+        // Some inputs only declare more data than they contain. Those fail when the client
+        // disconnects.
         drop(client);
     }
     let mut endless = agent.connect();
@@ -404,7 +406,8 @@ fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
     // On a slow machine, the client is disconnected before any record has to be dropped.
     assert!(
         drops <= 1,
-        "expected one log line per minute, regardless of how many of the {seq} events were dropped: {drops}"
+        "expected one log line per minute, regardless of how many of the {seq} events were \
+         dropped: {drops}"
     );
 }
 
@@ -431,7 +434,8 @@ fn a_client_over_the_limit_is_refused() {
     }
 }
 
-/// At the connection limit, the client that has been silent longest is evicted in favor of an active client.
+/// At the connection limit, the client that has been silent longest is evicted in favor of an
+/// active client.
 #[test]
 fn silent_clients_do_not_lock_out_others() {
     let agent = Agent::start(&["-node=alpha"]);

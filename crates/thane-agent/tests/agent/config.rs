@@ -109,7 +109,8 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     );
     agent.signal("HUP");
     agent.wait_for(
-        "[INFO] agent: configuration reloaded; restart the agent to apply changes to retry_interval",
+        "[INFO] agent: configuration reloaded; restart the agent to apply changes to \
+         retry_interval",
     );
     event(3);
     wait_for(&new);

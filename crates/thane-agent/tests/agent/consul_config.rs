@@ -62,16 +62,37 @@ fn a_translated_server_and_client_form_a_cluster() {
     let server = block.address(1);
     let client = block.address(2);
     let service = "service {\n name = \"web\"\n port = 80\n}";
-    let agents = [("s", server, "server = true\nbootstrap_expect = 1"), ("c", client, service)].map(|(name, ip, rest)| {
-        let [from, to, data] = ["consul.d", "thane.d", "consul"].map(|it| folders.of(&format!("{name}/{it}")));
-        let common = format!("encrypt = \"{KEY}\"\ndatacenter = \"eu\"\nretry_join = [\"{server}\"]\nretry_interval = \"1s\"");
+    let agents = [
+        ("s", server, "server = true\nbootstrap_expect = 1"),
+        ("c", client, service),
+    ]
+    .map(|(name, ip, rest)| {
+        let [from, to, data] =
+            ["consul.d", "thane.d", "consul"].map(|it| folders.of(&format!("{name}/{it}")));
+        let common = format!(
+            "encrypt = \"{KEY}\"\ndatacenter = \"eu\"\nretry_join = [\"{server}\"]\nretry_interval \
+             = \"1s\""
+        );
         write(&format!("{from}/common.hcl"), &common);
-        let own = format!("node_name = \"{name}\"\nbind_addr = \"{ip}\"\nclient_addr = \"{ip}\"\ndata_dir = \"{data}\"\n{rest}");
+        let own = format!(
+            "node_name = \"{name}\"\nbind_addr = \"{ip}\"\nclient_addr = \"{ip}\"\ndata_dir = \
+             \"{data}\"\n{rest}"
+        );
         write(&format!("{from}/own.hcl"), &own);
         let (succeeded, report) = migrate(&from, &to, &[]);
         assert!(succeeded && !report.contains(KEY), "{report}");
-        assert_eq!(fs::metadata(format!("{to}/secrets.json")).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(thane(&["validate", &to]), (true, "The configuration is valid.\n".to_owned()));
+        assert_eq!(
+            fs::metadata(format!("{to}/secrets.json"))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777,
+            0o600
+        );
+        assert_eq!(
+            thane(&["validate", &to]),
+            (true, "The configuration is valid.\n".to_owned())
+        );
         run(&to)
     });
     wait_until_said(&agents[0], &["services"], "web");
@@ -184,7 +205,8 @@ fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
     let folders = Folders::new("consul-config-ignored");
     let directory = folders.of("");
     write(&folders.of("consul.hcl"), &format!("\nencrypt = \"{KEY}\""));
-    let what = "consul.hcl:2:1: Thane ignores the Consul setting encrypt, so traffic between members is not encrypted";
+    let what = "consul.hcl:2:1: Thane ignores the Consul setting encrypt, so traffic between \
+                members is not encrypted";
     let (is_valid, findings) = thane(&["validate", &directory]);
     assert!(
         !is_valid && findings.contains(what) && findings.contains("thane migrate consul-config"),

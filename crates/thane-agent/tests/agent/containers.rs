@@ -1,4 +1,5 @@
-//! The conditions of a container: running as process 1, without `/proc`, or with only an IPv6 address.
+//! The conditions of a container: running as process 1, without `/proc`, or with only an IPv6
+//! address.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, read_to_string};

@@ -1,5 +1,5 @@
-//! Conversations recorded from Serf that each need a dedicated agent: one with a token, one with keys, one that is
-//! about to leave, or one whose peer comes and goes. See `vectors/README.md`.
+//! Conversations recorded from Serf that each need a dedicated agent: one with a token, one with
+//! keys, one that is about to leave, or one whose peer comes and goes. See `vectors/README.md`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,8 @@ use crate::loopback::short_host;
 const K1: &str = "ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=";
 const K2: &str = "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4=";
 
-/// Beta's recorded address. Our addresses have the same length, so that they can replace it in the recorded bytes.
+/// Beta's recorded address. Our addresses have the same length, so that they can replace it in the
+/// recorded bytes.
 const RECORDED_BETA: &str = "127.0.0.1:7947";
 
 /// This file's recordings, by name. Each is used once.
@@ -56,7 +57,8 @@ impl Pair {
                 said.matches("EventMemberJoin: ").count() == 2
             });
         }
-        // Both join events are held for a second, and may arrive together or separately. They are not part of the recording.
+        // Both join events are held for a second, and may arrive together or separately. They are
+        // not part of the recording.
         alpha.wait_until("beta's join event", |said| {
             let (_, after) = said.split_once("EventMemberJoin: beta").unwrap_or_default();
             after.contains("Received event: member-join")
@@ -73,7 +75,8 @@ impl Pair {
         self.replay_with(&recordings.steps(name), name, |_moment| {});
     }
 
-    /// Replays a conversation with alpha. `at` is called at each step, with `send N` or the name of the next expected event.
+    /// Replays a conversation with alpha. `at` is called at each step, with `send N` or the name of
+    /// the next expected event.
     fn replay_with(&self, steps: &[Value], name: &str, at: impl FnMut(&str)) {
         Replay::new(&self.alpha, &self.beta_address).run(steps, name, at);
     }
@@ -126,7 +129,8 @@ impl Replay {
         }
     }
 
-    /// Reads values until all expected values have arrived. Each event record is read when it is due.
+    /// Reads values until all expected values have arrived. Each event record is read when it is
+    /// due.
     fn expect(
         &mut self,
         expected: &[Value],
@@ -182,7 +186,8 @@ fn monitors(bytes: &[u8]) -> Vec<u64> {
         .collect()
 }
 
-/// Splits the expected values into log lines and everything else. Also counts the responses for each sequence number that has a monitor.
+/// Splits the expected values into log lines and everything else. Also counts the responses for
+/// each sequence number that has a monitor.
 fn without_logs(
     expected: &[Value],
     answers: &mut BTreeMap<u64, usize>,
@@ -304,7 +309,8 @@ fn two_agents_answer_as_recorded() {
     for name in same {
         pair.replay(&recordings, name);
     }
-    // Differs from Serf, which closes the connection if it gets binary data where it expects a string.
+    // Differs from Serf, which closes the connection if it gets binary data where it expects a
+    // string.
     for (name, seq) in [("edge_bin_for_string", 2), ("edge_str_bin", 3)] {
         let mut steps = recordings.steps(name);
         assert_eq!(steps.pop(), Some(json!({"closed": true})));
@@ -399,7 +405,8 @@ fn leaving_agents_answer_as_recorded() {
     Replay::new(&pair.beta, RECORDED_BETA).run(&recordings.steps("leave"), "leave", |_moment| {});
     assert_eq!(pair.beta.wait().0.code(), Some(0));
 
-    // With this profile a leave takes about five seconds, which is enough for the concurrent steps even on a busy machine.
+    // With this profile a leave takes about five seconds, which is enough for the concurrent steps
+    // even on a busy machine.
     let slow_leave = ["-profile=wan"];
     let pair = Pair::start(&slow_leave, &slow_leave);
     pair.replay_with(
@@ -433,7 +440,8 @@ fn leaving_agents_answer_as_recorded() {
     tell("leaving", 3, 1);
 }
 
-/// Keeps only the events about one member. Differs from Serf, which keeps repeating updates about other members.
+/// Keeps only the events about one member. Differs from Serf, which keeps repeating updates about
+/// other members.
 fn only_of(member: &str, mut steps: Vec<Value>) -> Vec<Value> {
     for step in &mut steps {
         let Some(expected) = step["expect"].as_array_mut() else {
@@ -531,7 +539,8 @@ fn keys_are_managed_as_recorded() {
     let mut pair = Pair::start(&[&ring], &[&beta]);
     pair.replay(&recordings, "keys_rotation");
 
-    // Differs from Serf, which switches to a key even if one member does not have it, and so cuts that member off.
+    // Differs from Serf, which switches to a key even if one member does not have it, and so cuts
+    // that member off.
     let steps = recordings.steps("keys_errors");
     let (cut_off, rest) = steps.split_at(6);
     let mut replay = Replay::new(&pair.alpha, &pair.beta_address);

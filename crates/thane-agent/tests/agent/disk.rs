@@ -71,8 +71,8 @@ impl OnFullDisk {
     }
 }
 
-/// Each write failure is logged once with a remedy, and so is the recovery. Requests that need the disk are rejected,
-/// as in Serf. The agent keeps running, and previously saved data is preserved.
+/// Each write failure is logged once with a remedy, and so is the recovery. Requests that need the
+/// disk are rejected, as in Serf. The agent keeps running, and previously saved data is preserved.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
@@ -94,7 +94,8 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
         &format!("-tags-file={tags}"),
     ]);
     let told = format!(
-        "[ERR] serf: the snapshot {snapshot} cannot be written: file too large; free some disk space"
+        "[ERR] serf: the snapshot {snapshot} cannot be written: file too large; free some disk \
+         space"
     );
     agent.0.wait_for(&told);
 
@@ -127,7 +128,8 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
         format!("Failed to write keyring file: open {ring}: file too large")
     );
     let told_ring = format!(
-        "[ERR] serf: Failed to write keyring file: open {ring}: file too large; free some disk space"
+        "[ERR] serf: Failed to write keyring file: open {ring}: file too large; free some disk \
+         space"
     );
     agent.0.wait_for(&told_ring);
     // As in Serf, the key is installed anyway. Otherwise the next step would lock the agent out.
@@ -212,7 +214,8 @@ fn two_agents_cannot_share_a_file() {
     Agent::start(&["-node=first", &flags[0], &flags[1]]);
 }
 
-/// No matter when an agent is killed, the file holds either the last confirmed tags or the tags that were being set.
+/// No matter when an agent is killed, the file holds either the last confirmed tags or the tags
+/// that were being set.
 #[test]
 fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
     let directory = Directory::new("killed");
@@ -267,7 +270,8 @@ fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
     }
 }
 
-/// Returns the step that wrote the tags file, or `None` if there is no file yet. The file must always be complete.
+/// Returns the step that wrote the tags file, or `None` if there is no file yet. The file must
+/// always be complete.
 fn step_in(path: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let tags: serde_json::Value = serde_json::from_str(&text).unwrap();

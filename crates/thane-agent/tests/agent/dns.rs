@@ -26,7 +26,8 @@ fn sf_305_retry_join_resolves_its_names_again_and_heals_through_them() {
     ]);
     c.wait_for("Join failed: ");
     let reason = format!(
-        "Failed to resolve _serf._tcp.test: lookup _serf._tcp.test on {}: no such host; check the spelling",
+        "Failed to resolve _serf._tcp.test: lookup _serf._tcp.test on {}: no such host; check the \
+         spelling",
         dns.addr()
     );
     c.wait_for(&reason);
@@ -67,7 +68,8 @@ fn sf_305_join_takes_services_and_several_servers_from_a_file() {
 fn an_invalid_dns_server_is_rejected_with_a_fix() {
     let (status, said) = Agent::spawn(&["-dns-server=dns.example"]).wait();
     assert_eq!(status.code(), Some(1));
-    let expected = "==> Failed to start the Serf agent: Error creating Serf: Invalid DNS server 'dns.example': it must be an \
-                    IP address with an optional port (default 53), such as 127.0.0.1:8600; write -dns-server=ADDR:PORT";
+    let expected = "==> Failed to start the Serf agent: Error creating Serf: Invalid DNS server \
+                    'dns.example': it must be an IP address with an optional port (default 53), \
+                    such as 127.0.0.1:8600; write -dns-server=ADDR:PORT";
     assert!(said.contains(expected), "{said}");
 }

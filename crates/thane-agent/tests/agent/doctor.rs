@@ -1,4 +1,5 @@
-//! The findings of `thane doctor` about the queried agent: handler scripts, files, keys, and restarts.
+//! The findings of `thane doctor` about the queried agent: handler scripts, files, keys, and
+//! restarts.
 
 use std::fs;
 use std::time::Instant;

@@ -6,7 +6,8 @@ use thane_wire::rpc::Request;
 
 use crate::harness::Agent;
 
-/// With this profile a leave takes about five seconds, which is enough for the concurrent steps even on a busy machine.
+/// With this profile a leave takes about five seconds, which is enough for the concurrent steps
+/// even on a busy machine.
 const SLOW_LEAVE: &str = "-profile=wan";
 
 #[test]
@@ -170,8 +171,8 @@ fn an_agent_that_quits_ends_its_recording_first() {
     assert_eq!(recording.end(), Some(End::Stopped));
 }
 
-/// Name conflicts are common among containers that share a host name and machines cloned from one image. The exit code
-/// must be nonzero, so that a supervisor restarts the agent.
+/// Name conflicts are common among containers that share a host name and machines cloned from one
+/// image. The exit code must be nonzero, so that a supervisor restarts the agent.
 #[test]
 fn an_agent_with_a_duplicate_name_exits_with_1_and_prints_a_fix() {
     let first = Agent::start(&["-node=box"]);

@@ -1,7 +1,8 @@
 //! Replays recorded runs of Serf's agent with Thane. See `vectors/README.md`.
 //!
-//! Every line that Serf's agent printed directly must appear, in the recorded order. Thane may append a remedy to a line, and may add
-//! lines. Every recorded log line must appear too, but in any order, since several things happen concurrently.
+//! Every line that Serf's agent printed directly must appear, in the recorded order. Thane may
+//! append a remedy to a line, and may add lines. Every recorded log line must appear too, but in
+//! any order, since several things happen concurrently.
 
 use std::fs;
 use std::net::TcpListener;
@@ -216,8 +217,11 @@ fn agents_match_the_serf_recordings() {
                         continue;
                     }
                     let listed = DIFFERENT.iter().find(|different| different.name == name);
-                    let outcome =
-                        replay(golden, own_host, listed.map_or(&[], |different| different.differences));
+                    let outcome = replay(
+                        golden,
+                        own_host,
+                        listed.map_or(&[], |different| different.differences),
+                    );
                     let complaint = match listed {
                         None if outcome.differences.is_empty() => None,
                         None => Some("differs".to_owned()),
@@ -226,11 +230,15 @@ fn agents_match_the_serf_recordings() {
                             .map(|missed| format!("{missed}, although {}", different.why)),
                     };
                     if let Some(complaint) = complaint {
-                        let Outcome { differences, output } = outcome;
+                        let Outcome {
+                            differences,
+                            output,
+                        } = outcome;
                         let found = differences.join("\n");
                         let expected = golden["stdout"].as_str().unwrap();
                         wrong.lock().unwrap().push(format!(
-                            "{name}: {complaint}:\n{found}\n--- Serf:\n{expected}\n--- Thane:\n{output}"
+                            "{name}: {complaint}:\n{found}\n--- Serf:\n{expected}\n--- Thane:\n\
+                             {output}"
                         ));
                     }
                 }
@@ -251,7 +259,8 @@ fn agents_match_the_serf_recordings() {
     let same = cases - listed - left_out;
     if left_out > 0 {
         eprintln!(
-            "this machine cannot create network namespaces with interfaces, so {left_out} recordings were skipped"
+            "this machine cannot create network namespaces with interfaces, so {left_out} \
+             recordings were skipped"
         );
     }
     eprintln!("compat: agent start and signals | cases={cases} same={same} listed={listed}");
@@ -343,7 +352,8 @@ fn missing_lines(expected: &str, output: &str) -> Vec<String> {
     missing
 }
 
-/// Returns the lines that the agent prints directly, up to the usage text, whose wording is Thane's own.
+/// Returns the lines that the agent prints directly, up to the usage text, whose wording is Thane's
+/// own.
 fn own_lines(expected: &str) -> Vec<&str> {
     let is_log = |line: &str| {
         ["    [", "\t", ", "]
@@ -366,8 +376,8 @@ fn log_lines(expected: &str) -> Vec<&str> {
         .collect()
 }
 
-/// A stand-in for Serf's host: a directory, plus a dedicated loopback address or network namespace, so that every agent
-/// can use Serf's ports.
+/// A stand-in for Serf's host: a directory, plus a dedicated loopback address or network namespace,
+/// so that every agent can use Serf's ports.
 struct Host {
     directory: PathBuf,
     address: String,
@@ -534,7 +544,8 @@ impl Host {
             }
             // There are no metrics until the first interval is complete.
             "USR1" => {
-                // The node's own counters are sampled periodically, so they may appear one interval later.
+                // The node's own counters are sampled periodically, so they may appear one interval
+                // later.
                 let all = ["serf.member.join'", "memberlist.gossip'"];
                 let deadline = Instant::now() + 2 * DEADLINE;
                 while !all.iter().all(|name| self.complaints().contains(name)) {

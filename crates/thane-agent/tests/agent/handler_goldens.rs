@@ -82,7 +82,8 @@ enum Differs {
     JobGoesOn,
     /// A query gets its response while another handler's script is running.
     NotHeldUp,
-    /// The response comes from the handler that finishes first, not from the first one in the configuration.
+    /// The response comes from the handler that finishes first, not from the first one in the
+    /// configuration.
     FirstDone,
     /// Truncated output is reported.
     TruncationTold,
@@ -154,7 +155,8 @@ impl Replay {
         }
         command.current_dir(&folder.0);
         let agent = Agent::run(command);
-        // In the recordings, the first command was sent after the handlers had received the initial join.
+        // In the recordings, the first command was sent after the handlers had received the initial
+        // join.
         agent.wait_for("Received event: member-join");
         let rpc = agent.address("RPC addr");
         let stdouts: Vec<String> = case
@@ -271,7 +273,8 @@ impl Replay {
             Some(Differs::TruncationTold) => {
                 same_outputs();
                 expected.push(
-                    "[WARN] agent: Script 'seq 1 3000' generated 13893 bytes of output, truncated to 8192"
+                    "[WARN] agent: Script 'seq 1 3000' generated 13893 bytes of output, truncated \
+                     to 8192"
                         .to_owned(),
                 );
             }
@@ -283,8 +286,8 @@ impl Replay {
     }
 }
 
-/// Whether this line reports a slow script only because of machine load. A script is reliably slow only if it sleeps
-/// for more than the one-second threshold, and was also slow in the recording.
+/// Whether this line reports a slow script only because of machine load. A script is reliably slow
+/// only if it sleeps for more than the one-second threshold, and was also slow in the recording.
 fn is_by_luck(line: &str, case: &Behaviour) -> bool {
     let is_certain = || {
         case.log
@@ -381,7 +384,8 @@ fn query(name: &str, payload: &[u8], timeout: Duration) -> Request {
     })
 }
 
-/// In Serf, a client's stream receives a query only after the handlers have finished. In Thane, the client gets it first.
+/// In Serf, a client's stream receives a query only after the handlers have finished. In Thane, the
+/// client gets it first.
 #[test]
 fn the_first_response_wins_between_a_client_and_a_handler() {
     let agent = Agent::start(&[
@@ -414,12 +418,14 @@ fn the_first_response_wins_between_a_client_and_a_handler() {
     let response = asker.take_until(|value| value["Type"] == "response");
     assert_eq!(response["Payload"]["$bin"], hex(b"client"));
     agent.wait_for(
-        "[WARN] agent: Failed to respond to query 'query: q': failed to respond to key query: response already sent",
+        "[WARN] agent: Failed to respond to query 'query: q': failed to respond to key query: \
+         response already sent",
     );
 }
 
 /// Dumps everything that the agent itself passes to a script, excluding the inherited environment.
-const DUMP: &str = "{ env | grep -E '^(SERF_|OUTER=)' | sort; echo ---; od -An -v -tx1 | tr -d ' \\n'; echo; echo ===; } >> dump";
+const DUMP: &str = "{ env | grep -E '^(SERF_|OUTER=)' | sort; echo ---; od -An -v -tx1 | tr -d ' \\n'; echo; echo \
+     ===; } >> dump";
 
 #[test]
 fn script_input_matches_the_serf_recordings() {
@@ -504,7 +510,8 @@ fn script_input_matches_the_serf_recordings() {
     gamma.signal("INT");
     expect(&["member-leave"]);
     alpha.signal("INT");
-    // Serf's agent exits before the script has read its input, if the script runs at all. Thane's agent waits for the script.
+    // Serf's agent exits before the script has read its input, if the script runs at all. Thane's
+    // agent waits for the script.
     let own_leave = recorded
         .iter()
         .find(|case| case.name == "member-leave_self")
@@ -590,7 +597,8 @@ impl Story<'_> {
             case.name
         );
         let sorted = |bytes: Vec<u8>| -> Vec<Vec<u8>> {
-            // Tags come in any order. A tag may contain a comma, but it is then split the same way on both sides.
+            // Tags come in any order. A tag may contain a comma, but it is then split the same way
+            // on both sides.
             let mut parts: Vec<Vec<u8>> = bytes
                 .split(|byte| matches!(byte, b',' | b'\t' | b'\n'))
                 .map(<[u8]>::to_vec)

@@ -59,7 +59,9 @@ pub(crate) fn event(name: &str, payload: &str) -> Request {
 fn a_script_sees_its_event_in_environment_and_input() {
     let file = Scratch::new("sees");
     let script = format!(
-        "user=echo \"$SERF_EVENT|$SERF_SELF_NAME|$SERF_SELF_ROLE|$SERF_TAG_MY_TAG|$SERF_USER_EVENT|$SERF_USER_LTIME|$OUTER\" >> {0}; cat >> {0}; echo end >> {0}",
+        "user=echo \
+         \"$SERF_EVENT|$SERF_SELF_NAME|$SERF_SELF_ROLE|$SERF_TAG_MY_TAG|$SERF_USER_EVENT|$SERF_USER_LTIME|$OUTER\" \
+         >> {0}; cat >> {0}; echo end >> {0}",
         file.path()
     );
     let agent = Agent::start(&[
@@ -151,7 +153,8 @@ fn a_slow_script_delays_neither_other_scripts_nor_streams() {
     agent.wait_for("slow, execution exceeding 1s");
 }
 
-/// A named pipe that the test holds open, so that a script that reads from it blocks until the test ends.
+/// A named pipe that the test holds open, so that a script that reads from it blocks until the test
+/// ends.
 pub(crate) struct Hang {
     pub(crate) path: PathBuf,
     pub(crate) held: fs::File,
@@ -220,8 +223,8 @@ fn free_address(ip: &str) -> String {
         .to_string()
 }
 
-/// A hung handler costs only a queue of 4,096 events and one log line per minute. Other handlers and client streams
-/// still get every event, and queries still get responses.
+/// A hung handler costs only a queue of 4,096 events and one log line per minute. Other handlers
+/// and client streams still get every event, and queries still get responses.
 #[test]
 fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     const EVENTS: usize = 4_150;
@@ -293,7 +296,8 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     assert_eq!(about("slow, execution exceeding 1s"), 1, "{lines:#?}");
     assert_eq!(
         about(
-            "is too slow: 4096 events are queued and 1 were dropped so far; set event_handler_timeout"
+            "is too slow: 4096 events are queued and 1 were dropped so far; set \
+             event_handler_timeout"
         ),
         1,
         "{lines:#?}"
@@ -333,7 +337,8 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
     );
 }
 
-/// A worker that a script started is killed with the script, even if it has closed its output and ignores SIGTERM.
+/// A worker that a script started is killed with the script, even if it has closed its output and
+/// ignores SIGTERM.
 #[test]
 fn nothing_that_a_script_started_outlives_its_time_limit() {
     let alive = Hang::new("worker");
@@ -371,8 +376,8 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
     );
 }
 
-/// Without a timeout, a script outlives its agent, as in Serf, since the script may be restarting the agent. With a
-/// timeout it is stopped, because nothing would enforce the timeout afterward.
+/// Without a timeout, a script outlives its agent, as in Serf, since the script may be restarting
+/// the agent. With a timeout it is stopped, because nothing would enforce the timeout afterward.
 #[test]
 fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
     for limit in [None, Some("-event-handler-timeout=1h")] {

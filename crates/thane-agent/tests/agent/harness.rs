@@ -27,8 +27,9 @@ struct Output {
 }
 
 impl Agent {
-    /// Builds the command that starts an agent on free ports. The default profile allows ten seconds for joins and three
-    /// for queries. The local profile allows one second, which a busy machine occasionally exceeds.
+    /// Builds the command that starts an agent on free ports. The default profile allows ten
+    /// seconds for joins and three for queries. The local profile allows one second, which a busy
+    /// machine occasionally exceeds.
     pub(crate) fn command(flags: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
         command.arg("agent");

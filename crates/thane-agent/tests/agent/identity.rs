@@ -1,4 +1,5 @@
-//! Member identities with real agents: joining, revoking, and the ways in which a start or a join can fail.
+//! Member identities with real agents: joining, revoking, and the ways in which a start or a join
+//! can fail.
 
 mod cells;
 mod operator_key;
@@ -81,7 +82,8 @@ impl Site {
     fn flags(&self, name: &str, token: &str, more: &str) -> Vec<String> {
         let key = &self.public_key;
         let own = format!(
-            "-identity=required -operator-public-keys={key} -data-dir=@{name} -join-token-file=@{token}.token"
+            "-identity=required -operator-public-keys={key} -data-dir=@{name} \
+             -join-token-file=@{token}.token"
         );
         self.words(format!("{own} {more}").trim_end())
     }
@@ -493,7 +495,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
             site.path("mode.json"),
             format!(r#"{{"identity": "{mode}"}}"#),
         )
-        .unwrap()
+        .unwrap();
     };
     set_mode("optional");
     let start = |name: &str, host, seed| {
@@ -553,7 +555,7 @@ fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
             site.path("mode.json"),
             format!(r#"{{"identity": "{mode}"}}"#),
         )
-        .unwrap()
+        .unwrap();
     };
     let start = |more: &str| agent("db", None, &borrowed(&site.flags("db", "db", more)[1..]));
     set_mode("required");

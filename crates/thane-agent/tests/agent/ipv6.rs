@@ -104,7 +104,8 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
     drop(fs::remove_dir_all(directory));
 }
 
-/// The port defaults to the joining agent's own, so two agents need two addresses. A zone also requires a real network interface.
+/// The port defaults to the joining agent's own, so two agents need two addresses. A zone also
+/// requires a real network interface.
 #[test]
 #[cfg(target_os = "linux")]
 fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
@@ -146,7 +147,8 @@ fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
     for name in ["bare ::1", "bracketed 127.0.0.1"] {
         first.wait_for(&format!("EventMemberJoin: {name}"));
     }
-    // This agent listens on all addresses, including the link-local address, which no member can advertise.
+    // This agent listens on all addresses, including the link-local address, which no member can
+    // advertise.
     let all = beside(&flags(
         "all",
         "[::]:7950",

@@ -11,7 +11,8 @@ use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
 use crate::topics_kept::Folder;
 
-/// The number of times that an agent is killed, and the number of clients that write to it meanwhile.
+/// The number of times that an agent is killed, and the number of clients that write to it
+/// meanwhile.
 const KILLS: u64 = 10;
 const WRITERS: usize = 2;
 
@@ -102,7 +103,8 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
     }
 }
 
-/// A change made just before an agent starts is still being gossiped, so the agent receives it twice: by gossip and in its initial copy.
+/// A change made just before an agent starts is still being gossiped, so the agent receives it
+/// twice: by gossip and in its initial copy.
 #[test]
 fn an_agent_that_starts_handles_only_what_changes_after_that() {
     let first = agent("first", None, &[]);
@@ -186,7 +188,9 @@ fn an_export_of_large_keys_is_imported() {
         .join(",");
     let field = "x".repeat(600_000);
     let lines = format!(
-        "{{\"key\":\"hosts\",\"set\":[{elements}]}}\n{{\"key\":\"pages\",\"map\":{{\"a\":\"{field}\",\"b\":\"{field}\"}}}}\n{{\"key\":\"zone\",\"value\":\"eu\"}}\n"
+        "{{\"key\":\"hosts\",\"set\":[{elements}]}}\n\
+         {{\"key\":\"pages\",\"map\":{{\"a\":\"{field}\",\"b\":\"{field}\"}}}}\n\
+         {{\"key\":\"zone\",\"value\":\"eu\"}}\n"
     );
     fs::write(file.path(), &lines).unwrap();
     assert_eq!(
@@ -238,7 +242,8 @@ fn a_lease_of_no_time_is_refused() {
     assert_eq!(kv(&agent, &["list"]), done(""));
 }
 
-/// An acknowledged write survives, even if the agent is killed. `THANE_KILLS` sets the number of kills.
+/// An acknowledged write survives, even if the agent is killed. `THANE_KILLS` sets the number of
+/// kills.
 #[test]
 fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
     let kills: u64 =

@@ -59,7 +59,8 @@ fn wait_for_waiters(agent: &Agent, count: usize) {
     }
 }
 
-/// Starts a lock holder, and returns it with its fencing token. Its command exits when its standard input closes at the end of the test.
+/// Starts a lock holder, and returns it with its fencing token. Its command exits when its standard
+/// input closes at the end of the test.
 fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
     let script = format!("{prelude}; echo $THANE_FENCE; read line || read line");
     let mut holder = lock(agent, &["-lease=4s"], &script);
@@ -237,7 +238,8 @@ fn a_lease_runs_out_while_the_machine_is_suspended() {
     tell_all("STOP");
     let began = Instant::now();
     assert!(output_of(&a, &["lock", "backup", "true"]).status.success());
-    // The machine wakes up without a network, so only its clock can tell it that the lock has passed on.
+    // The machine wakes up without a network, so only its clock can tell it that the lock has
+    // passed on.
     a.signal("STOP");
     let mut control = std::fs::File::options()
         .write(true)
@@ -296,8 +298,10 @@ fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
 
 #[test]
 fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alone() {
-    // The shell stands for the process that adopts the watchdog. No process has the ID of the original parent.
-    let script = "sleep 1 & THANE_LOCK=none THANE_LOCK_WATCHDOG='2147483647 1 100' \"$0\" lock watchdog </dev/null && wait $!";
+    // The shell stands for the process that adopts the watchdog. No process has the ID of the
+    // original parent.
+    let script = "sleep 1 & THANE_LOCK=none THANE_LOCK_WATCHDOG='2147483647 1 100' \"$0\" lock \
+                  watchdog </dev/null && wait $!";
     assert!(
         Command::new("sh")
             .args(["-c", script, env!("CARGO_BIN_EXE_thane")])

@@ -1,4 +1,5 @@
-//! Compares the logs of several agents line by line with recordings of Serf's agents. See `vectors/README.md`.
+//! Compares the logs of several agents line by line with recordings of Serf's agents. See
+//! `vectors/README.md`.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ struct Story {
     lines: BTreeSet<String>,
 }
 
-/// Returns the distinct log lines at INFO and above, without timestamps and with addresses replaced by names.
+/// Returns the distinct log lines at INFO and above, without timestamps and with addresses replaced
+/// by names.
 fn lines(said: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in said.lines().filter(|line| !line.is_empty()) {
@@ -68,14 +70,17 @@ fn is_listed(story: &Story, line: &str) -> bool {
         || line.starts_with("[ERR] serf: Node name conflicts with another node")
 }
 
-/// Lines that only Thane logs: the replacements for two of the lines above, and lines about replicas, which Serf does not have.
+/// Lines that only Thane logs: the replacements for two of the lines above, and lines about
+/// replicas, which Serf does not have.
 fn is_ours(line: &str) -> bool {
     [
         "[INFO] serf: other members know beta at BETA; checking whether it is still running there",
         "[ERR] serf: beta is claimed by BETA and held by SECOND; names must be unique",
         "[ERR] serf: the name beta belongs to BETA; stopping this node",
-        "[INFO] serf: the store is stale: the other replicas are unreachable; serving the local copy",
-        "[INFO] serf: the list of topics is stale: the other replicas are unreachable; serving the local copy",
+        "[INFO] serf: the store is stale: the other replicas are unreachable; serving the local \
+         copy",
+        "[INFO] serf: the list of topics is stale: the other replicas are unreachable; serving the \
+         local copy",
     ]
     .contains(&line)
 }

@@ -1,7 +1,7 @@
 //! Tests of a real `thane agent` process: startup, RPC, handlers and shutdown.
 //!
-//! Each test starts its own agents on free ports of 127.0.0.1, and stops them afterward. Tests wait for conditions with
-//! a deadline, never for a fixed time.
+//! Each test starts its own agents on free ports of 127.0.0.1, and stops them afterward. Tests wait
+//! for conditions with a deadline, never for a fixed time.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]

@@ -95,7 +95,8 @@ fn every_body_has_a_type_that_generators_know() {
     }
 }
 
-/// Generators such as `openapi-python-client` name an inline object after its schema and its property.
+/// Generators such as `openapi-python-client` name an inline object after its schema and its
+/// property.
 #[test]
 fn no_inline_object_takes_the_name_of_a_schema() {
     let document = Client::new(&Served::start(205, &["-node=a"])).document;
@@ -153,7 +154,8 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
     }
 }
 
-/// Thane's routes reject an unknown parameter before they do anything, and list the ones that they accept.
+/// Thane's routes reject an unknown parameter before they do anything, and list the ones that they
+/// accept.
 #[test]
 fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
     let agent = Served::start(202, &["-node=a"]);

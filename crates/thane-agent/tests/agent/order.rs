@@ -31,7 +31,8 @@ impl Balancer {
         let servers = self.servers.path();
         let done = self.done.path();
         format!(
-            "-event-handler=member-join=sleep 0.2; while read name rest; do echo \"$name\" >> {servers}; echo \"join $name\" >> {done}; done"
+            "-event-handler=member-join=sleep 0.2; while read name rest; do echo \"$name\" >> \
+             {servers}; echo \"join $name\" >> {done}; done"
         )
     }
 
@@ -40,7 +41,9 @@ impl Balancer {
         let servers = self.servers.path();
         let done = self.done.path();
         format!(
-            "-event-handler=member-leave,member-failed=while read name rest; do sleep {drain}; grep -vx \"$name\" {servers} > {servers}.new; sleep 0.3; mv {servers}.new {servers}; echo \"gone $name\" >> {done}; done"
+            "-event-handler=member-leave,member-failed=while read name rest; do sleep {drain}; \
+             grep -vx \"$name\" {servers} > {servers}.new; sleep 0.3; mv {servers}.new {servers}; \
+             echo \"gone $name\" >> {done}; done"
         )
     }
 
@@ -270,7 +273,8 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
             "-event-handler=user:orphan=(sh -c 'sleep 0.1; echo ended >> {path}' >/dev/null 2>&1 &)"
         ),
         &format!(
-            "-event-handler=user:count=echo \"zombies: $(cat /proc/[0-9]*/stat | grep -c ') Z 1 ')\" >> {path}"
+            "-event-handler=user:count=echo \"zombies: $(cat /proc/[0-9]*/stat | grep -c ') Z 1 \
+             ')\" >> {path}"
         ),
         "-event-handler=user:code=exit 7",
     ]);

@@ -1,7 +1,7 @@
 //! An isolated host for one process, with its own network, host name and syslog.
 //!
-//! It is built from Linux namespaces, which root can create, and on many machines so can any user. If they cannot be
-//! created, the tests that need them report that they were skipped.
+//! It is built from Linux namespaces, which root can create, and on many machines so can any user.
+//! If they cannot be created, the tests that need them report that they were skipped.
 
 use std::process::Command;
 use std::sync::OnceLock;
@@ -15,7 +15,8 @@ const WAYS: [&[&str]; 2] = [
     &["--map-root-user", "--net", "--uts", "--mount"],
 ];
 
-/// Sets up loopback, `v0`, and `v1` without an address, and hides syslog. The first argument lists the addresses of `v0`.
+/// Sets up loopback, `v0`, and `v1` without an address, and hides syslog. The first argument lists
+/// the addresses of `v0`.
 const SET_UP: &str = r#"set -e
 hostname serfhost
 ip link set lo up
@@ -56,7 +57,8 @@ impl OwnHost {
             .map(|way| Self { way })
     }
 
-    /// Builds a command that runs on a new host, whose interface `v0` has these space-separated addresses.
+    /// Builds a command that runs on a new host, whose interface `v0` has these space-separated
+    /// addresses.
     pub(crate) fn start(self, v0: &str, program: &str, arguments: &[String]) -> Command {
         let mut command = Command::new("unshare");
         command

@@ -1,4 +1,5 @@
-//! The files that `cargo deb` packages with the binary: the agent starts with them, systemd accepts them, and none is missing.
+//! The files that `cargo deb` packages with the binary: the agent starts with them, systemd accepts
+//! them, and none is missing.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,8 @@ use toml::de::{DeTable, DeValue};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service scores 96.
+/// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service
+/// scores 96.
 const EXPOSURE_MAX: u8 = 20;
 
 /// A key in the format that `thane keygen` prints.

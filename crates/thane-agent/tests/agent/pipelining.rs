@@ -54,7 +54,8 @@ impl Burst {
         });
     }
 
-    /// Returns the body of each response, or `None` for an error, and checks that the responses arrive in order.
+    /// Returns the body of each response, or `None` for an error, and checks that the responses
+    /// arrive in order.
     fn send(self, client: &mut Client) -> Vec<Option<Value>> {
         client.send(&self.bytes);
         let response = |seq| {

@@ -58,7 +58,8 @@ fn queries_match_the_serf_recordings() {
     eprintln!("compat: RPC conversations, queries | cases={cases} same={cases} listed=0");
 }
 
-/// Sends each recorded request once the recorded number of values has arrived. The values must match the recording, in any order.
+/// Sends each recorded request once the recorded number of values has arrived. The values must
+/// match the recording, in any order.
 fn replay(agent: &Agent, conversation: &Value) {
     let name = conversation["name"].as_str().unwrap();
     let mut client = agent.connect();
@@ -204,7 +205,8 @@ fn handlers_answer_as_serfs_do() {
     );
     assert_eq!(answer("b", 30_000).map(|text| text.len()), Some(960));
     assert_eq!(answer("twice", 30_000).as_deref(), Some("one\n"));
-    // The output of the script for `a` must arrive before the deadline, so that it is rejected for its size.
+    // The output of the script for `a` must arrive before the deadline, so that it is rejected for
+    // its size.
     for (silent, timeout_ms) in [
         ("fails", 1_000),
         ("silent", 1_000),
@@ -219,9 +221,12 @@ fn handlers_answer_as_serfs_do() {
         "[INFO] agent: Received event: query: both",
         "[DEBUG] agent: Requesting query send: both. Payload: \"in\"",
         "[DEBUG] agent: Event 'query' script output: out",
-        "[WARN] agent: Failed to respond to query 'query: twice': failed to respond to key query: response already sent",
-        "[WARN] agent: Failed to respond to query 'query: a': failed to respond to key query: response exceeds limit of 1024 bytes",
-        "[WARN] agent: Failed to respond to query 'query: late': failed to respond to key query: response is past the deadline",
+        "[WARN] agent: Failed to respond to query 'query: twice': failed to respond to key query: \
+         response already sent",
+        "[WARN] agent: Failed to respond to query 'query: a': failed to respond to key query: \
+         response exceeds limit of 1024 bytes",
+        "[WARN] agent: Failed to respond to query 'query: late': failed to respond to key query: \
+         response is past the deadline",
     ] {
         agent.wait_for(line);
     }
@@ -231,7 +236,8 @@ fn handlers_answer_as_serfs_do() {
 fn a_query_ends_when_its_connection_closes() {
     let agent = Agent::start(&["-node=alpha"]);
     for _round in 0..300 {
-        // Send enough queries to exceed the limit per client, and also the limit per node if none of them ended.
+        // Send enough queries to exceed the limit per client, and also the limit per node if none
+        // of them ended.
         let mut client = agent.client();
         for seq in 2..7 {
             let query = Query {

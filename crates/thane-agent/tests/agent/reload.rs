@@ -82,7 +82,8 @@ fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
     }
 }
 
-/// Each event goes only to the handlers that were configured when it occurred, and the last configuration stays in effect.
+/// Each event goes only to the handlers that were configured when it occurred, and the last
+/// configuration stays in effect.
 #[test]
 fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     const ROUNDS: u64 = 20;
@@ -114,8 +115,8 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
             send_event(&mut client, seq, "load");
             seq += 1;
         }
-        // Pending signals are merged, and every other round does not wait at all. So wait for the new configuration to
-        // take effect, rather than counting reloads.
+        // Pending signals are merged, and every other round does not wait at all. So wait for the
+        // new configuration to take effect, rather than counting reloads.
         if round % 2 == 0 {
             wait_for_round(&mut client, &mut seq, round);
         }

@@ -58,7 +58,8 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
 fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
     let Served { agent, address } = Served::start(198, &[]);
     let mut upload = TcpStream::connect(&address).unwrap();
-    let head = "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n";
+    let head = "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: \
+                100-continue\r\n\r\n";
     upload.write_all(head.as_bytes()).unwrap();
     // The interim response shows that the agent has admitted the write.
     upload.read_exact(&mut [0]).unwrap();

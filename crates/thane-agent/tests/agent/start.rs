@@ -69,7 +69,8 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
         (vec!["-tag=x"], "==> Error: Invalid tag: 'x'", "KEY=VALUE"),
         (
             vec!["-encrypt=YWJj"],
-            "==> Failed to start the Serf agent: Error creating Serf: Failed to create memberlist: key size must be 16, 24 or 32 bytes",
+            "==> Failed to start the Serf agent: Error creating Serf: Failed to create memberlist: \
+             key size must be 16, 24 or 32 bytes",
             "'thane keygen'",
         ),
         (
@@ -79,22 +80,26 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
         ),
         (
             vec!["-protocol=6"],
-            "==> Failed to start the Serf agent: Error creating Serf: Protocol version '6' too high",
+            "==> Failed to start the Serf agent: Error creating Serf: Protocol version '6' too \
+             high",
             "Must be in range: [2, 5]",
         ),
         (
             vec![large.as_str()],
-            "==> Failed to start the Serf agent: Error creating Serf: Encoded length of tags exceeds limit of 512 bytes",
+            "==> Failed to start the Serf agent: Error creating Serf: Encoded length of tags \
+             exceeds limit of 512 bytes",
             "shorten or remove some -tag values",
         ),
         (
             vec!["-snapshot=no/such/directory/snap"],
-            "==> Failed to start the Serf agent: Error creating Serf: Failed to setup snapshot: failed to open snapshot: open no/such/directory/snap: no such file or directory",
+            "==> Failed to start the Serf agent: Error creating Serf: Failed to setup snapshot: \
+             failed to open snapshot: open no/such/directory/snap: no such file or directory",
             "",
         ),
         (
             vec!["-rpc-addr=127.0.0.1"],
-            "==> Error starting RPC listener: listen tcp: address 127.0.0.1: missing port in address",
+            "==> Error starting RPC listener: listen tcp: address 127.0.0.1: missing port in \
+             address",
             "-rpc-addr=HOST:PORT",
         ),
         (
@@ -104,9 +109,11 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
         ),
         (
             vec![taken_bind.as_str()],
-            "==> Failed to start the Serf agent: Error creating Serf: Failed to create memberlist: Could not set up \
-             network transport: failed to obtain an address: Failed to start TCP listener on \"127.0.0.1\" port ",
-            "bind: address already in use; is another agent running? choose another port with -bind=HOST:PORT\n",
+            "==> Failed to start the Serf agent: Error creating Serf: Failed to create memberlist: \
+             Could not set up network transport: failed to obtain an address: Failed to start TCP \
+             listener on \"127.0.0.1\" port ",
+            "bind: address already in use; is another agent running? choose another port with \
+             -bind=HOST:PORT\n",
         ),
         (
             vec!["-bind=192.0.2.1:7946"],
@@ -115,7 +122,8 @@ fn a_failed_start_prints_the_cause_and_a_fix_and_exits_with_1() {
         ),
         (
             vec!["-join=127.0.0.1:1"],
-            "\n==> 1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: connect: connection refused\n",
+            "\n==> 1 error occurred:\n\t* Failed to join 127.0.0.1:1: dial tcp 127.0.0.1:1: \
+             connect: connection refused\n",
             "==> Check that an agent is running there with the same -encrypt key,",
         ),
     ] {
@@ -144,8 +152,8 @@ fn flag_mistakes_go_to_standard_error_with_the_help_on_standard_output() {
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
-        "invalid value \"x\" for flag -protocol: parse error\nInvalid value \"x\". -protocol takes an integer of at \
-         most 63 bits, as in -protocol=5. Run 'thane help agent' for usage.\n"
+        "invalid value \"x\" for flag -protocol: parse error\nInvalid value \"x\". -protocol takes \
+         an integer of at most 63 bits, as in -protocol=5. Run 'thane help agent' for usage.\n"
     );
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
@@ -197,7 +205,8 @@ fn retries_to_join_end_the_agent_when_they_are_used_up() {
     assert!(output.contains("\n, retrying in 1s\n"), "{output}");
     assert!(
         output.contains(
-            "[ERR] agent: maximum retry join attempts made, exiting; could not join any -retry-join address\n"
+            "[ERR] agent: maximum retry join attempts made, exiting; could not join any \
+             -retry-join address\n"
         ),
         "{output}"
     );

@@ -90,7 +90,8 @@ fn malformed_requests_do_not_disturb_streaming_clients() {
         for round in 0..400 {
             let mut client = Client::connect(&address);
             client.send(&malformed(round));
-            // Every other client stays connected for as long as the agent allows, and reads nothing.
+            // Every other client stays connected for as long as the agent allows, and reads
+            // nothing.
             if round % 2 == 0 {
                 staying.push(client);
             }
@@ -206,7 +207,8 @@ fn an_agent_keeps_running_when_its_output_is_closed() {
     assert_eq!(status.code(), Some(0));
 }
 
-/// If the log's reader pauses, lines are dropped and their number is reported when it resumes. Nothing else blocks.
+/// If the log's reader pauses, lines are dropped and their number is reported when it resumes.
+/// Nothing else blocks.
 #[test]
 fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
     let mut child = Killed(
@@ -335,7 +337,8 @@ fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
     );
 }
 
-/// Returns a process's CPU time, in hundredths of a second. (Linux: `/proc/PID/stat`, fields 14 and 15.)
+/// Returns a process's CPU time, in hundredths of a second. (Linux: `/proc/PID/stat`, fields 14 and
+/// 15.)
 #[cfg(target_os = "linux")]
 fn cpu_ticks(process: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();

@@ -28,7 +28,8 @@ fn command(agent: &Agent, words: &[&str]) -> Command {
     command
 }
 
-/// Runs a command, and returns whether it succeeded and its output. On failure, the output includes standard error.
+/// Runs a command, and returns whether it succeeded and its output. On failure, the output includes
+/// standard error.
 pub(crate) fn thane(agent: &Agent, words: &[&str]) -> (bool, String) {
     let Output {
         status,
@@ -66,7 +67,8 @@ fn publish_lines(agent: &Agent, topic: &str, lines: &[u8]) -> bool {
 fn messages_reach_all_members_their_handlers_and_late_joiners() {
     let handled: Scratch = Scratch::new("topic");
     let script: String = format!(
-        "-event-handler=topic:deploys=echo \"$SERF_EVENT $SERF_TOPIC $SERF_TOPIC_SENDER $SERF_TOPIC_NUMBER $(cat)\" >> {}",
+        "-event-handler=topic:deploys=echo \"$SERF_EVENT $SERF_TOPIC $SERF_TOPIC_SENDER \
+         $SERF_TOPIC_NUMBER $(cat)\" >> {}",
         handled.path()
     );
     let first: Agent = agent("first", None, &[]);
@@ -99,7 +101,8 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
         4,
         "each once"
     );
-    // A message that is still being gossiped is new to a joiner, so add members until v1 has become history.
+    // A message that is still being gossiped is new to a joiner, so add members until v1 has become
+    // history.
     let until = Instant::now() + DEADLINE;
     let mut joiners = Vec::new();
     loop {

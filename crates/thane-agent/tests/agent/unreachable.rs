@@ -14,8 +14,8 @@ use crate::harness::{Agent, DEADLINE};
 use crate::own_host::OwnHost;
 
 const THANE: &str = env!("CARGO_BIN_EXE_thane");
-const SILENCE: &str = "add table ip test; add chain ip test input { type filter hook input priority 0; }; \
-    add rule ip test input ip daddr 127.0.0.3 drop; add rule ip test input ip saddr 127.0.0.3 drop";
+const SILENCE: &str = "add table ip test; add chain ip test input { type filter hook input priority 0; }; add rule \
+     ip test input ip daddr 127.0.0.3 drop; add rule ip test input ip saddr 127.0.0.3 drop";
 
 fn flags(number: u8, socket: &Scratch) -> Vec<String> {
     let flags = format!(

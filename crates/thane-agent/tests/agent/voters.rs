@@ -292,7 +292,8 @@ fn unknown_voter_names_are_reported() {
     };
     let a = start("a", None);
     let [b, _c] = ["b", "c"].map(|name| start(name, Some(&a)));
-    let wanted = "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has such a name";
+    let wanted = "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has \
+                  such a name";
     let (is_done, _) = wait_until_said(&b, &["order", "status"], wanted);
     assert!(!is_done);
     assert!(said(&b, &["topics", "create", "ledger", "-order=total"]).0);
@@ -370,7 +371,8 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     for number in ["one", "two"] {
         assert!(thane(&b, &["publish", "ledger", number]).0);
     }
-    // When a publish is acknowledged, only the voter is guaranteed to have the message, and its disk is about to be lost.
+    // When a publish is acknowledged, only the voter is guaranteed to have the message, and its
+    // disk is about to be lost.
     assert_eq!(
         thane(&b, &["subscribe", "ledger", "-from=oldest", "-until-now"]).1,
         "one\ntwo\n"
@@ -414,7 +416,8 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     );
     let a = voter(Some(&b));
     wait_for(&a, |status| status["works"] == true);
-    // No other member trusts the voter's new key yet, and publishers on those members are warned about it.
+    // No other member trusts the voter's new key yet, and publishers on those members are warned
+    // about it.
     let (is_done, all) = wait_until_said(
         &b,
         &["publish", "ledger", "unheard"],

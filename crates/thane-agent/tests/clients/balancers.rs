@@ -124,9 +124,9 @@ fn caddy_finds_its_servers_through_coredns() {
         .stdout(Stdio::null());
     let _forwarder = Reaped(forwarder.spawn().unwrap());
     let settings = format!(
-        "{{\n  admin off\n  auto_https off\n  persist_config off\n}}\nhttp://:8000 {{\n  bind {host}\n  reverse_proxy {{\n    \
-         dynamic a web.service.consul {} {{\n      refresh 1s\n      resolvers {dns_host}:5300\n      versions \
-         ipv4\n    }}\n  }}\n}}\n",
+        "{{\n  admin off\n  auto_https off\n  persist_config off\n}}\nhttp://:8000 {{\n  bind \
+         {host}\n  reverse_proxy {{\n    dynamic a web.service.consul {} {{\n      refresh \
+         1s\n      resolvers {dns_host}:5300\n      versions ipv4\n    }}\n  }}\n}}\n",
         one.port
     );
     let file = folder.write("Caddyfile", &settings);
@@ -156,7 +156,8 @@ fn envoy_reaches_only_healthy_instances() {
     let agent = Agent::start(151, &["-node=a"]);
     let one = Site::start(152, "one");
     let two = Site::start(153, "two");
-    // These accept requests, but their checks have never passed. They are the majority, and one shares its address with `web-1`.
+    // These accept requests, but their checks have never passed. They are the majority, and one
+    // shares its address with `web-1`.
     let failing = [154, 155, 156].map(|last| Site::start(last, "failing"));
     for (number, site) in failing.iter().chain([&one]).enumerate() {
         let instance = format!(

@@ -1,6 +1,8 @@
-//! A headless Chromium, controlled through its debugging protocol over a pipe, so that it needs neither a port nor a driver.
+//! A headless Chromium, controlled through its debugging protocol over a pipe, so that it needs
+//! neither a port nor a driver.
 //!
-//! Chromium reads commands from file descriptor 3 and responds on 4. Each message is a JSON document followed by a zero byte.
+//! Chromium reads commands from file descriptor 3 and responds on 4. Each message is a JSON
+//! document followed by a zero byte.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -166,7 +168,8 @@ impl Browser {
         answer["result"]["value"].clone()
     }
 
-    /// Waits until an expression is true. On timeout, the failure message includes the value of `shown`.
+    /// Waits until an expression is true. On timeout, the failure message includes the value of
+    /// `shown`.
     pub(crate) fn wait(&mut self, expression: &str, shown: &str) {
         let deadline = Instant::now() + PATIENCE;
         let params = json!({ "expression": format!("!!({expression})"), "returnByValue": true });

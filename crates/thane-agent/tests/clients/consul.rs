@@ -354,7 +354,8 @@ fn consul_lock_never_runs_more_holders_than_it_may() {
     // `consul lock` exits with status 2 for any failure of the child.
     assert_eq!(lock(&["one", "exit 3"]).exit_code(), Some(2));
 
-    // Each holder waits until the other is running too, or until the test has removed the directory.
+    // Each holder waits until the other is running too, or until the test has removed the
+    // directory.
     let mut both = [("a", "b"), ("b", "a")].map(|(own, other)| {
         let script =
             format!("touch {own}; while [ -e {own} ] && [ ! -e {other} ]; do sleep 0.1; done");

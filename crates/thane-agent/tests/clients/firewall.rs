@@ -1,7 +1,9 @@
-//! Three voters and some non-voters in a private network namespace, where a firewall can cut one voter from the other two.
+//! Three voters and some non-voters in a private network namespace, where a firewall can cut one
+//! voter from the other two.
 //!
-//! All agents share the loopback interface, on which a source address does not identify the sender. Each agent therefore runs with
-//! its own group ID, and the rules match on the group that owns a socket.
+//! All agents share the loopback interface, on which a source address does not identify the sender.
+//! Each agent therefore runs with its own group ID, and the rules match on the group that owns a
+//! socket.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -64,7 +66,8 @@ impl Network {
         self.agents[agent].http()
     }
 
-    /// Drops all packets between one voter and the other two, and waits until those report it as unreachable.
+    /// Drops all packets between one voter and the other two, and waits until those report it as
+    /// unreachable.
     pub(crate) fn cut_from_other_voters(&self, voter: usize) {
         let mut script =
             "add table ip cut; add chain ip cut output { type filter hook output priority 0; }"
@@ -118,7 +121,8 @@ impl Network {
     }
 }
 
-/// Returns true if the calling test is inside a private network namespace. Otherwise, runs that test again in one, and fails if it fails there.
+/// Returns true if the calling test is inside a private network namespace. Otherwise, runs that
+/// test again in one, and fails if it fails there.
 pub(crate) fn enter_namespace() -> bool {
     let is_inside = std::env::var_os(INSIDE).is_some();
     if is_inside {

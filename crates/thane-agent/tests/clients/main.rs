@@ -1,5 +1,6 @@
-//! Unmodified third-party Serf and Consul clients, tested against Thane's agent. `cargo xtask clients` installs them
-//! into the target directory, and `cargo xtask test --all` runs that first.
+//! Unmodified third-party Serf and Consul clients, tested against Thane's agent.
+//! `cargo xtask clients` installs them into the target directory, and `cargo xtask test --all` runs
+//! that first.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]

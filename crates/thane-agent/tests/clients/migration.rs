@@ -14,7 +14,8 @@ use crate::support::wait_for;
 /// Consul's management token.
 const MANAGEMENT: &str = "b1f0c6de-52a7-4c0e-9d31-7e44a8f2c905";
 
-/// The settings that every Consul agent of these tests has. Without them, it would look for updates online, and elect a leader slowly.
+/// The settings that every Consul agent of these tests has. Without them, it would look for updates
+/// online, and elect a leader slowly.
 fn consul_settings(host: &str) -> Value {
     json!({
         "bind_addr": host,

@@ -1,4 +1,5 @@
-//! nginx tracks a service through `thane template`, and members through a handler, as shown in `docs/how-to/load-balancers.md`.
+//! nginx tracks a service through `thane template`, and members through a handler, as shown in
+//! `docs/how-to/load-balancers.md`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -30,7 +31,8 @@ fn write_script(folder: &Folder, name: &str, script: &str) -> String {
     path
 }
 
-/// Sets up the directory as a substitute for /etc/nginx, and adds `thane` and an `nginx` wrapper that uses it. Returns the wrapper.
+/// Sets up the directory as a substitute for /etc/nginx, and adds `thane` and an `nginx` wrapper
+/// that uses it. Returns the wrapper.
 fn configure(programs: &Path, folder: &Folder, balancer: &str, upstream: &str) -> String {
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path tmp;"));

@@ -86,9 +86,14 @@ fn nomad_registers_the_services_of_its_jobs() {
     let addresses = format!("{{ http = \"{host}\" rpc = \"{host}\" serf = \"{host}\" }}")
         .replace("\" ", "\"\n");
     let settings = format!(
-        "disable_update_check = true\ndata_dir = \"{}\"\naddresses {addresses}\nadvertise {addresses}\n\
+        "disable_update_check = true\n\
+         data_dir = \"{}\"\n\
+         addresses {addresses}\n\
+         advertise {addresses}\n\
          client {{\n  network_interface = \"lo\"\n  options = {{\n    \"fingerprint.denylist\" = \
-         \"env_aws,env_gce,env_azure,env_digitalocean\"\n    \"driver.allowlist\" = \"raw_exec\"\n  }}\n}}\n\
+         \"env_aws,env_gce,env_azure,env_digitalocean\"\n    \"driver.allowlist\" = \
+         \"raw_exec\"\n  }}\n\
+         }}\n\
          consul {{ address = \"{}\" }}\n",
         folder.path().join("data").display(),
         agent.http()

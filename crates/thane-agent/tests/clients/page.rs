@@ -30,7 +30,8 @@ fn says(browser: &mut Browser, place: &str, text: &str) {
     browser.wait(&format!("{place}.includes({})", Value::from(text)), place);
 }
 
-/// Checks each view for accessibility problems, in light and dark themes and at wide and narrow sizes.
+/// Checks each view for accessibility problems, in light and dark themes and at wide and narrow
+/// sizes.
 fn check_accessibility(browser: &mut Browser, axe: &str) {
     for (width, is_dark) in [(1280, false), (1280, true), (400, false)] {
         browser.look(width, 800, is_dark);
@@ -42,7 +43,8 @@ fn check_accessibility(browser: &mut Browser, axe: &str) {
             );
             browser.js(&format!("{axe}; 0"));
             let found = browser.js(
-                "axe.run().then(({ violations }) => violations.map((it) => `${it.id}: ${it.nodes.map((node) => node.html)}`))",
+                "axe.run().then(({ violations }) => violations.map((it) => `${it.id}: \
+                 ${it.nodes.map((node) => node.html)}`))",
             );
             assert_eq!(
                 found,
@@ -69,7 +71,8 @@ fn filter(browser: &mut Browser) {
     browser.wait("location.hash === '#/map'", "location.hash");
 }
 
-/// A service's panel shows its tags, and on a narrow screen it closes when the user selects another view.
+/// A service's panel shows its tags, and on a narrow screen it closes when the user selects another
+/// view.
 fn check_service_panel(browser: &mut Browser) {
     browser.look(400, 800, false);
     browser.js("location.hash = '#/services?show=service/api'");
@@ -146,9 +149,8 @@ fn the_web_ui_shows_what_happens_and_why() {
     let caching =
         "fetch('/v1/thane/ui/key/config/color').then((it) => it.headers.get('cache-control'))";
     assert_eq!(browser.js(caching), "no-store");
-    browser.js(
-        "[...document.querySelectorAll('.wrong a')].find((it) => it.textContent.includes('db-1')).click()",
-    );
+    browser.js("[...document.querySelectorAll('.wrong a')].find((it) => \
+         it.textContent.includes('db-1')).click()");
     says(&mut browser, SIDE, "was refused: the host is up");
     browser.wait(
         "location.hash === '#/map?show=member/db-1'",
@@ -159,7 +161,8 @@ fn the_web_ui_shows_what_happens_and_why() {
 
     // Move the slider back to a time when all members were alive.
     browser.js(
-        "{ const it = document.querySelector('[type=range]'); it.value = -5; it.dispatchEvent(new Event('input')); }",
+        "{ const it = document.querySelector('[type=range]'); it.value = -5; it.dispatchEvent(new \
+         Event('input')); }",
     );
     says(&mut browser, HEADLINE, "Cluster state at");
     browser.js("document.querySelector('.happened h2 button').click()");
@@ -202,7 +205,10 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
     );
     browser.open(&format!("http://{}/ui/", a.http()));
     says(&mut browser, HEADLINE, "Authentication required");
-    browser.js("document.querySelector('.sign-in input').value = 'open sesame#1'; document.querySelector('.sign-in button').click()");
+    browser.js(
+        "document.querySelector('.sign-in input').value = 'open sesame#1'; \
+                document.querySelector('.sign-in button').click()",
+    );
     says(&mut browser, HEADLINE, "a is alone");
     browser.js("[...document.querySelectorAll('header button')].at(-1).click()");
     says(&mut browser, HEADLINE, "Authentication required");
@@ -214,7 +220,8 @@ fn the_live_page_takes_its_token_from_the_address_and_hides_it() {
         address.starts_with(&format!("http://{}/ui/#token=", a.http())),
         "{address}"
     );
-    // Leave the page first. Otherwise only the URL fragment would change, and the page would not reload.
+    // Leave the page first. Otherwise only the URL fragment would change, and the page would not
+    // reload.
     browser.open("about:blank");
     browser.open(address.trim());
     says(&mut browser, HEADLINE, "a is alone");
@@ -446,7 +453,8 @@ fn received(browser: &mut Browser) -> u64 {
         .sum()
 }
 
-/// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints the web UI's resource usage.
+/// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints the
+/// web UI's resource usage.
 #[test]
 #[ignore = "a benchmark that takes minutes"]
 fn what_the_page_costs() {
@@ -474,8 +482,9 @@ fn what_the_page_costs() {
     browser.open(&cut.address);
     browser.wait(&format!("/[1-9][0-9]* suspect/.test({MAIN})"), HEADLINE);
     let frames = browser.js(
-        "new Promise((done) => { let count = 0; const begun = performance.now(); const next = (now) => { count++; now - begun < 10000 ? \
-         requestAnimationFrame(next) : done(count / 10); }; requestAnimationFrame(next); })",
+        "new Promise((done) => { let count = 0; const begun = performance.now(); const next = \
+         (now) => { count++; now - begun < 10000 ? requestAnimationFrame(next) : done(count / 10); \
+         }; requestAnimationFrame(next); })",
     );
     eprintln!("frames a second while a fifth of 2,000 members fails: {frames}");
     drop(cut);
@@ -485,7 +494,8 @@ fn what_the_page_costs() {
         .map(|_| {
             let mut stream = TcpStream::connect(agent.http()).unwrap();
             let request =
-                "GET /v1/thane/ui/events HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\r\n";
+                "GET /v1/thane/ui/events HTTP/1.1\r\nHost: localhost\r\nAccept-Encoding: gzip\r\n\
+                 \r\n";
             stream.write_all(request.as_bytes()).unwrap();
             std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()))
         })

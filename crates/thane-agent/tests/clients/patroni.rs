@@ -1,4 +1,5 @@
-//! Patroni runs three Postgres servers as one cluster, with Thane in place of Consul. Thane's voters decide which server is the primary.
+//! Patroni runs three Postgres servers as one cluster, with Thane in place of Consul. Thane's
+//! voters decide which server is the primary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -238,7 +239,8 @@ impl Database {
         }
     }
 
-    /// Writes rows 1, 2, 3 and so on. Sends each number once the row is committed, until the receiver is gone.
+    /// Writes rows 1, 2, 3 and so on. Sends each number once the row is committed, until the
+    /// receiver is gone.
     fn write_rows(&self, committed: &Sender<u32>) {
         for row in 1.. {
             // The response to a commit can be lost with the primary, so the row may already exist.
@@ -270,7 +272,8 @@ impl<'a> Cluster<'a> {
         wait_for_all_roles(&hosts);
 
         let address = format!(
-            "host={} port=5432 user=postgres dbname=postgres target_session_attrs=read-write connect_timeout=2",
+            "host={} port=5432 user=postgres dbname=postgres target_session_attrs=read-write \
+             connect_timeout=2",
             hosts.join(",")
         );
         let database = Database {
@@ -419,7 +422,8 @@ fn fail_over(
     took
 }
 
-/// The stores at three consecutive agents, with the longest retry timeout that Patroni allows for [`TTL`].
+/// The stores at three consecutive agents, with the longest retry timeout that Patroni allows for
+/// [`TTL`].
 fn stores_at(network: &Network, first: usize) -> [Store; 3] {
     [0, 1, 2].map(|at| Store {
         kind: "consul",
@@ -428,8 +432,8 @@ fn stores_at(network: &Network, first: usize) -> [Store; 3] {
     })
 }
 
-/// Patroni uses non-voters, which can always reach a quorum. Each voter is cut off in turn, so the test hits the Raft leader and
-/// the voter that the primary's agent follows.
+/// Patroni uses non-voters, which can always reach a quorum. Each voter is cut off in turn, so the
+/// test hits the Raft leader and the voter that the primary's agent follows.
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() {
@@ -442,7 +446,8 @@ fn the_primary_stays_and_can_fail_over_while_one_voter_is_cut_from_the_others() 
     let folder = Folder::new("patroni-non-voters");
     let mut cluster = Cluster::start(&programs, &folder, &stores_at(&network, 3), [92, 93, 94]);
 
-    // A demotion restarts the server, so the start time also reveals a demotion that ended between two queries.
+    // A demotion restarts the server, so the start time also reveals a demotion that ended between
+    // two queries.
     let identity = || {
         cluster
             .database
@@ -518,7 +523,8 @@ fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
     let names = ["pg1", "pg2", "pg3"];
     let hosts = [161, 162, 163].map(own_host);
     let folders = names.map(Folder::new);
-    // Adapts the text for `pg1` to one of the machines. Because they share a host, each needs its own paths and PostgreSQL port.
+    // Adapts the text for `pg1` to one of the machines. Because they share a host, each needs its
+    // own paths and PostgreSQL port.
     let adapt = |text: String, at: usize| {
         let name = names[at];
         let host = &hosts[at];

@@ -52,8 +52,9 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
         (
             "tagged",
             format!(
-                "consul_sd_configs: [{{server: '{http}', services: [web], tags: ['traefik.enable=true'], \
-                 node_meta: {{rack: r1}}, allow_stale: false, refresh_interval: 1s}}]"
+                "consul_sd_configs: [{{server: '{http}', services: [web], tags: \
+                 ['traefik.enable=true'], node_meta: {{rack: r1}}, allow_stale: false, \
+                 refresh_interval: 1s}}]"
             ),
         ),
         (
@@ -104,7 +105,8 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
             .filter(|response| response.0 == 200)
             .ok_or(String::new())
     });
-    // Prometheus batches discovery results for 5 s, so it must notice the second instance within that time.
+    // Prometheus batches discovery results for 5 s, so it must notice the second instance within
+    // that time.
     agent.register_web("web-2", &two);
     let wanted: BTreeSet<(String, String)> = jobs
         .iter()
@@ -235,7 +237,8 @@ fn prometheus_finds_only_the_targets_that_its_token_may_read() {
         r#"service "consul" { policy = "deny" }"#,
     );
     let jobs = format!(
-        "scrape_configs:\n  - job_name: services\n    consul_sd_configs: [{{server: '{}', token: '{token}', refresh_interval: 1s}}]\n",
+        "scrape_configs:\n  - job_name: services\n    consul_sd_configs: [{{server: '{}', token: \
+         '{token}', refresh_interval: 1s}}]\n",
         acl.agent.http()
     );
     let (address, _prometheus, _folder) = start(&programs, 213, &jobs);

@@ -1,4 +1,5 @@
-//! Resolvers forward the `consul` domain to an agent, configured as `docs/how-to/services.md` describes.
+//! Resolvers forward the `consul` domain to an agent, configured as `docs/how-to/services.md`
+//! describes.
 
 use std::process::{Command, Stdio};
 
@@ -41,7 +42,8 @@ fn dnsmasq_forwards_the_domain() {
     wait_for_address(&format!("{host}:5300"), "web.service.consul", &site.host);
 }
 
-/// Starts systemd-resolved with a private `/run` and `/etc/systemd`. `$0` is the unpacked package, and `$1` the file from the manual.
+/// Starts systemd-resolved with a private `/run` and `/etc/systemd`. `$0` is the unpacked package,
+/// and `$1` the file from the manual.
 const START_RESOLVED: &str = r#"
 set -e
 mount -t tmpfs none /run

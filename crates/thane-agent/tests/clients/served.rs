@@ -1,4 +1,5 @@
-//! Fixtures for testing Consul clients: agents that serve the API, and small web servers to discover.
+//! Fixtures for testing Consul clients: agents that serve the API, and small web servers to
+//! discover.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -129,7 +130,8 @@ impl Agent {
         ])
     }
 
-    /// Registers a server as an instance of `web` with a check every second, and waits until it is healthy.
+    /// Registers a server as an instance of `web` with a check every second, and waits until it is
+    /// healthy.
     pub(crate) fn register_web(&self, id: &str, site: &Site) {
         let address = format!("-address={}", site.host);
         let port = format!("-port={}", site.port);

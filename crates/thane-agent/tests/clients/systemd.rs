@@ -14,7 +14,8 @@ fn systemd_accepts_the_unit_of_a_subscriber() {
         return;
     };
     let folder = Folder::new("systemd");
-    // The check requires an executable that exists. The script itself is tested with the manual's other examples.
+    // The check requires an executable that exists. The script itself is tested with the manual's
+    // other examples.
     let unit = block(PAGE, "ini", "[Unit]").replace("/usr/local/bin/follow-deploys", "/bin/true");
     let mut analyze = Command::new(programs.join("bin/systemd-analyze"));
     let output = analyze

@@ -1,5 +1,5 @@
-//! Vault stores its secrets in the keys that Thane's voters decide. Of two Vaults one is active, and has a lock for it.
-//! They use a token with the policy that Vault's manual prescribes.
+//! Vault stores its secrets in the keys that Thane's voters decide. Of two Vaults one is active,
+//! and has a lock for it. They use a token with the policy that Vault's manual prescribes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -78,7 +78,8 @@ fn serve(program: &Path, settings: &str) -> Reaped {
     Reaped(command.spawn().unwrap())
 }
 
-/// Stops the active Vault server with a signal, and checks that the standby takes over with the same secrets.
+/// Stops the active Vault server with a signal, and checks that the standby takes over with the
+/// same secrets.
 fn check_takeover(last: u8, signal: &str) {
     let Some(programs) = installed("vault") else {
         return;
@@ -151,7 +152,8 @@ fn the_standby_takes_over_when_vault_stops() {
     check_takeover(95, "-TERM");
 }
 
-/// The killed server's session expires after twice its TTL, and its lock becomes available 15 s later.
+/// The killed server's session expires after twice its TTL, and its lock becomes available 15 s
+/// later.
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_standby_takes_over_when_vault_is_killed() {

@@ -242,8 +242,8 @@ fn a_monitor_shows_the_log_lines_of_the_level_it_asks_for() {
     });
 }
 
-/// Whether scripts see the same exit code and the same streams. Thane may add a hint on stderr to an error on stdout,
-/// and a line about unused arguments.
+/// Whether scripts see the same exit code and the same streams. Thane may add a hint on stderr to
+/// an error on stdout, and a line about unused arguments.
 fn alike(thane: &Answer, serf: &Answer) -> bool {
     let unused = thane.stderr.starts_with("Not used: ") && thane.stderr.lines().count() == 1;
     let hint =

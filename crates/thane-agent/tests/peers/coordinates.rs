@@ -15,8 +15,9 @@ fn estimate(agent: &Agent, a: &str, b: &str) -> Result<f64, String> {
     milliseconds.ok_or_else(|| format!("queried {} for {a} and {b}: {answer:?}", agent.name()))
 }
 
-/// Each agent probes one member per second, so all pairs are measured within a few seconds. Serf and Thane accept each
-/// other's coordinates without logging anything, and both give estimates for every pair.
+/// Each agent probes one member per second, so all pairs are measured within a few seconds. Serf
+/// and Thane accept each other's coordinates without logging anything, and both give estimates for
+/// every pair.
 #[test]
 fn every_agent_estimates_every_round_trip() {
     with_cluster(Profile::Local, |cluster| {

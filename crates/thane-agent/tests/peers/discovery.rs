@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use crate::harness::{BOTH, Profile, with_cluster};
 
-/// More than two query rounds, which are a minute apart. On a busy machine, either side may miss the one-second response window.
+/// More than two query rounds, which are a minute apart. On a busy machine, either side may miss
+/// the one-second response window.
 const ROUNDS: Duration = Duration::from_secs(150);
 
-/// The first agent is already up when the second sends its query, so the second finds and joins the first. (The first does not query
-/// again for a minute.) Both advertise loopback addresses, which they accept because they are on the same machine.
+/// The first agent is already up when the second sends its query, so the second finds and joins the
+/// first. (The first does not query again for a minute.) Both advertise loopback addresses, which
+/// they accept because they are on the same machine.
 #[test]
 fn the_second_agent_discovers_the_first() {
     for second in BOTH {

@@ -13,7 +13,8 @@ const KEYS: [&str; 3] = [
 /// A different 32-byte key.
 const OTHER_KEY: &str = "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=";
 
-/// The lines that sender and receiver log when data cannot be decrypted, or is unexpectedly encrypted.
+/// The lines that sender and receiver log when data cannot be decrypted, or is unexpectedly
+/// encrypted.
 pub(crate) fn tolerate_refusals(cluster: &Cluster) {
     for text in [
         "[ERR] memberlist: failed to receive: ",
@@ -108,7 +109,8 @@ fn a_crash_in_an_encrypted_cluster_is_seen_by_both_kinds() {
     });
 }
 
-/// Checks that neither agent can join the other, by command or at startup, and that both stay alone.
+/// Checks that neither agent can join the other, by command or at startup, and that both stay
+/// alone.
 fn refuse_each_other(first: Option<&str>, second: Option<&str>) {
     with_cluster(Profile::Local, |cluster| {
         tolerate_refusals(cluster);

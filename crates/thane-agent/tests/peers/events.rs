@@ -196,7 +196,8 @@ fn every_member_of_a_mixed_cluster_gets_each_event_exactly_once() {
                 }
             });
         }
-        // Send one more event as a marker. Once it has arrived everywhere, any duplicate of the earlier events would have arrived too.
+        // Send one more event as a marker. Once it has arrived everywhere, any duplicate of the
+        // earlier events would have arrived too.
         seed.own_cli(&["event", "-coalesce=false", "marker"])
             .succeeded();
         for agent in &agents {
@@ -305,8 +306,9 @@ fn handlers_of_both_kinds_see_members_join_change_leave_and_fail() {
             assert_eq!(leaver.wait_for_end(), Some(0));
             expected.insert(member_event("leave", &leaver));
             if kind == Kind::Serf {
-                // Serf gossips the leave intent and the leave message separately. In a cluster this small, this profile sends each
-                // only twice. A Serf agent that gets the leave message first reports a failure before the leave.
+                // Serf gossips the leave intent and the leave message separately. In a cluster this
+                // small, this profile sends each only twice. A Serf agent that gets the leave
+                // message first reports a failure before the leave.
                 excused.insert(member_event("failed", &leaver));
             }
             wait(&expected, &excused);

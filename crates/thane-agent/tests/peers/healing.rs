@@ -1,10 +1,11 @@
-//! Clusters that were stopped entirely, or partitioned for longer than failed members are remembered.
+//! Clusters that were stopped entirely, or partitioned for longer than failed members are
+//! remembered.
 
 use crate::harness::{Agent, BOTH, Halves, Kind, Profile, with_cluster};
 use std::fs;
 
-/// SF-333: all members are killed together, and one that had failed earlier returns without its disk. They must find
-/// each other without an operator.
+/// SF-333: all members are killed together, and one that had failed earlier returns without its
+/// disk. They must find each other without an operator.
 #[test]
 fn sf_333_live_a_cluster_whose_members_were_all_killed_finds_itself_again() {
     with_cluster(Profile::Local, |cluster| {

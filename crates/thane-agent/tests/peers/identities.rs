@@ -127,7 +127,8 @@ fn a_cluster_migrates_and_goes_back_without_a_failed_member() {
                 );
             }
         }
-        // Until its peers learn that it has no identity any more, they send it packets that it cannot read.
+        // Until its peers learn that it has no identity any more, they send it packets that it
+        // cannot read.
         cluster.tolerate("its first byte is not a known version");
         serf.start();
         serf.join(first);

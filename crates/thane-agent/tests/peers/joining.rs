@@ -167,7 +167,8 @@ fn an_advertised_address_is_the_one_that_others_see_and_probe() {
     with_cluster(Profile::Local, |cluster| {
         let seed = cluster.agent(Kind::Serf).start();
         for kind in BOTH {
-            // Bind to the other port too. If it were only advertised, probes to it would get no response.
+            // Bind to the other port too. If it were only advertised, probes to it would get no
+            // response.
             let launch = cluster.agent(kind);
             let ip = launch.ip();
             let member = launch

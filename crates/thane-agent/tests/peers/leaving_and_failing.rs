@@ -2,7 +2,8 @@
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Profile, with_cluster};
 
-/// Starts one watcher of each kind, and a member of `kind` that joins through the watcher of the other kind.
+/// Starts one watcher of each kind, and a member of `kind` that joins through the watcher of the
+/// other kind.
 fn watched(cluster: &Cluster, kind: Kind) -> (Agent, Agent, Agent) {
     let thane = cluster.agent(Kind::Thane).start();
     let serf = cluster.agent(Kind::Serf).joining(&thane).start();
@@ -221,7 +222,8 @@ fn half_of_ten_members_crash_and_the_other_half_agrees_on_it() {
         for agent in dead {
             agent.start();
         }
-        // The seed crashed too, so the returning members find each other immediately, and one join connects them to the rest.
+        // The seed crashed too, so the returning members find each other immediately, and one join
+        // connects them to the rest.
         dead[0].join(living[0]);
         cluster.wait_until_all_alive(&agents.iter().collect::<Vec<_>>());
     });

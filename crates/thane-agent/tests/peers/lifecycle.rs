@@ -11,7 +11,8 @@ const LEAVES_MAX: usize = 5;
 fn the_exit_code_shows_whether_the_agent_left() {
     with_cluster(Profile::Local, |cluster| {
         for kind in BOTH {
-            // Serf prints its banner just before it installs signal handlers. Running a command takes long enough to close that gap.
+            // Serf prints its banner just before it installs signal handlers. Running a command
+            // takes long enough to close that gap.
             let start = || {
                 let agent = cluster.agent(kind).start();
                 agent.own_cli(&["members"]).succeeded();
@@ -37,7 +38,8 @@ fn a_second_signal_during_a_leave_stops_the_agent_immediately() {
     with_cluster(Profile::Local, |cluster| {
         cluster.tolerate_lost_members();
         for kind in BOTH {
-            // The leave takes about a second, and on a busy machine it may complete before the second signal arrives.
+            // The leave takes about a second, and on a busy machine it may complete before the
+            // second signal arrives.
             let is_ended = (0..LEAVES_MAX).any(|_| {
                 let seed = cluster.agent(kind.other()).start();
                 let agent = cluster.agent(kind).joining(&seed).start();
@@ -194,7 +196,8 @@ fn a_wrong_flag_or_value_ends_the_start_in_the_same_way_for_both_programs() {
 #[test]
 fn an_agent_with_a_taken_name_gives_way() {
     for (first, second) in [(Kind::Thane, Kind::Serf), (Kind::Serf, Kind::Thane)] {
-        // With the fastest profile, all votes must arrive within 1.6 s, or the agent that requested them exits.
+        // With the fastest profile, all votes must arrive within 1.6 s, or the agent that requested
+        // them exits.
         with_cluster(Profile::Lan, |cluster| {
             for text in [
                 "Name conflict",
@@ -220,7 +223,8 @@ fn an_agent_with_a_taken_name_gives_way() {
                     Err(late.log())
                 }
             });
-            // The agent's own join may succeed, or fail because the others reject the name. The vote happens either way.
+            // The agent's own join may succeed, or fail because the others reject the name. The
+            // vote happens either way.
             late.own_cli(&["join", &holder.gossip_address()]);
             // Thane exits with a failure status, so that its supervisor restarts it.
             let code = i32::from(second == Kind::Thane);

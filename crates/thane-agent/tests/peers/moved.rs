@@ -1,4 +1,5 @@
-//! A member that is re-created at a different address keeps its name, even in a cluster with Serf agents.
+//! A member that is re-created at a different address keeps its name, even in a cluster with Serf
+//! agents.
 
 use crate::harness::{Agent, Cluster, Kind, Profile, with_cluster};
 

@@ -1,5 +1,6 @@
-//! Migrating a running cluster from Serf to Thane and back, one machine at a time. The new binary reuses the old one's
-//! configuration directory, keyring, tags file, snapshot, handlers, name and address.
+//! Migrating a running cluster from Serf to Thane and back, one machine at a time. The new binary
+//! reuses the old one's configuration directory, keyring, tags file, snapshot, handlers, name and
+//! address.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Load, Profile, members_through, with_cluster};
 use std::collections::BTreeSet;
@@ -8,12 +9,13 @@ use std::time::Duration;
 const FIRST_KEY: &str = "dGhpcnR5LXR3byBieXRlcyBmb3IgdGhlc2UgdGVzdHM=";
 const SECOND_KEY: &str = "YW4gb3RoZXIga2V5IG9mIHRoaXJ0eS10d28gYnl0ZXM=";
 
-/// Maximum time for which a member may still be listed as failed or left after its agent has restarted. On an idle
-/// machine this takes about a second.
+/// Maximum time for which a member may still be listed as failed or left after its agent has
+/// restarted. On an idle machine this takes about a second.
 const RETURN_MAX: Duration = Duration::from_secs(60);
 
-/// Maximum time for an event to be handled everywhere. Serf may send all copies of an event to a member that has just died.
-/// The event then spreads by state exchange, which each member starts every 30 s with a random peer.
+/// Maximum time for an event to be handled everywhere. Serf may send all copies of an event to a
+/// member that has just died. The event then spreads by state exchange, which each member starts
+/// every 30 s with a random peer.
 const EVENTS_MAX: Duration = Duration::from_secs(300);
 
 /// How a machine's agent is stopped.
@@ -77,7 +79,8 @@ pub(crate) fn wait_for_events(cluster: &Cluster, machines: &[&Agent], sent: &[St
     }
 }
 
-/// Waits until the snapshot has caught up with the agent, since anything unsaved would be lost in a crash.
+/// Waits until the snapshot has caught up with the agent, since anything unsaved would be lost in a
+/// crash.
 pub(crate) fn wait_for_snapshot(cluster: &Cluster, machine: &Agent) {
     cluster.wait_for("the snapshot to be written", || {
         let info = machine.own_cli(&["info"]).stdout;
@@ -109,12 +112,14 @@ fn wait_for_status(cluster: &Cluster, machines: &[Agent], machine: &Agent, statu
     cluster.wait_for_members(&others, &expected);
 }
 
-/// Stops the machine's agent and starts the other binary in its place, while events keep flowing through the other machines.
+/// Stops the machine's agent and starts the other binary in its place, while events keep flowing
+/// through the other machines.
 fn move_machine(cluster: &Cluster, machines: &[Agent], machine: &Agent, end: End, load: &Load) {
     let others = others(machines, machine);
     load.expect_answers(None);
-    // Pause the load. Serf handles events that arrive during a leave without recording them in its snapshot, and either binary
-    // may exit after recording an event but before handling it. The successor could not detect either case.
+    // Pause the load. Serf handles events that arrive during a leave without recording them in its
+    // snapshot, and either binary may exit after recording an event but before handling it. The
+    // successor could not detect either case.
     load.send_through(&[]);
     let all: Vec<&Agent> = machines.iter().collect();
     wait_for_events(cluster, &all, &load.sent());
@@ -147,7 +152,8 @@ fn move_machine(cluster: &Cluster, machines: &[Agent], machine: &Agent, end: End
     load.check();
 }
 
-/// Checks the invariants between two migrations: each machine has its keys and tags and responds, whichever binary it runs.
+/// Checks the invariants between two migrations: each machine has its keys and tags and responds,
+/// whichever binary it runs.
 fn check_machines(
     cluster: &Cluster,
     machines: &[Agent],
@@ -202,7 +208,8 @@ fn check_machines(
     });
 }
 
-/// Checks that no handler saw more failures than really happened, and that the last event for each member reports it as alive.
+/// Checks that no handler saw more failures than really happened, and that the last event for each
+/// member reports it as alive.
 fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
     for watcher in machines {
         for machine in others(machines, watcher) {
@@ -275,8 +282,8 @@ fn serf_without_seeds_or_a_snapshot_is_rejoined_after_it_has_replaced_thane_unno
 fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time() {
     with_cluster(Profile::Lan, |cluster| {
         cluster.tolerate_lost_members();
-        // Serf restarts at incarnation 1, and so does Thane with a Serf snapshot. Both then have to refute their own
-        // earlier announcements.
+        // Serf restarts at incarnation 1, and so does Thane with a Serf snapshot. Both then have to
+        // refute their own earlier announcements.
         cluster.tolerate("[WARN] memberlist: Refuting an alive message for ");
         cluster.tolerate("[WARN] memberlist: refuting an announcement that this node did not make");
         tolerate_extensions(cluster);
@@ -325,8 +332,8 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
             }
             check_machines(cluster, &machines, &load, &keys, &["from-serf"]);
         }
-        // Restart the same binary once more, so that the snapshot has its own lines after Serf's. Pause the load first,
-        // because events submitted just before it exits would never be sent.
+        // Restart the same binary once more, so that the snapshot has its own lines after Serf's.
+        // Pause the load first, because events submitted just before it exits would never be sent.
         load.send_through(&[]);
         wait_for_events(cluster, &all, &load.sent());
         machines[0].signal("TERM");
@@ -352,8 +359,8 @@ fn a_running_cluster_is_moved_from_serf_to_thane_and_back_one_machine_at_a_time(
         let sent = load.finish();
         assert!(sent.len() > 50, "only {} events were sent", sent.len());
         wait_for_events(cluster, &all, &sent);
-        // Each machine was stopped twice, and the first one a third time, though not always as a failure. A busy
-        // machine may add one more failure.
+        // Each machine was stopped twice, and the first one a third time, though not always as a
+        // failure. A busy machine may add one more failure.
         check_member_events(cluster, &machines, 4);
     });
 }

@@ -1,4 +1,5 @@
-//! SF-256: members with addresses on several networks. Not every member has to use the advertised address.
+//! SF-256: members with addresses on several networks. Not every member has to use the advertised
+//! address.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -50,7 +51,8 @@ fn wait_for_direct_answer(cluster: &Cluster, agent: &Agent, member: &str) {
     });
 }
 
-/// Waits until all members have responded to a query from `agent`. Retries, because a busy member may not respond in time.
+/// Waits until all members have responded to a query from `agent`. Retries, because a busy member
+/// may not respond in time.
 #[track_caller]
 fn wait_for_answers(cluster: &Cluster, agent: &Agent) {
     cluster.wait_for("all members to respond", || {
@@ -66,7 +68,8 @@ fn wait_for_answers(cluster: &Cluster, agent: &Agent) {
     });
 }
 
-/// Starts two members in one site, whose advertised addresses are reachable only from outside it. Also returns those addresses.
+/// Starts two members in one site, whose advertised addresses are reachable only from outside it.
+/// Also returns those addresses.
 fn site(cluster: &Cluster, networks: bool) -> ([Agent; 2], [Elsewhere; 2]) {
     let announced = [Elsewhere::new(cluster), Elsewhere::new(cluster)];
     let mut agents = Vec::new();
@@ -150,13 +153,15 @@ fn sf_256_without_a_network_the_announced_address_is_all_there_is() {
 fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
     for kind in [Kind::Thane, Kind::Serf] {
         with_cluster(Profile::Local, |cluster| {
-            // The member gets no response at the advertised addresses, and the others report the same.
+            // The member gets no response at the advertised addresses, and the others report the
+            // same.
             cluster.tolerate_lost_members();
             let ([first, second], _announced) = site(cluster, true);
             let third = cluster.agent(kind).joining(&first).start();
             wait_for_direct_answer(cluster, &first, third.name());
             wait_for_direct_answer(cluster, &second, third.name());
-            // It keeps accusing the others, and they refute each accusation, usually before it declares them failed.
+            // It keeps accusing the others, and they refute each accusation, usually before it
+            // declares them failed.
             let accuses = if kind == Kind::Serf {
                 "Suspect"
             } else {
@@ -205,7 +210,8 @@ fn sf_256_a_serf_agent_is_reached_on_the_network_that_its_tag_names() {
             .start();
         cluster.wait_until_all_alive(&[&thane, &serf]);
         wait_for_direct_answer(cluster, &thane, serf.name());
-        // The Serf agent replies to the source address of a ping that names no address, and sends query responses to the sender.
+        // The Serf agent replies to the source address of a ping that names no address, and sends
+        // query responses to the sender.
         wait_for_answers(cluster, &thane);
         announced.assert_nobody_came();
     });

@@ -136,10 +136,12 @@ fn keys_are_rotated_from_either_side_and_no_member_is_locked_out() {
         rotate(&serf, Kind::Thane, OLD_KEY, NEW_KEY);
         rotate(&thane, Kind::Serf, NEW_KEY, OLD_KEY);
 
-        // Set up members that are missing a key, which the others installed before those members joined. The latecomers respond
-        // to queries that an agent sent while it was alone, and it has no buffer space for their responses.
+        // Set up members that are missing a key, which the others installed before those members
+        // joined. The latecomers respond to queries that an agent sent while it was alone, and it
+        // has no buffer space for their responses.
         cluster.tolerate("[WARN] serf: Failed to deliver query response, dropping");
-        // They also receive the earlier key queries in any order, so the old key may still be their primary key.
+        // They also receive the earlier key queries in any order, so the old key may still be their
+        // primary key.
         cluster
             .tolerate("[ERR] serf: Failed to remove key: Removing the primary key is not allowed");
         let [lone_thane, lone_serf] = BOTH.map(|kind| {

@@ -1,6 +1,7 @@
 //! The full life cycle of a mixed cluster, in which no Serf agent may log any problem.
 //!
-//! Every test ends by checking the Serf agents' logs. These tests exercise the most message types in one run, and tolerate no warnings.
+//! Every test ends by checking the Serf agents' logs. These tests exercise the most message types
+//! in one run, and tolerate no warnings.
 
 use crate::harness::{Agent, BOTH, Kind, Profile, with_cluster};
 

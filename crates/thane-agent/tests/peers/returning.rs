@@ -1,4 +1,5 @@
-//! Members that stop and return while events are being sent. Each event must be handled exactly once.
+//! Members that stop and return while events are being sent. Each event must be handled exactly
+//! once.
 
 use crate::harness::{Agent, BOTH, Cluster, Kind, Load, Profile, with_cluster};
 use crate::moving::{wait_for_events, wait_for_snapshot};
@@ -27,8 +28,8 @@ fn stayers(cluster: &Cluster) -> [Agent; 2] {
     [serf, thane]
 }
 
-/// SF-448, SF-465, SF-692: with a snapshot, no event is lost or duplicated by a restart, a leave or a crash, whether
-/// the rejoin or the configured join completes first.
+/// SF-448, SF-465, SF-692: with a snapshot, no event is lost or duplicated by a restart, a leave or
+/// a crash, whether the rejoin or the configured join completes first.
 #[test]
 fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_event_once() {
     with_cluster(Profile::Lan, |cluster| {
@@ -73,8 +74,8 @@ fn sf_448_465_692_live_a_member_that_ends_and_returns_under_load_handles_each_ev
     });
 }
 
-/// SF-692: without a snapshot, the agent cannot know which events it has handled. It therefore skips all events from
-/// before its return, both handled and missed.
+/// SF-692: without a snapshot, the agent cannot know which events it has handled. It therefore
+/// skips all events from before its return, both handled and missed.
 #[test]
 fn sf_692_live_a_member_without_a_snapshot_returns_and_handles_nothing_again() {
     with_cluster(Profile::Lan, |cluster| {

@@ -1,4 +1,5 @@
-//! Key rotation in a running mixed cluster. No live member is locked out, and a member that was down can rejoin.
+//! Key rotation in a running mixed cluster. No live member is locked out, and a member that was
+//! down can rejoin.
 
 use crate::encryption::tolerate_refusals;
 use crate::harness::{
@@ -34,7 +35,8 @@ fn mixed_cluster(cluster: &Cluster, key: &str) -> Vec<Agent> {
     machines
 }
 
-/// Runs one step of a rotation. Like an operator, it retries if a busy member did not respond in time.
+/// Runs one step of a rotation. Like an operator, it retries if a busy member did not respond in
+/// time.
 pub(crate) fn step(
     cluster: &Cluster,
     agent: &Agent,
@@ -71,11 +73,11 @@ pub(crate) fn wait_for_keys(cluster: &Cluster, machines: &[&Agent], keys: &[&str
     }
 }
 
-/// Crashes the machine's agent once its snapshot lists the other members, so that it can rejoin them after a restart.
-/// Waits until they have detected the failure.
+/// Crashes the machine's agent once its snapshot lists the other members, so that it can rejoin
+/// them after a restart. Waits until they have detected the failure.
 ///
-/// Queries are paused in the meantime. In a cluster this small, Serf sends only four copies of a message, including
-/// those that go to dead members.
+/// Queries are paused in the meantime. In a cluster this small, Serf sends only four copies of a
+/// message, including those that go to dead members.
 fn crash(cluster: &Cluster, load: &Load, machine: &Agent, others: &[&Agent]) {
     cluster.wait_for("the snapshot to list all members", || {
         machine.remembers(others)
@@ -152,14 +154,16 @@ fn keys_are_rotated_from_every_side_under_load_without_disruption() {
     });
 }
 
-/// A member that has only the old key is down while the others rotate to a new key, and then returns.
+/// A member that has only the old key is down while the others rotate to a new key, and then
+/// returns.
 fn sf_579_a_member_returns(kind: Kind) {
     with_cluster(Profile::Lan, |cluster| {
         tolerate_refusals(cluster);
         for text in [
             "[WARN] serf: Failed to re-join",
             "have missed the key change",
-            // While the agent is alone, its gossip queue fills up because it has no peers to send to.
+            // While the agent is alone, its gossip queue fills up because it has no peers to send
+            // to.
             "the event queue holds",
             "[WARN] memberlist: dropped a packet from ",
             "[WARN] memberlist: Refuting an alive message for ",
@@ -221,7 +225,8 @@ fn sf_579_a_member_returns(kind: Kind) {
         }
         wait_for_keys(cluster, &live, &[new]);
 
-        // Second remedy, which leaves the member's files alone: the others switch back to the old key until it has rejoined.
+        // Second remedy, which leaves the member's files alone: the others switch back to the old
+        // key until it has rejoined.
         for flag in ["-install", "-force -use"] {
             step(cluster, live[0], Kind::Thane, flag, old);
         }

@@ -77,8 +77,8 @@ impl Drop for Sink {
     }
 }
 
-/// Metrics to ignore: Go runtime metrics, which Thane does not have; store metrics, which Serf does not have; and
-/// occasional metrics, which may appear in only one of the agents.
+/// Metrics to ignore: Go runtime metrics, which Thane does not have; store metrics, which Serf does
+/// not have; and occasional metrics, which may appear in only one of the agents.
 const NOT_COMPARED: [&str; 5] = [
     ".runtime.",
     ".thane.kv.",
@@ -87,8 +87,9 @@ const NOT_COMPARED: [&str; 5] = [
     "memberlist.queue.broadcasts",
 ];
 
-/// The two agents join each other, see a third member join, change and fail, and receive events and queries. They must
-/// report the same metric names, and the same values where those are deterministic.
+/// The two agents join each other, see a third member join, change and fail, and receive events and
+/// queries. They must report the same metric names, and the same values where those are
+/// deterministic.
 #[test]
 fn thane_and_serf_send_statsd_the_same_names() {
     with_cluster(Profile::Local, |cluster| {

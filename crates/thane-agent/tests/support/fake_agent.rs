@@ -35,8 +35,8 @@ impl Reply {
     }
 }
 
-/// Starts a mock agent that accepts clients with its token, and responds to each request as scripted. Returns its
-/// address. Its threads run until the test exits.
+/// Starts a mock agent that accepts clients with its token, and responds to each request as
+/// scripted. Returns its address. Its threads run until the test exits.
 pub(crate) fn agent(
     token: &'static str,
     reply: impl Fn(u64, &Request) -> Reply + Send + Clone + 'static,

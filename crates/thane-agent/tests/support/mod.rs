@@ -1,4 +1,5 @@
-//! Shared helpers for the CLI tests: loading recorded commands, running the binary, and comparing its output.
+//! Shared helpers for the CLI tests: loading recorded commands, running the binary, and comparing
+//! its output.
 
 #![allow(dead_code, reason = "each test binary uses a different part")]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
@@ -56,7 +57,8 @@ pub(crate) fn program() -> Command {
     command
 }
 
-/// Returns the commands in `cli_states.json` by name. They were recorded while the cluster was changing.
+/// Returns the commands in `cli_states.json` by name. They were recorded while the cluster was
+/// changing.
 pub(crate) fn state_goldens() -> BTreeMap<String, Golden> {
     let all = goldens(include_str!("../goldens/cli_states.json"));
     all.into_iter()
@@ -117,8 +119,9 @@ pub(crate) fn check_stream(what: &str, found: &str, recorded: &str) {
     }
 }
 
-/// Compares standard error with the recording. A failing command may add one line with a hint, and must do so unless it
-/// prints the help. A successful command may add a line only if it did less than requested.
+/// Compares standard error with the recording. A failing command may add one line with a hint, and
+/// must do so unless it prints the help. A successful command may add a line only if it did less
+/// than requested.
 pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
     let name = &golden.name;
     let recorded = golden.stderr.as_str();
@@ -138,11 +141,12 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
             "force_leave" | "force_leave_prune" | "force_leave_unknown"
                 if golden.argv.ends_with(&["nosuch".to_owned()]) =>
             {
-                "The agent has no member named \"nosuch\"; 'thane members' lists the names. If the agent knew that member before a \
-                 restart, it has stopped looking for it.\n"
+                "The agent has no member named \"nosuch\"; 'thane members' lists the names. If the \
+                 agent knew that member before a restart, it has stopped looking for it.\n"
             }
             "join_partial" => {
-                "Could not reach 1 of the 2 addresses. Run 'thane join' with each address separately to see why.\n"
+                "Could not reach 1 of the 2 addresses. Run 'thane join' with each address \
+                 separately to see why.\n"
             }
             // A warning about unused arguments, with a suggestion.
             _ if hint.starts_with("Not used: ") && hint.lines().count() == 1 => {
@@ -165,7 +169,8 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
     }
 }
 
-/// Returns `count` four-digit ports that are free for UDP and TCP, so that columns have the same width as in the recordings.
+/// Returns `count` four-digit ports that are free for UDP and TCP, so that columns have the same
+/// width as in the recordings.
 pub(crate) fn short_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| loopback::short_port()).collect()
 }
@@ -235,7 +240,8 @@ pub(crate) fn told(text: &str) -> Vec<String> {
     lines
 }
 
-/// Returns the stable part of `info`, which describes the agent itself. The rest is counters and machine details.
+/// Returns the stable part of `info`, which describes the agent itself. The rest is counters and
+/// machine details.
 pub(crate) fn stable_info(text: &str) -> Vec<String> {
     let is_volatile = |line: &str| {
         [
@@ -269,7 +275,8 @@ pub(crate) fn stable_info(text: &str) -> Vec<String> {
     text.lines().map(stable).collect()
 }
 
-/// Returns the status and body of a response, or `None` if the server does not respond. An empty host defaults to the address.
+/// Returns the status and body of a response, or `None` if the server does not respond. An empty
+/// host defaults to the address.
 pub(crate) fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream

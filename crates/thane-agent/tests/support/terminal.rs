@@ -46,7 +46,8 @@ impl OnTerminal {
             .stdout(Stdio::from(theirs.try_clone().unwrap()))
             .stderr(Stdio::from(theirs));
         let process = Reaped(command.spawn().unwrap());
-        // The terminal reaches end-of-file only once all handles are closed, and the command holds copies of them.
+        // The terminal reaches end-of-file only once all handles are closed, and the command holds
+        // copies of them.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let (send, chunks) = mpsc::channel();
         thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! The container of a backup: a gzip-compressed tar archive of `meta.json`, `state.bin` and `SHA256SUMS`.
+//! The container of a backup: a gzip-compressed tar archive of `meta.json`, `state.bin` and
+//! `SHA256SUMS`.
 //!
 //! `consul snapshot save` verifies this layout before it keeps a file, and rejects any other entry.
 
@@ -24,7 +25,8 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 type Chunks = Box<dyn Iterator<Item = Vec<u8>> + Send + Sync>;
 
-/// Produces an archive on demand, so that a slow client costs neither a thread nor a second copy of the data.
+/// Produces an archive on demand, so that a slow client costs neither a thread nor a second copy of
+/// the data.
 pub(super) struct Writer(GzEncoder<Tar>);
 
 struct Tar {

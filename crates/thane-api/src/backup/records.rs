@@ -1,7 +1,8 @@
-//! The contents of `state.bin`: a header, and then one record for each section, key, topic and message.
+//! The contents of `state.bin`: a header, and then one record for each section, key, topic and
+//! message.
 //!
-//! The framing matches Consul's snapshots, with a type byte before each msgpack value, because recent versions of
-//! `consul snapshot inspect` parse it.
+//! The framing matches Consul's snapshots, with a type byte before each msgpack value, because
+//! recent versions of `consul snapshot inspect` parse it.
 
 use std::io::{self, BufRead, Read as _};
 
@@ -208,7 +209,8 @@ impl Record {
     }
 }
 
-/// Returns the section or topic that a record belongs to. Fails if no earlier record has started it.
+/// Returns the section or topic that a record belongs to. Fails if no earlier record has started
+/// it.
 pub(super) fn started<T>(section: Option<T>) -> io::Result<T> {
     section.ok_or_else(|| io::Error::other("a record is outside its section"))
 }

@@ -54,7 +54,8 @@ impl Summary {
         })
     }
 
-    /// Returns the reason why this backup is evidently not a later state of the data in `earlier`, if there is one.
+    /// Returns the reason why this backup is evidently not a later state of the data in `earlier`,
+    /// if there is one.
     pub fn discontinuity(&self, earlier: &Self) -> Option<String> {
         if let (Some(cell), Some(other)) = (&self.manifest.cell, &earlier.manifest.cell)
             && cell != other
@@ -125,11 +126,11 @@ impl Summary {
             Record::StoreKey(key) => started(self.store.as_mut())?.add(&key.key, size(&key.value)),
             Record::Catalog => self.catalog = Some(Keys::default()),
             Record::CatalogEntry(key) => {
-                started(self.catalog.as_mut())?.add(&key.key, size(&key.value))
+                started(self.catalog.as_mut())?.add(&key.key, size(&key.value));
             }
             Record::Operator => self.operator = Some(Keys::default()),
             Record::Signed(record) => {
-                started(self.operator.as_mut())?.add("", record.as_bytes().len())
+                started(self.operator.as_mut())?.add("", record.as_bytes().len());
             }
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),

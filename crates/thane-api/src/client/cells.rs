@@ -38,7 +38,8 @@ impl Remote {
     }
 }
 
-/// Builds the error for a call to which the cell did not respond. Older agents send no header with the error's kind.
+/// Builds the error for a call to which the cell did not respond. Older agents send no header with
+/// the error's kind.
 fn failed_call(answer: &CellAnswer) -> Error {
     let mut decoder = ResponseDecoder::new();
     decoder.push(&answer.response);
@@ -60,8 +61,8 @@ impl Client {
         Self { cell, ..self }
     }
 
-    /// Executes a command in this client's cell, or in all cells if none is set. `take` receives each response as it
-    /// arrives.
+    /// Executes a command in this client's cell, or in all cells if none is set. `take` receives
+    /// each response as it arrives.
     pub fn ask_cells(
         &mut self,
         request: &Request,

@@ -1,4 +1,5 @@
-//! Opens connections to agents. Errors use the messages of Go's dialer, which people search for and scripts match.
+//! Opens connections to agents. Errors use the messages of Go's dialer, which people search for and
+//! scripts match.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -9,7 +10,8 @@ use socket2::Socket;
 use thane::keepalive;
 use thane_term::{hostport, unix_socket};
 
-/// Connects to `address`, which is `host:port` or `unix:///path`. If the host has several addresses, each is tried in turn.
+/// Connects to `address`, which is `host:port` or `unix:///path`. If the host has several
+/// addresses, each is tried in turn.
 ///
 /// # Errors
 ///
@@ -85,8 +87,8 @@ mod tests {
             ("127.0.0.1:x", "dial tcp: lookup tcp/x: unknown port"),
             (
                 "127.070.0.1:7373",
-                "dial tcp: lookup 127.070.0.1: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros: \
-                 did you mean 127.70.0.1?",
+                "dial tcp: lookup 127.070.0.1: no such host; an IPv4 address has four numbers from \
+                 0 to 255 without leading zeros: did you mean 127.70.0.1?",
             ),
             ("127.0.0.1:70000", "dial tcp: address 70000: invalid port"),
         ] {

@@ -1,4 +1,5 @@
-//! The host token, with which a user who can read an agent's data directory diagnoses and reloads that agent.
+//! The host token, with which a user who can read an agent's data directory diagnoses and reloads
+//! that agent.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,8 +18,8 @@ pub fn render(rpc_addr: &str, secret: &str) -> String {
     format!("{PREFIX}{secret} {rpc_addr}")
 }
 
-/// Returns the secret if the file belongs to the agent at this address. The path comes from an unauthenticated server, which
-/// must not obtain another agent's secret.
+/// Returns the secret if the file belongs to the agent at this address. The path comes from an
+/// unauthenticated server, which must not obtain another agent's secret.
 fn secret_for<'a>(text: &'a str, address: &str, peer: Option<SocketAddr>) -> Option<&'a str> {
     let (secret, rpc_addr) = text.strip_prefix(PREFIX)?.split_once(' ')?;
     let is_owner = match (rpc_addr.parse::<SocketAddr>(), peer) {
@@ -32,7 +33,8 @@ fn secret_for<'a>(text: &'a str, address: &str, peer: Option<SocketAddr>) -> Opt
 }
 
 impl Client {
-    /// Authenticates with the host token of the agent at `address`, if it has one that this user can read.
+    /// Authenticates with the host token of the agent at `address`, if it has one that this user
+    /// can read.
     pub fn log_in_as_host(&mut self, address: &str) {
         let path = Path::new(&self.login_offer.host_token_file);
         if !path.ends_with(FILE) || !path.is_file() {

@@ -5,7 +5,8 @@ use thane_wire::rpc::{RequestDecoder, error_text};
 
 use super::*;
 
-/// Starts a mock agent that accepts one connection, responds with `reply`, and hangs up when `reply` returns `None`.
+/// Starts a mock agent that accepts one connection, responds with `reply`, and hangs up when
+/// `reply` returns `None`.
 fn agent(
     mut reply: impl FnMut(u64, Request) -> Option<Vec<u8>> + Send + 'static,
 ) -> (SocketAddr, JoinHandle<()>) {

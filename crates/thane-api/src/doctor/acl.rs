@@ -3,13 +3,14 @@
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
-/// Reports an anonymous policy, settings that name a missing policy, and members that do not enforce ACLs.
+/// Reports an anonymous policy, settings that name a missing policy, and members that do not
+/// enforce ACLs.
 pub(super) fn checks(view: &View) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(policy) = &view.diagnosis.acl.acl_anonymous_policy {
         let what = format!("requests without a token get the policy '{policy}'");
-        let remedy = "Give every client a token. When the audit log shows no more anonymous requests, remove \
-            acl_anonymous_policy and reload the agent.";
+        let remedy = "Give every client a token. When the audit log shows no more anonymous \
+                      requests, remove acl_anonymous_policy and reload the agent.";
         let severity = Severity::Warning;
         findings.push(Finding::new(
             severity,
@@ -23,7 +24,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let what = format!(
             "{setting} names the policy '{policy}', which does not exist and grants nothing"
         );
-        let remedy = "Create the policy with 'thane acl policy set', or correct the setting and reload the agent.";
+        let remedy = "Create the policy with 'thane acl policy set', or correct the setting and \
+                      reload the agent.";
         findings.push(Finding::new(
             Severity::Error,
             "acl-policy-missing",
@@ -37,7 +39,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         .map(String::as_str)
         .partition(|name| *name == view.name());
     if !own.is_empty() {
-        let what = "this agent does not enforce ACLs, although other members do, so its clients can bypass the rules";
+        let what = "this agent does not enforce ACLs, although other members do, so its clients \
+                    can bypass the rules";
         let remedy = "Set acl = true, and restart the agent.";
         findings.push(Finding::new(
             Severity::Error,
@@ -52,8 +55,9 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             "these members do not enforce ACLs, so their clients can bypass the rules: {}",
             some_of(&others)
         );
-        let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they run an older release. \
-            If one is gone permanently, remove it with 'thane force-leave -prune'.";
+        let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they \
+                      run an older release. If one is gone permanently, remove it with 'thane \
+                      force-leave -prune'.";
         findings.push(Finding::new(
             Severity::Error,
             "acl-not-everywhere",

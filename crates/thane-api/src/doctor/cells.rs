@@ -1,4 +1,5 @@
-//! Checks for cells that are unreachable, silent or too large, and for members that are in the wrong cell or in none.
+//! Checks for cells that are unreachable, silent or too large, and for members that are in the
+//! wrong cell or in none.
 
 use std::time::Duration;
 
@@ -82,10 +83,12 @@ fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
 fn mixing(view: &View) -> Option<Finding> {
     let refused = view.recent.cell_merges_refused;
     (refused > 0).then(|| {
-        let what =
-            format!("members of other cells were rejected {refused} times in the last {}", span(view.window()));
-        let remedy = "The agent's log names them. Check for a wrong join address, or a member that changed cells \
-            without leaving first.";
+        let what = format!(
+            "members of other cells were rejected {refused} times in the last {}",
+            span(view.window())
+        );
+        let remedy = "The agent's log names them. Check for a wrong join address, or a member that \
+                      changed cells without leaving first.";
         Finding::new(Severity::Warning, "cells-mixing", view.name(), what, remedy)
     })
 }
@@ -93,8 +96,8 @@ fn mixing(view: &View) -> Option<Finding> {
 fn not_found(view: &View) -> Option<Finding> {
     (view.diagnosis.cell.has_fleet == Some(false)).then(|| {
         let remedy =
-            "See the agent's log for the reason. A seed must be reachable, use the same -fleet, and share a gossip \
-             key with this agent.";
+            "See the agent's log for the reason. A seed must be reachable, use the same -fleet, \
+             and share a gossip key with this agent.";
         Finding::new(
             Severity::Warning,
             "fleet-not-found",
@@ -123,7 +126,8 @@ fn without_cell(view: &View) -> Option<Finding> {
         String::new()
     };
     let remedy = format!(
-        "Any cell will admit these members. Start Thane agents with -cell, and give Serf agents the tag {CELL_TAG}={tag}."
+        "Any cell will admit these members. Start Thane agents with -cell, and give Serf agents \
+         the tag {CELL_TAG}={tag}."
     );
     Some(Finding::new(
         Severity::Note,

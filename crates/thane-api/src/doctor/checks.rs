@@ -11,12 +11,13 @@ use super::view::View;
 use super::{SilentPeer, exposure, identity, operator, own, places, replicas, sealed, services};
 use crate::documents::members::ip_of;
 
-/// Maximum duration of a leave. One normally takes a few seconds, so a member that is still leaving after this is
-/// stuck.
+/// Maximum duration of a leave. One normally takes a few seconds, so a member that is still leaving
+/// after this is stuck.
 const LEAVE_MAX: Duration = Duration::from_secs(60);
 
 /// Advice for when many members have failed.
-pub(super) const ONE_CAUSE: &str = "Simultaneous failures usually share a cause. Check the network, switches, power and recent deployments.";
+pub(super) const ONE_CAUSE: &str = "Simultaneous failures usually share a cause. Check the network, switches, power and recent \
+     deployments.";
 
 /// The number of characters of a key that are shown.
 pub const KEY_CHARS: usize = 4;
@@ -82,8 +83,8 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
     let size = own.diagnosis.settings.udp_buffer_size;
     if size > 0 && own.members.len() > 1 {
         unchecked.push(format!(
-            "the path MTU to other members: run 'ping -M do -s {size} ADDRESS' to test whether the largest \
-             gossip packets pass without fragmentation"
+            "the path MTU to other members: run 'ping -M do -s {size} ADDRESS' to test whether the \
+             largest gossip packets pass without fragmentation"
         ));
     }
     unchecked
@@ -91,8 +92,8 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
 
 /// Reports an agent given with `-peer-rpc` that could not be queried.
 pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> Finding {
-    let remedy = "This agent's view was not compared. Check that it is a Thane agent, that its RPC listens on this \
-        address, and that it uses the same token.";
+    let remedy = "This agent's view was not compared. Check that it is a Thane agent, that its RPC \
+                  listens on this address, and that it uses the same token.";
     Finding::new(
         Severity::Warning,
         "peer-unreachable",
@@ -137,8 +138,10 @@ fn unreachable_members(own: &View) -> Option<Finding> {
         .map(String::as_str)
         .collect();
     let first = *names.first()?;
-    let what = "marked as unreachable: the observers get no response over UDP or TCP, so discovery prefers other members";
-    let advice = "Check the power and the network. The mark ends when the member responds again or is declared failed.";
+    let what = "marked as unreachable: the observers get no response over UDP or TCP, so discovery \
+                prefers other members";
+    let advice = "Check the power and the network. The mark ends when the member responds again or \
+                  is declared failed.";
     let remedy = format!("{advice} Run 'thane explain {first}' for details.");
     let headline = match names.len() {
         1 => format!("{first} is unreachable"),
@@ -249,11 +252,12 @@ fn former_members(own: &View) -> Option<Finding> {
         return None;
     }
     let what = format!(
-        "has not reached most of its former members since it restarted, including {}; lookups of their services fail",
+        "has not reached most of its former members since it restarted, including {}; lookups of \
+         their services fail",
         names.join(", ")
     );
-    let remedy = "Check the network and firewall between this host and those members. If they are gone permanently, \
-        run 'thane force-leave NAME' on this agent for each of them.";
+    let remedy = "Check the network and firewall between this host and those members. If they are \
+                  gone permanently, run 'thane force-leave NAME' on this agent for each of them.";
     Some(Finding::new(
         Severity::Error,
         "alone",
@@ -289,13 +293,14 @@ fn alone(own: &View) -> Option<Finding> {
             "No action is needed if this was intended.",
         ));
     }
-    // Check outgoing streams too. Otherwise the cause could be other agents that try to join with the wrong key.
+    // Check outgoing streams too. Otherwise the cause could be other agents that try to join with
+    // the wrong key.
     if others.is_empty() && own.recent.streams_undecryptable > 0 && own.recent.streams_dialed > 0 {
         let what =
             "cannot join the cluster, because the members it contacts use a different gossip key";
-        let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it first in this agent's \
-            keyring file, or pass it with -encrypt, and restart the agent. If they do not use encryption, start the \
-            agent without a key.";
+        let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it \
+                      first in this agent's keyring file, or pass it with -encrypt, and restart \
+                      the agent. If they do not use encryption, start the agent without a key.";
         return Some(Finding::new(
             Severity::Error,
             "alone",
@@ -315,8 +320,9 @@ fn alone(own: &View) -> Option<Finding> {
             "no other member is alive: either they all failed together, or this host is cut off",
         ),
     };
-    let remedy = "Run 'thane join ADDRESS' to join a cluster, or set -retry-join to join at every start. If the agent \
-        should already have peers, check that their names resolve here, and check the network and firewall.";
+    let remedy = "Run 'thane join ADDRESS' to join a cluster, or set -retry-join to join at every \
+                  start. If the agent should already have peers, check that their names resolve \
+                  here, and check the network and firewall.";
     Some(Finding::new(severity, "alone", own.name(), what, remedy))
 }
 
@@ -329,8 +335,9 @@ fn tcp_only(own: &View) -> Vec<Finding> {
             format!("{name} ({addr})"),
             format!("responds to {} over TCP but not over UDP", own.name()),
             format!(
-                "Open UDP port {port} between the two hosts, in both directions. Until then, gossip uses TCP, which \
-                 costs more. Serf members and Thane 0.1.1 cannot do that, and learn of changes late."
+                "Open UDP port {port} between the two hosts, in both directions. Until then, \
+                 gossip uses TCP, which costs more. Serf members and Thane 0.1.1 cannot do that, \
+                 and learn of changes late."
             ),
         )
     };
@@ -347,14 +354,16 @@ fn relayed_only(own: &View) -> Vec<Finding> {
                 "responds to probes from {} only through other members, or too late",
                 own.name()
             ),
-            "Packets between these two hosts are lost in at least one direction. Check their firewalls and routes for \
-             the gossip port, over both UDP and TCP. If the hosts are far apart, use -profile=wan instead.",
+            "Packets between these two hosts are lost in at least one direction. Check their \
+             firewalls and routes for the gossip port, over both UDP and TCP. If the hosts are far \
+             apart, use -profile=wan instead.",
         )
     };
     own.diagnosis.relayed_only.iter().map(finding).collect()
 }
 
-/// Reports members with different versions. They are all compatible, or they would not be in the same cluster.
+/// Reports members with different versions. They are all compatible, or they would not be in the
+/// same cluster.
 fn versions(own: &View) -> Option<Finding> {
     let mut speakers: BTreeMap<(u8, u8), Vec<&str>> = BTreeMap::new();
     for member in own
@@ -382,8 +391,8 @@ fn versions(own: &View) -> Option<Finding> {
         "members use different protocol versions; {}",
         groups.collect::<Vec<_>>().join("; ")
     );
-    let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with the lower version, \
-        so that all members can use the newest features.";
+    let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with \
+                  the lower version, so that all members can use the newest features.";
     Some(Finding::new(
         Severity::Note,
         "versions-differ",
@@ -414,13 +423,14 @@ fn releases(own: &View, peers: &[View]) -> Option<Finding> {
         .map(|(version, names)| format!("{version} on {}", some_of(names)))
         .collect();
     let what = format!("agents run different Thane versions: {}", groups.join("; "));
-    let remedy = "This is normal during an upgrade. Upgrade the remaining agents before you enable new features.";
+    let remedy = "This is normal during an upgrade. Upgrade the remaining agents before you enable \
+                  new features.";
     (groups.len() > 1)
         .then(|| Finding::new(Severity::Note, "releases-differ", "cluster", what, remedy))
 }
 
-/// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must not contain whole
-/// keys.
+/// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must
+/// not contain whole keys.
 fn abbreviated(key: &str) -> String {
     format!("{}...", key.chars().take(KEY_CHARS).collect::<String>())
 }
@@ -432,7 +442,8 @@ fn keys(own: &View) -> Vec<Finding> {
     }
     let health = &own.diagnosis.health;
     if let Some(failure) = &health.keys_failure {
-        let remedy = "Run 'thane keys -list' to retry, and 'thane reachability' to find members that do not respond.";
+        let remedy = "Run 'thane keys -list' to retry, and 'thane reachability' to find members \
+                      that do not respond.";
         findings.push(Finding::new(
             Severity::Warning,
             "keys-unknown",
@@ -449,8 +460,8 @@ fn keys(own: &View) -> Vec<Finding> {
             "{} of {asked} members did not report their keys",
             asked - answered
         );
-        let remedy = "Do not change keys until all members respond, or some may miss the new key. Run 'thane \
-            reachability' to find the members that do not respond.";
+        let remedy = "Do not change keys until all members respond, or some may miss the new key. \
+                      Run 'thane reachability' to find the members that do not respond.";
         findings.push(Finding::new(
             Severity::Warning,
             "keys-silent",
@@ -472,9 +483,10 @@ fn keys(own: &View) -> Vec<Finding> {
     for (key, &count) in &own.diagnosis.keys {
         if count < answered {
             let what = format!("only {count} of {answered} members have this key");
-            let remedy = "Finish the key rotation: run 'thane keys -list' to see the full key, then either 'thane \
-                keys -install KEY' to add it everywhere or 'thane keys -remove KEY' to remove it. Members without a \
-                common key cannot communicate.";
+            let remedy = "Finish the key rotation: run 'thane keys -list' to see the full key, \
+                          then either 'thane keys -install KEY' to add it everywhere or 'thane \
+                          keys -remove KEY' to remove it. Members without a common key cannot \
+                          communicate.";
             let subject = format!("key {}", abbreviated(key));
             findings.push(Finding::new(
                 Severity::Error,
@@ -524,8 +536,8 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
     if !ours.contains_key(b) && !theirs.contains_key(a) {
         let what = format!("{a} and {b} do not know each other: they are in different clusters");
         let remedy = format!(
-            "If they belong in one cluster, connect them with 'thane join'. Otherwise, check whether {} or {} is the \
-             wrong address.",
+            "If they belong in one cluster, connect them with 'thane join'. Otherwise, check \
+             whether {} or {} is the wrong address.",
             own.rpc_addr, peer.rpc_addr
         );
         findings.push(Finding::new(
@@ -565,8 +577,9 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
             _ => continue,
         };
         let remedy = format!(
-            "Updates take a few seconds to spread, so check again. If the difference persists, run 'thane explain \
-             {name}' against both agents with -rpc-addr. The likely cause is a partition or a one-way firewall rule."
+            "Updates take a few seconds to spread, so check again. If the difference persists, run \
+             'thane explain {name}' against both agents with -rpc-addr. The likely cause is a \
+             partition or a one-way firewall rule."
         );
         findings.push(Finding::new(
             Severity::Warning,
@@ -587,8 +600,8 @@ fn clocks(own: &View, peer: &View) -> Option<Finding> {
     let way = if apart > 0 { "ahead of" } else { "behind" };
     let by = span(Duration::from_millis(apart.unsigned_abs()));
     let what = format!("its wall clock is {by} {way} the clock on {}", own.name());
-    let remedy = "Clock skew does not affect the protocol, but timestamps in the two agents' logs and 'explain' \
-        output will not line up. Check NTP on both hosts.";
+    let remedy = "Clock skew does not affect the protocol, but timestamps in the two agents' logs \
+                  and 'explain' output will not line up. Check NTP on both hosts.";
     Some(Finding::new(
         Severity::Note,
         "clocks-differ",

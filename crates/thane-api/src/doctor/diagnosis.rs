@@ -1,5 +1,5 @@
-//! The response to `diagnose`. Like `stats`, it travels as sections of strings, so that later releases can extend it.
-//! The names of the fields are the keys on the wire, and must not change.
+//! The response to `diagnose`. Like `stats`, it travels as sections of strings, so that later
+//! releases can extend it. The names of the fields are the keys on the wire, and must not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ wire_form! {
         suspect: Texts,
         /// The members that are marked as unreachable.
         unreachable: Names,
-        /// Some of the members of the previous run, if this agent has restarted while cut off from most of them.
+        /// Some of the members of the previous run, if this agent has restarted while cut off from
+        /// most of them.
         former_members: Names,
         /// By address: why a seed counts as part of another cluster.
         foreign_seeds: Texts,
@@ -34,7 +35,8 @@ wire_form! {
         observers: Names,
         /// The addresses of the members that responded to our last probe only over TCP.
         tcp_only: Texts,
-        /// The addresses of the members that keep responding to our probes only through other members.
+        /// The addresses of the members that keep responding to our probes only through other
+        /// members.
         relayed_only: Texts,
         dropped: Option<DroppedPacket>,
         sealed: Option<KeyUse>,
@@ -60,8 +62,8 @@ wire_form! {
         replica_shadowed_queries: Texts,
         /// Operator records whose key is no longer trusted.
         records_untrusted: Names,
-        /// The operator keys that this agent and each surveyed member trust, separated by spaces. Earlier releases
-        /// report none.
+        /// The operator keys that this agent and each surveyed member trust, separated by spaces.
+        /// Earlier releases report none.
         operator_keys: Texts,
         /// Missing policies that valid tokens name.
         policies_missing: Names,
@@ -69,10 +71,12 @@ wire_form! {
         tokens_expiring: Texts,
         /// The members whose wall clock is far from the others', and by how much.
         clocks_off: Texts,
-        /// By join token: the number of its members that are gone, if that suggests an autoscaling group.
+        /// By join token: the number of its members that are gone, if that suggests an autoscaling
+        /// group.
         identity_departed: Numbers,
         exposure: Vec<Exposed>,
-        /// The key space of this agent and of the members that were surveyed, as `-http-kv` spells it.
+        /// The key space of this agent and of the members that were surveyed, as `-http-kv` spells
+        /// it.
         http_kv: Texts,
         hidden_keys: Option<HiddenKeys>,
         survey: SurveyGaps,
@@ -81,10 +85,12 @@ wire_form! {
         acl: AclPolicies,
         /// By setting: the policy in `acl` that does not exist.
         acl_missing_policies: Texts,
-        /// The members that do not enforce ACLs, if any member does. Includes members that are down but may return.
+        /// The members that do not enforce ACLs, if any member does. Includes members that are down
+        /// but may return.
         members_without_acl: Option<Names>,
         identity: Identity,
-        /// This and the following sections list what `required` refuses or restricts; see `identity.rs`.
+        /// This and the following sections list what `required` refuses or restricts; see
+        /// `identity.rs`.
         identity_refused: Texts,
         identity_missing: Names,
         identity_unsigned: Names,
@@ -170,7 +176,8 @@ wire_form! {
         error: String,
     }
 
-    /// How much the current gossip key has encrypted, over how many seconds, and the key's minimum age.
+    /// How much the current gossip key has encrypted, over how many seconds, and the key's minimum
+    /// age.
     struct KeyUse as Section {
         packets: u64,
         streams: u64,
@@ -202,7 +209,8 @@ wire_form! {
         kept: u64,
     }
 
-    /// A replica's freshness and usage. It includes the limits, because the agent may run a different release.
+    /// A replica's freshness and usage. It includes the limits, because the agent may run a
+    /// different release.
     struct Replica as Section {
         freshness: Option<String>,
         age_ms: Option<u64>,
@@ -241,7 +249,8 @@ wire_form! {
     struct SurveyGaps as Section {
         /// The number of live members whose settings are unknown.
         skipped: u64,
-        /// The number of surveyed members that select no key space. Their commands, templates and handlers use the store.
+        /// The number of surveyed members that select no key space. Their commands, templates and
+        /// handlers use the store.
         unset: u64,
     }
 

@@ -1,4 +1,5 @@
-//! Checks of member identities: why this agent is refused, and what `identity = "required"` refuses or would refuse.
+//! Checks of member identities: why this agent is refused, and what `identity = "required"` refuses
+//! or would refuse.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,10 @@ use super::diagnosis::{Diagnosis, Identity};
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
-const NEW_TOKEN: &str = "If it was revoked or its token was closed, create a token with 'thane identity token', and restart the agent \
-    with it in join_token_file. If the machine was compromised, delete its data directory first. \
-    If an operator key is not trusted, give all agents the same operator_public_keys.";
+const NEW_TOKEN: &str = "If it was revoked or its token was closed, create a token with 'thane identity token', and \
+     restart the agent with it in join_token_file. If the machine was compromised, delete its data \
+     directory first. If an operator key is not trusted, give all agents the same \
+     operator_public_keys.";
 
 /// A section that lists members, and the finding for it.
 struct Listing {
@@ -41,8 +43,9 @@ const LISTINGS: [Listing; 9] = [
         kind: "identity-missing",
         severity: [Severity::Warning, Severity::Error],
         what: "these members have no identity, so identity = \"required\" shuts them out",
-        remedy: "Give each a join token, and restart it with identity = \"optional\". Upgrade it first if it runs Serf or an older release. \
-            If it is permanently gone, run 'thane force-leave -prune'.",
+        remedy: "Give each a join token, and restart it with identity = \"optional\". Upgrade it \
+                 first if it runs Serf or an older release. If it is permanently gone, run 'thane \
+                 force-leave -prune'.",
     },
     Listing {
         names: |it| it.identity_refused.keys().map(String::as_str).collect(),
@@ -62,8 +65,10 @@ const LISTINGS: [Listing; 9] = [
         names: |it| it.identity_needs_voter.iter().map(String::as_str).collect(),
         kind: "identity-role-voter",
         severity: [Severity::Warning, Severity::Error],
-        what: "these voters do not have the role voter, so they cannot vote with identity = \"required\"",
-        remedy: "Restart each with a join token that has -role=voter, or remove it with 'thane voters remove'.",
+        what: "these voters do not have the role voter, so they cannot vote with identity = \
+               \"required\"",
+        remedy: "Restart each with a join token that has -role=voter, or remove it with 'thane \
+                 voters remove'.",
     },
     Listing {
         names: |it| {
@@ -75,28 +80,32 @@ const LISTINGS: [Listing; 9] = [
         kind: "identity-voter-revoked",
         severity: [Severity::Warning, Severity::Warning],
         what: "these members are revoked, but still count toward the quorum of the voters",
-        remedy: "Run 'thane voters remove' for each of them on another voter. That needs a quorum; without one, see 'thane \
-            voters recover'.",
+        remedy: "Run 'thane voters remove' for each of them on another voter. That needs a quorum; \
+                 without one, see 'thane voters recover'.",
     },
     Listing {
         names: |it| it.identity_needs_locks.iter().map(String::as_str).collect(),
         kind: "identity-role-locks",
         severity: [Severity::Warning, Severity::Error],
-        what: "these members use consistent keys or locks, which their role does not allow with identity = \"required\"",
-        remedy: "Restart each with a join token that has -role=locks, or stop using -http-kv=order and locks there.",
+        what: "these members use consistent keys or locks, which their role does not allow with \
+               identity = \"required\"",
+        remedy: "Restart each with a join token that has -role=locks, or stop using -http-kv=order \
+                 and locks there.",
     },
     Listing {
         names: |it| it.identity_store_only.iter().map(String::as_str).collect(),
         kind: "identity-role-store",
         severity: [Severity::Note, Severity::Note],
-        what: "these agents have the role member, so their /v1/kv serves the store instead of the consistent keys",
+        what: "these agents have the role member, so their /v1/kv serves the store instead of the \
+               consistent keys",
         remedy: "Point the clients that need consistent keys at agents with the role locks.",
     },
     Listing {
         names: |it| it.identity_gateways.iter().map(String::as_str).collect(),
         kind: "identity-role-gateway",
         severity: [Severity::Note, Severity::Note],
-        what: "these gateways have the role member, so they cannot relay requests for consistent keys with identity = \"required\"",
+        what: "these gateways have the role member, so they cannot relay requests for consistent \
+               keys with identity = \"required\"",
         remedy: "If locks are used across cells, restart each with a join token that has -role=locks.",
     },
 ];
@@ -125,7 +134,8 @@ pub(super) fn is_refused(view: &View) -> bool {
     view.diagnosis.identity.invalid.is_some() || view.diagnosis.identity.refused_by.is_some()
 }
 
-/// A revoked voter has its own finding. The usual remedy for an unreachable voter, a restart, cannot help it.
+/// A revoked voter has its own finding. The usual remedy for an unreachable voter, a restart,
+/// cannot help it.
 pub(super) fn omit_revoked_voters(view: &View, about_voters: &mut Vec<Finding>) {
     let revoked = &view.diagnosis.identity_revoked_voters;
     about_voters
@@ -137,8 +147,8 @@ pub(super) fn omit_revoked_voters(view: &View, about_voters: &mut Vec<Finding>) 
 pub(super) fn withhold_remedies_if_refused(view: &View, about_voters: &mut [Finding]) {
     if is_refused(view) {
         for finding in about_voters {
-            "This agent's identity is refused, which may be the only cause. Before you change any voter, run 'thane doctor' on \
-             another member."
+            "This agent's identity is refused, which may be the only cause. Before you change any \
+             voter, run 'thane doctor' on another member."
                 .clone_into(&mut finding.remedy);
         }
     }
@@ -176,10 +186,12 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
     }
     if !optional.is_empty() {
         let what = format!(
-            "these members still accept members without an identity, so identities protect nothing yet: {}",
+            "these members still accept members without an identity, so identities protect nothing \
+             yet: {}",
             some_of(&optional)
         );
-        let remedy = "When no other finding about identities remains, set identity = \"required\" on each agent, and reload it.";
+        let remedy = "When no other finding about identities remains, set identity = \"required\" \
+                      on each agent, and reload it.";
         findings.push(Finding::new(
             Severity::Warning,
             "identity-optional",
@@ -198,10 +210,20 @@ fn of_refused_hosts(view: &View) -> impl Iterator<Item = Finding> {
         by_reason.entry(reason).or_default().push(host.as_str());
     }
     by_reason.into_iter().map(|(reason, hosts)| {
-        let what = format!("these hosts are being refused: {}; {reason}", some_of(&hosts));
-        let remedy = "If they should be members, correct their settings or give them a token from 'thane identity token', \
-                      and restart them. For an autoscaling group, also update its template.";
-        Finding::new(Severity::Warning, "identity-hosts-refused", "cluster", what, remedy)
+        let what = format!(
+            "these hosts are being refused: {}; {reason}",
+            some_of(&hosts)
+        );
+        let remedy = "If they should be members, correct their settings or give them a token from \
+                      'thane identity token', and restart them. For an autoscaling group, also \
+                      update its template.";
+        Finding::new(
+            Severity::Warning,
+            "identity-hosts-refused",
+            "cluster",
+            what,
+            remedy,
+        )
     })
 }
 

@@ -1,4 +1,5 @@
-//! Checks of the operator records, and of the clocks by which they expire. `replicas` checks their freshness and capacity.
+//! Checks of the operator records, and of the clocks by which they expire. `replicas` checks their
+//! freshness and capacity.
 
 use thane_term::format::span;
 
@@ -11,28 +12,32 @@ const SUBJECT: &str = "operator records";
 /// The number of revoked members and closed tokens at which they noticeably slow down joins.
 const BANS_MANY: u64 = 4096;
 
-/// The counters of rejected records: the counter, the kind and severity of its finding, the reason, and the remedy.
+/// The counters of rejected records: the counter, the kind and severity of its finding, the reason,
+/// and the remedy.
 const REJECTIONS: [(Counter, &str, Severity, &str, &str); 3] = [
     (
         |count| count.operator_rejected_untrusted,
         "operator-keys-differ",
         Severity::Warning,
         "their key is not in its operator_public_keys",
-        "Give all agents the same operator_public_keys, and reload them. Until then, they disagree about policies and tokens.",
+        "Give all agents the same operator_public_keys, and reload them. Until then, they disagree \
+         about policies and tokens.",
     ),
     (
         |count| count.operator_rejected_forged,
         "operator-record-forged",
         Severity::Error,
         "their signature is invalid",
-        "A member or a client is sending damaged or forged records. They have no effect, but check who has the gossip key.",
+        "A member or a client is sending damaged or forged records. They have no effect, but check \
+         who has the gossip key.",
     ),
     (
         |count| count.operator_rejected_full,
         "operator-records-full",
         Severity::Error,
         "the limit on records has been reached",
-        "No token or policy can be created. Revoke unused tokens, and forget expired ones with 'thane operator checkpoint'.",
+        "No token or policy can be created. Revoke unused tokens, and forget expired ones with \
+         'thane operator checkpoint'.",
     ),
 ];
 
@@ -68,10 +73,12 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     let bans = replica.bans.unwrap_or(0);
     if bans >= BANS_MANY {
         let what = format!(
-            "{name} keeps {bans} revoked members and closed tokens, which every new member must copy"
+            "{name} keeps {bans} revoked members and closed tokens, which every new member must \
+             copy"
         );
-        let remedy = "Replace and close the join tokens of the revoked members. Then review 'thane operator checkpoint \
-                      -retire-join-tokens -dry-run', and run it without -dry-run.";
+        let remedy = "Replace and close the join tokens of the revoked members. Then review 'thane \
+                      operator checkpoint -retire-join-tokens -dry-run', and run it without \
+                      -dry-run.";
         add(Severity::Warning, "operator-many-revocations", what, remedy);
     }
     let untrusted = replica.untrusted.unwrap_or(0);
@@ -83,12 +90,14 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             .map(String::as_str)
             .collect();
         let what = format!(
-            "{untrusted} on {name} are signed by a key that is no longer trusted: {}. Such policies and tokens grant nothing, \
-             and agents that missed these changes or revocations will not receive them",
+            "{untrusted} on {name} are signed by a key that is no longer trusted: {}. Such \
+             policies and tokens grant nothing, and agents that missed these changes or \
+             revocations will not receive them",
             some_of(&records)
         );
-        let remedy = "Add that key to operator_public_keys again, run 'thane operator resign' with the new key, and remove the old \
-                      one. If it was stolen and no identity depends on it, leave it out, and create the policies and tokens again.";
+        let remedy = "Add that key to operator_public_keys again, run 'thane operator resign' with \
+                      the new key, and remove the old one. If it was stolen and no identity \
+                      depends on it, leave it out, and create the policies and tokens again.";
         add(
             Severity::Warning,
             "operator-records-untrusted",
@@ -122,7 +131,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     }
     for (token, count) in &view.diagnosis.identity_departed {
         let what = format!("{name} remembers {count} absent members of the join token {token}");
-        let remedy = "If such machines never return, as in an autoscaling group, run 'thane identity short-lived' for the token.";
+        let remedy = "If such machines never return, as in an autoscaling group, run 'thane \
+                      identity short-lived' for the token.";
         add(Severity::Note, "identity-group-grows", what, remedy);
     }
     if !view.diagnosis.clocks_off.is_empty() {
@@ -130,7 +140,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
             "these members' clocks are far off: {}",
             described(&view.diagnosis.clocks_off)
         );
-        let remedy = "Check NTP on these hosts. A wrong clock affects when tokens, certificates and keys with a TTL expire.";
+        let remedy = "Check NTP on these hosts. A wrong clock affects when tokens, certificates \
+                      and keys with a TTL expire.";
         findings.push(Finding::new(
             Severity::Warning,
             "clock-wrong",

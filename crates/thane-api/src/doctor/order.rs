@@ -39,22 +39,24 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             Severity::Error,
             "order-stopped",
             "order",
-            "there is no leader, so locks, consistent keys and topics with order=total are unavailable",
-            "A quorum of voters is available and should elect a leader within seconds, so check again. If this \
-             agent cannot reach a voter, that voter may be the leader: run 'thane doctor' on another agent. Otherwise, \
-             check the voters' logs.",
+            "there is no leader, so locks, consistent keys and topics with order=total are \
+             unavailable",
+            "A quorum of voters is available and should elect a leader within seconds, so check \
+             again. If this agent cannot reach a voter, that voter may be the leader: run 'thane \
+             doctor' on another agent. Otherwise, check the voters' logs.",
         )),
         Outlook { there, needed, .. } => findings.push(Finding::new(
             Severity::Error,
             "order-stopped",
             "order",
             format!(
-                "no quorum ({there} of the {needed} required voters available), so locks, consistent keys and topics \
-                 with order=total are unavailable"
+                "no quorum ({there} of the {needed} required voters available), so locks, \
+                 consistent keys and topics with order=total are unavailable"
             ),
-            "If the other voters are running, check the firewalls between this host and theirs, and run 'thane doctor' on \
-             one of them. Otherwise, restart them with their -data-dir. Voters cannot be added or removed without a quorum. If \
-             the others are permanently lost, recover from one remaining voter: see 'thane voters recover -h'.",
+            "If the other voters are running, check the firewalls between this host and theirs, \
+             and run 'thane doctor' on one of them. Otherwise, restart them with their -data-dir. \
+             Voters cannot be added or removed without a quorum. If the others are permanently \
+             lost, recover from one remaining voter: see 'thane voters recover -h'.",
         )),
     }
     let votes: usize = by_name
@@ -66,8 +68,12 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
             Severity::Warning,
             "order-even",
             "order",
-            format!("{votes} voters tolerate no more failures than {} would", votes - 1),
-            "Use an odd number of voters: add one with 'thane voters add', or remove one with 'thane voters remove'.",
+            format!(
+                "{votes} voters tolerate no more failures than {} would",
+                votes - 1
+            ),
+            "Use an odd number of voters: add one with 'thane voters add', or remove one with \
+             'thane voters remove'.",
         ));
     }
     for (name, voter) in &by_name {
@@ -80,8 +86,8 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     findings
 }
 
-/// Reports the problems that the agent itself has noticed with the voters' startup, and with members that publish
-/// through the voters.
+/// Reports the problems that the agent itself has noticed with the voters' startup, and with
+/// members that publish through the voters.
 pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(missing) = &own.diagnosis.order.missing {
@@ -89,13 +95,17 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             Severity::Error,
             "order-not-begun",
             "order",
-            format!("locks, consistent keys and topics with order=total are unavailable: {missing}"),
+            format!(
+                "locks, consistent keys and topics with order=total are unavailable: {missing}"
+            ),
             if super::identity::is_required(own) {
-                "Start each voter with its file from 'thane init', or with a join token that has -role=voter. If all are \
-                 running, see the agent's log for why it cannot join them: their names may not resolve. If a name is \
-                 wrong, set the same -voters on all agents and restart them."
+                "Start each voter with its file from 'thane init', or with a join token that has \
+                 -role=voter. If all are running, see the agent's log for why it cannot join them: \
+                 their names may not resolve. If a name is wrong, set the same -voters on all \
+                 agents and restart them."
             } else {
-                "Start the missing voters. If a name is wrong, set the same -voters on all agents and restart them."
+                "Start the missing voters. If a name is wrong, set the same -voters on all agents \
+                 and restart them."
             },
         ));
     }
@@ -105,8 +115,8 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             Severity::Note,
             "caller-unproven",
             unproven.join(", "),
-            "cannot authenticate its requests to the voters, which accept them anyway, so other members could publish \
-             under its name",
+            "cannot authenticate its requests to the voters, which accept them anyway, so other \
+             members could publish under its name",
             "It runs an older release. Upgrade it.",
         ));
     }
@@ -130,26 +140,28 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
     match VoterState::from_name(state) {
         _ if is_unreached_leader(voter) => findings.push(warning(
             "order-link",
-            "is the leader, but this agent cannot reach it, so another voter relays this agent's writes".to_owned(),
-            "Every member must be able to open TCP connections to the gossip port of every voter. Check the firewalls \
-             and routes from this host to the leader. A voter does not report itself as ready until this is fixed.",
+            "is the leader, but this agent cannot reach it, so another voter relays this agent's \
+             writes".to_owned(),
+            "Every member must be able to open TCP connections to the gossip port of every voter. \
+             Check the firewalls and routes from this host to the leader. A voter does not report \
+             itself as ready until this is fixed.",
         )),
         Some(VoterState::Follows | VoterState::Unreachable) if !problem.is_empty() => findings.push(warning(
             "order-link",
             format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
-            "Every voter must be able to open TCP connections to the gossip port of every other voter. Check the \
-             firewalls and routes between these hosts, in both directions.",
+            "Every voter must be able to open TCP connections to the gossip port of every other \
+             voter. Check the firewalls and routes between these hosts, in both directions.",
         )),
         Some(VoterState::Unreachable) => findings.push(warning(
             "order-voter",
             "is a voter, but cannot be reached".to_owned(),
             if is_alive {
-                "It is still listed as alive. Unless its agent has just stopped, check the firewalls and routes between \
-                 this host and the voter, in both directions."
+                "It is still listed as alive. Unless its agent has just stopped, check the \
+                 firewalls and routes between this host and the voter, in both directions."
             } else if outlook.works {
                 // Only a majority can change the voters.
-                "Restart its agent. If the host is permanently gone, remove the voter with 'thane voters remove' and \
-                 add another with 'thane voters add'."
+                "Restart its agent. If the host is permanently gone, remove the voter with 'thane \
+                 voters remove' and add another with 'thane voters add'."
             } else {
                 "Restart its agent."
             },
@@ -158,10 +170,11 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             "order-voter",
             format!("is a voter, but is not participating: {problem}"),
             if problem == NEW_DISK {
-                "While the other voters have a quorum, it copies the log and regains its vote automatically. Do not stop \
-                 another voter until then."
+                "While the other voters have a quorum, it copies the log and regains its vote \
+                 automatically. Do not stop another voter until then."
             } else {
-                "Free space on its disk, or fix the reported error. The voter retries every ten seconds."
+                "Free space on its disk, or fix the reported error. The voter retries every ten \
+                 seconds."
             },
         )),
         _ => {}
@@ -169,16 +182,21 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
     if *sync > SLOW || *slowest > STALLED {
         findings.push(warning(
             "order-disk-slow",
-            format!("disk writes take {} ms, and up to {} ms at worst", sync / 1000, slowest / 1000),
-            "Every write waits for the disks of a quorum. Give the voters fast disks, and keep other write-heavy \
-             workloads off them.",
+            format!(
+                "disk writes take {} ms, and up to {} ms at worst",
+                sync / 1000,
+                slowest / 1000
+            ),
+            "Every write waits for the disks of a quorum. Give the voters fast disks, and keep \
+             other write-heavy workloads off them.",
         ));
     }
     if *behind > BEHIND {
         findings.push(warning(
             "order-behind",
             format!("is {behind} entries behind the other voters"),
-            "It will catch up automatically, unless its disk or network is too slow for the write rate.",
+            "It will catch up automatically, unless its disk or network is too slow for the write \
+             rate.",
         ));
     }
     if (1..FREE_MIN).contains(free) {
@@ -214,8 +232,8 @@ fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<
         "order-one-machine",
         names.join(", "),
         "are voters on the same host, so they would fail together",
-        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane voters add' and 'thane voters \
-         remove'.",
+        "Run voters on separate hosts, ideally in separate racks. Move them with 'thane voters \
+         add' and 'thane voters remove'.",
     ))
 }
 

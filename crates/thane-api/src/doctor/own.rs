@@ -13,18 +13,19 @@ use super::finding::{Finding, Severity};
 use super::services;
 use super::view::View;
 
-/// The queue depth at which we warn, the same as Serf's agent. (Serf: `config.go`, `QueueDepthWarning`.)
+/// The queue depth at which we warn, the same as Serf's agent. (Serf: `config.go`,
+/// `QueueDepthWarning`.)
 const QUEUE_MAX: u64 = 128;
 
 /// The packet size that crosses almost every network without fragmentation.
 const PACKET_BYTES: u64 = 1400;
 
-/// Minimum number of failed streams that suggests a blocked port. Occasional failures have many causes, such as a
-/// restart or a port scan.
+/// Minimum number of failed streams that suggests a blocked port. Occasional failures have many
+/// causes, such as a restart or a port scan.
 const STREAMS_FAILED_MIN: u64 = 3;
 
-/// How long topics or the store may differ between members. Members compare them every second until they match, so a
-/// difference that lasts this long will not resolve itself.
+/// How long topics or the store may differ between members. Members compare them every second until
+/// they match, so a difference that lasts this long will not resolve itself.
 const DIFFERS: Duration = Duration::from_secs(60);
 
 /// A counter that should not increase.
@@ -43,95 +44,102 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "audit-lines-dropped",
         what: "lines are missing from the audit log",
-        remedy: "Check that the disk of audit_log has free space and keeps up. The agent's log has the error of a \
-            failed write.",
+        remedy: "Check that the disk of audit_log has free space and keeps up. The agent's log has \
+                 the error of a failed write.",
     },
     Watched {
         counter: |count| count.packets_undecryptable,
         severity: Severity::Error,
         kind: "undecryptable",
         what: "packets were unencrypted or could not be decrypted with this agent's keys",
-        remedy: "The sender uses a different gossip key, or none. Compare 'thane keys -list' with the sender's \
-            keyring file. If it was down during a key rotation, add the new key to that file.",
+        remedy: "The sender uses a different gossip key, or none. Compare 'thane keys -list' with \
+                 the sender's keyring file. If it was down during a key rotation, add the new key \
+                 to that file.",
     },
     Watched {
         counter: |count| count.streams_undecryptable,
         severity: Severity::Error,
         kind: "undecryptable",
         what: "connections with members failed because there was no common key",
-        remedy: "On the agent that cannot join, put the cluster's primary key first in the keyring file and restart. \
-            That agent was probably down during a key rotation. A few failures are expected right after this agent \
-            has turned its identity off.",
+        remedy: "On the agent that cannot join, put the cluster's primary key first in the keyring \
+                 file and restart. That agent was probably down during a key rotation. A few \
+                 failures are expected right after this agent has turned its identity off.",
     },
     Watched {
         counter: |count| count.packets_mislabeled,
         severity: Severity::Warning,
         kind: "wrong-label",
         what: "packets had a missing or different cluster label",
-        remedy: "Either the sender belongs to another cluster, or one side has the wrong label. Remove this agent's \
-            address from the sender's join list, or give both the same label.",
+        remedy: "Either the sender belongs to another cluster, or one side has the wrong label. \
+                 Remove this agent's address from the sender's join list, or give both the same \
+                 label.",
     },
     Watched {
         counter: |count| count.reconnects_refused,
         severity: Severity::Warning,
         kind: "other-cluster",
-        what: "reconnections were abandoned, because another cluster now has the address of a former member or a seed",
-        remedy: "The clusters have stayed separate, and the agent's log has the address. Give each cluster its own gossip \
-            key or -label. If they should be one cluster, run 'thane join' with that address.",
+        what: "reconnections were abandoned, because another cluster now has the address of a \
+               former member or a seed",
+        remedy: "The clusters have stayed separate, and the agent's log has the address. Give each \
+                 cluster its own gossip key or -label. If they should be one cluster, run 'thane \
+                 join' with that address.",
     },
     Watched {
         counter: Counters::packets_unreadable,
         severity: Severity::Warning,
         kind: "unreadable",
         what: "packets could not be decoded",
-        remedy: "Either something other than an agent is sending to the gossip port, or the sender uses encryption \
-            and this agent has no key.",
+        remedy: "Either something other than an agent is sending to the gossip port, or the sender \
+                 uses encryption and this agent has no key.",
     },
     Watched {
         counter: |count| count.streams_http,
         severity: Severity::Warning,
         kind: "http-on-gossip-port",
         what: "HTTP requests were sent to the gossip port",
-        remedy: "A scraper or a health check has the wrong port. Point it at -http-addr or -metrics-addr.",
+        remedy: "A scraper or a health check has the wrong port. Point it at -http-addr or \
+                 -metrics-addr.",
     },
     Watched {
         counter: |count| count.name_conflicts,
         severity: Severity::Error,
         kind: "name-conflict",
         what: "announcements claimed a name already in use at another address",
-        remedy: "Two agents have the same name; the agent's log shows both addresses. Give one of them a different \
-            -node name. If a member has only moved to a new address, the conflict resolves itself.",
+        remedy: "Two agents have the same name; the agent's log shows both addresses. Give one of \
+                 them a different -node name. If a member has only moved to a new address, the \
+                 conflict resolves itself.",
     },
     Watched {
         counter: |count| count.pauses,
         severity: Severity::Warning,
         kind: "paused",
         what: "times this agent stalled for longer than its probe interval",
-        remedy: "The process was stopped, swapped out or starved of CPU, or its virtual machine was paused. Other \
-            members suspect it during a stall. Give it more CPU and memory.",
+        remedy: "The process was stopped, swapped out or starved of CPU, or its virtual machine \
+                 was paused. Other members suspect it during a stall. Give it more CPU and memory.",
     },
     Watched {
         counter: |count| count.refutations,
         severity: Severity::Warning,
         kind: "accused",
         what: "times this agent had to refute an accusation",
-        remedy: "Its probe responses are late or lost. Check this host's load and network. Run 'thane explain' with \
-            this agent's name to see which members accused it.",
+        remedy: "Its probe responses are late or lost. Check this host's load and network. Run \
+                 'thane explain' with this agent's name to see which members accused it.",
     },
     Watched {
         counter: |count| count.lamport_jumps_refused,
         severity: Severity::Warning,
         kind: "clock-jump",
         what: "messages were rejected because their Lamport time was implausibly far ahead",
-        remedy: "A member is sending corrupt or forged Lamport times. The agent's log names the sender.",
+        remedy: "A member is sending corrupt or forged Lamport times. The agent's log names the \
+                 sender.",
     },
     Watched {
         counter: |count| count.member_flaps,
         severity: Severity::Warning,
         kind: "flapping",
         what: "members failed or left and quickly came back",
-        remedy: "This is expected when members are restarted. Otherwise, check for agents in a restart loop and for \
-            packet loss.",
+        remedy: "This is expected when members are restarted. Otherwise, check for agents in a \
+                 restart loop and for packet loss.",
     },
     Watched {
         counter: |count| count.members_refused,
@@ -145,49 +153,52 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "broadcasts-lost",
         what: "messages were dropped because a queue was full",
-        remedy: "Messages are being sent faster than gossip can spread them. Send fewer or smaller events, or raise \
-            the queue limits.",
+        remedy: "Messages are being sent faster than gossip can spread them. Send fewer or smaller \
+                 events, or raise the queue limits.",
     },
     Watched {
         counter: |count| count.topic_posts_refused,
         severity: Severity::Error,
         kind: "topic-token",
         what: "topic messages were dropped because their token was invalid",
-        remedy: "Either a member without the cluster's keys published them, or they were altered in transit. The \
-            agent's log names the publisher.",
+        remedy: "Either a member without the cluster's keys published them, or they were altered \
+                 in transit. The agent's log names the publisher.",
     },
     Watched {
         counter: |count| count.topic_gaps,
         severity: Severity::Warning,
         kind: "topic-messages-lost",
         what: "times topic messages were skipped because they were lost or could not be verified",
-        remedy: "The publisher stopped before any other member received them, or its identity is no longer valid. The \
-            agent's log names the topic and the cause.",
+        remedy: "The publisher stopped before any other member received them, or its identity is \
+                 no longer valid. The agent's log names the topic and the cause.",
     },
     Watched {
         counter: |count| count.topic_posts_undelivered,
         severity: Severity::Error,
         kind: "topic-undelivered",
-        what: "times this agent could not accept a topic or its messages, so its subscribers are missing messages",
-        remedy: "The agent's log names the topic and the cause. If a signing key is missing, restart the publisher, or \
-            a voter for a topic with order=total. If the key is not trusted, see 'thane topics keys'. If the topic \
-            requires a newer version, upgrade this agent.",
+        what: "times this agent could not accept a topic or its messages, so its subscribers are \
+               missing messages",
+        remedy: "The agent's log names the topic and the cause. If a signing key is missing, \
+                 restart the publisher, or a voter for a topic with order=total. If the key is not \
+                 trusted, see 'thane topics keys'. If the topic requires a newer version, upgrade \
+                 this agent.",
     },
     Watched {
         counter: |count| count.topic_restarts,
         severity: Severity::Warning,
         kind: "topic-started-over",
         what: "times this agent started a topic over from other members after a long absence",
-        remedy: "No action is needed, but subscribers on this agent have missed messages that expired in the meantime. \
-            The agent's log names the topic.",
+        remedy: "No action is needed, but subscribers on this agent have missed messages that \
+                 expired in the meantime. The agent's log names the topic.",
     },
     Watched {
         counter: |count| count.topic_writes_failed,
         severity: Severity::Error,
         kind: "topic-disk",
         what: "times topics could not be written to disk",
-        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
-            then, publishing reports an error, and a restart loses the unwritten messages.",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows \
+                 the error. Until then, publishing reports an error, and a restart loses the \
+                 unwritten messages.",
     },
     Watched {
         counter: |count| count.kv_refused,
@@ -201,8 +212,9 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Error,
         kind: "kv-disk",
         what: "times the store could not be written to disk",
-        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows the error. Until \
-            then, writes fail, and after a restart the agent fetches the unwritten changes from other members.",
+        remedy: "Free space in -data-dir, or make it writable by the agent; the agent's log shows \
+                 the error. Until then, writes fail, and after a restart the agent fetches the \
+                 unwritten changes from other members.",
     },
     Watched {
         counter: |count| count.streams_refused,
@@ -216,7 +228,8 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "packets-unsent",
         what: "packets were dropped because the send buffer was full",
-        remedy: "The network interface or socket buffer is overloaded. Check this host's traffic and net.core.wmem_max.",
+        remedy: "The network interface or socket buffer is overloaded. Check this host's traffic \
+                 and net.core.wmem_max.",
     },
     Watched {
         counter: |count| count.io_send_errors,
@@ -230,21 +243,24 @@ const WATCHED: &[Watched] = &[
         severity: Severity::Warning,
         kind: "accept-errors",
         what: "connections could not be accepted",
-        remedy: "The usual cause is running out of file descriptors. Raise the limit (ulimit -n, LimitNOFILE).",
+        remedy: "The usual cause is running out of file descriptors. Raise the limit (ulimit -n, \
+                 LimitNOFILE).",
     },
     Watched {
         counter: |count| count.agent_handler_events_dropped,
         severity: Severity::Warning,
         kind: "handler-drops",
         what: "events were dropped because an event handler was too slow",
-        remedy: "Speed up the handler, or have it run slow work in the background. The agent's log names the handler.",
+        remedy: "Speed up the handler, or have it run slow work in the background. The agent's log \
+                 names the handler.",
     },
     Watched {
         counter: |count| count.agent_rpc_records_dropped,
         severity: Severity::Warning,
         kind: "rpc-drops",
         what: "records were dropped because an RPC client was not reading them",
-        remedy: "The client is reading too slowly, or is hung. Search the agent's log for 'Dropping' to identify it.",
+        remedy: "The client is reading too slowly, or is hung. Search the agent's log for \
+                 'Dropping' to identify it.",
     },
 ];
 
@@ -284,8 +300,8 @@ fn restart(view: &View) -> Option<Finding> {
         "started {} ago, after other members had marked its previous run as gone",
         span(uptime)
     );
-    let remedy = "No action is needed if the restart was intended. Otherwise, check the previous run's log to see why \
-        it stopped.";
+    let remedy = "No action is needed if the restart was intended. Otherwise, check the previous \
+                  run's log to see why it stopped.";
     Some(Finding::new(
         Severity::Note,
         "restarted",
@@ -303,16 +319,20 @@ fn files(view: &View) -> impl Iterator<Item = Finding> {
         let (severity, remedy) = match file.as_str() {
             "key ring" => (
                 Severity::Error,
-                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
-                 restarts before the write succeeds, it will load its old keys and be unable to rejoin.",
+                "Free disk space, or make the file and its directory writable; the agent keeps \
+                 retrying. If it restarts before the write succeeds, it will load its old keys and \
+                 be unable to rejoin.",
             ),
             "snapshot" => (
                 Severity::Error,
-                "Free disk space, or make the file and its directory writable; the agent keeps retrying. If it \
-                 restarts before the write succeeds, it may not find its cluster.",
+                "Free disk space, or make the file and its directory writable; the agent keeps \
+                 retrying. If it restarts before the write succeeds, it may not find its cluster.",
             ),
-            _ => (Severity::Warning, "Recording has stopped, because a recording cannot have gaps. Free disk space \
-                and restart the agent."),
+            _ => (
+                Severity::Warning,
+                "Recording has stopped, because a recording cannot have gaps. Free disk space and \
+                 restart the agent.",
+            ),
         };
         Finding::new(severity, "file-unwritable", view.name(), what, remedy)
     })
@@ -331,8 +351,9 @@ fn slow_disk(view: &View) -> Option<Finding> {
         Severity::Warning
     };
     let what = format!("has waited {} for a write to its disk", span(time));
-    let remedy = "Check the disk that holds -data-dir, and the kernel's log. Until it responds, writes to the store, to \
-        topics and to the catalog through this agent are slow or fail.";
+    let remedy = "Check the disk that holds -data-dir, and the kernel's log. Until it responds, \
+                  writes to the store, to topics and to the catalog through this agent are slow or \
+                  fail.";
     (time >= DISK_SLOW).then(|| Finding::new(severity, "disk-slow", view.name(), what, remedy))
 }
 
@@ -342,7 +363,14 @@ const LONG_AGO: Duration = Duration::from_secs(600);
 /// Reports event handlers whose script fails.
 fn handlers(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis.handler_failed.iter().map(|failure| {
-        let HandlerFailure { script, failures, seconds_ago, ended, output, is_over } = failure;
+        let HandlerFailure {
+            script,
+            failures,
+            seconds_ago,
+            ended,
+            output,
+            is_over,
+        } = failure;
         let ago = span(Duration::from_secs(*seconds_ago));
         let times = match failures {
             1 => "once".to_owned(),
@@ -355,11 +383,16 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
         let (severity, remedy) = if *is_over {
             (
                 Severity::Note,
-                "The handler has succeeded since. The events that it failed on are not redelivered.",
+                "The handler has succeeded since. The events that it failed on are not \
+                 redelivered.",
             )
         } else if *seconds_ago > LONG_AGO.as_secs() {
-            // The event may be rare, so a lasting warning would break health checks that use this report.
-            (Severity::Note, "Test the handler by running it as the agent's user before its next event.")
+            // The event may be rare, so a lasting warning would break health checks that use this
+            // report.
+            (
+                Severity::Note,
+                "Test the handler by running it as the agent's user before its next event.",
+            )
         } else {
             (
                 Severity::Warning,
@@ -367,7 +400,13 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
                 -log-level=debug' to see its full output at the next event.",
             )
         };
-        Finding::new(severity, "handler-failed", format!("handler '{script}'"), what, remedy)
+        Finding::new(
+            severity,
+            "handler-failed",
+            format!("handler '{script}'"),
+            what,
+            remedy,
+        )
     })
 }
 
@@ -378,8 +417,8 @@ fn store(view: &View) -> Option<Finding> {
         let since = span(since);
         format!("has differed from other members' stores for {since}, with no new writes")
     };
-    let remedy = "Members synchronize their stores over TCP. Check for refused connections, and search the agents' \
-        logs for 'kv'.";
+    let remedy = "Members synchronize their stores over TCP. Check for refused connections, and \
+                  search the agents' logs for 'kv'.";
     (since >= DIFFERS)
         .then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
 }
@@ -421,9 +460,10 @@ fn store_history(view: &View) -> Option<Finding> {
         bytes >> 20,
         sources.join(", ")
     );
-    let remedy = "Each run of an agent that writes adds to the history, and deleting a counter does not shrink it. Write \
-        through long-lived agents. To start over, run 'thane kv -store export', and import the keys into a new cluster \
-        with a different gossip key.";
+    let remedy = "Each run of an agent that writes adds to the history, and deleting a counter \
+                  does not shrink it. Write through long-lived agents. To start over, run 'thane \
+                  kv -store export', and import the keys into a new cluster with a different \
+                  gossip key.";
     Some(Finding::new(
         Severity::Note,
         "kv-history",
@@ -448,10 +488,11 @@ fn set_aside(view: &View) -> Option<Finding> {
         keys.join(", ")
     );
     let remedy = format!(
-        "A member returned with old values, and Thane 0.1.1 had not recorded whether they were deleted. Review them with \
-         'thane kv -store export {SET_ASIDE_PREFIX}', but do not import them over the live keys: a set or map has only \
-         the missing elements or fields, and a counter's amount may already be in the live counter. Write back what you need, \
-         and then run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
+        "A member returned with old values, and Thane 0.1.1 had not recorded whether they were \
+         deleted. Review them with 'thane kv -store export {SET_ASIDE_PREFIX}', but do not import \
+         them over the live keys: a set or map has only the missing elements or fields, and a \
+         counter's amount may already be in the live counter. Write back what you need, and then \
+         run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
     );
     Some(Finding::new(
         Severity::Warning,
@@ -473,12 +514,13 @@ fn topics(view: &View) -> Vec<Finding> {
                 "topic-differs",
                 format!("topic {topic}"),
                 format!("has differed from other members' copies for {since}, with no new messages"),
-                "One side is rejecting the other's messages. Check the agents' logs for rejected messages, and \
-                 compare 'thane topics keys' and 'thane keys -list' on both sides.",
+                "One side is rejecting the other's messages. Check the agents' logs for rejected \
+                 messages, and compare 'thane topics keys' and 'thane keys -list' on both sides.",
             )
         })
     });
-    // With identities, nobody can vouch for the key of a member that is gone, so there is nothing to repair.
+    // With identities, nobody can vouch for the key of a member that is gone, so there is nothing
+    // to repair.
     let can_be_repaired = |name: &&String| {
         !super::identity::is_required(view)
             || view
@@ -491,20 +533,24 @@ fn topics(view: &View) -> Vec<Finding> {
             Severity::Warning,
             "member-key",
             member,
-            "has a signing key that this agent does not trust, so the agent drops its messages on topics with \
-             token=ed25519",
+            "has a signing key that this agent does not trust, so the agent drops its messages on \
+             topics with token=ed25519",
             if super::identity::is_required(view) {
-                format!("The key is trusted once the identity of {member} has signed it. If that does not happen, restart {member}.")
+                format!("The key is trusted once the identity of {member} has signed it. If that \
+                         does not happen, restart {member}.")
             } else if (0..authority::GROUPS_MAX).any(|group| authority::name(group) == *member) {
                 format!(
-                    "If you have started the voters over with empty disks, run \"thane topics trust '{member}'\". Otherwise, \
-                     do not trust this key: an agent has joined with the Raft log of another cluster. If it still has that \
-                     log, stop it and move its data directory aside. Then reject the key with 'thane topics distrust'."
+                    "If you have started the voters over with empty disks, run \"thane topics \
+                     trust '{member}'\". Otherwise, do not trust this key: an agent has joined \
+                     with the Raft log of another cluster. If it still has that log, stop it and \
+                     move its data directory aside. Then reject the key with 'thane topics \
+                     distrust'."
                 )
             } else {
                 format!(
-                    "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give it a -data-dir so that \
-                     it keeps its key. Otherwise, another host may be impersonating it."
+                    "If {member} was reinstalled, run \"thane topics trust '{member}'\", and give \
+                     it a -data-dir so that it keeps its key. Otherwise, another host may be \
+                     impersonating it."
                 )
             },
         )
@@ -515,12 +561,13 @@ fn topics(view: &View) -> Vec<Finding> {
             "topic-set-aside",
             format!("topic {topic}"),
             format!(
-                "holds the messages of a conflicting topic named {was}, which was created separately from the one \
-                 that the cluster now uses"
+                "holds the messages of a conflicting topic named {was}, which was created \
+                 separately from the one that the cluster now uses"
             ),
             format!(
-                "Read them with 'thane subscribe {topic} -from=oldest', and republish any that other members need. \
-                 Then run 'thane topics delete {topic}' to delete them from this agent."
+                "Read them with 'thane subscribe {topic} -from=oldest', and republish any that \
+                 other members need. Then run 'thane topics delete {topic}' to delete them from \
+                 this agent."
             ),
         )
     });
@@ -538,12 +585,13 @@ fn topics(view: &View) -> Vec<Finding> {
             "own-key",
             name,
             format!(
-                "has a signing key that other members do not trust ({doubters}), so they drop its messages on topics \
-                 with token=ed25519"
+                "has a signing key that other members do not trust ({doubters}), so they drop its \
+                 messages on topics with token=ed25519"
             ),
             format!(
-                "If this member was reinstalled, run \"thane topics trust '{name}'\" on each of those members; they \
-                 will then also accept its earlier messages. Give it a -data-dir so that it keeps its key."
+                "If this member was reinstalled, run \"thane topics trust '{name}'\" on each of \
+                 those members; they will then also accept its earlier messages. Give it a \
+                 -data-dir so that it keeps its key."
             ),
         )
     });
@@ -616,8 +664,9 @@ fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis.foreign_seeds.iter().map(|(addr, reason)| {
         let what = format!("is a seed of {}, but not a member: {reason}", view.name());
         let remedy = format!(
-            "If the address now belongs to another cluster, remove it from -retry-join. If the two should be one cluster, \
-             give them the same seeds, gossip key and label, or run 'thane join {addr}'."
+            "If the address now belongs to another cluster, remove it from -retry-join. If the two \
+             should be one cluster, give them the same seeds, gossip key and label, or run 'thane \
+             join {addr}'."
         );
         Finding::new(Severity::Warning, "other-cluster", addr, what, remedy)
     })
@@ -625,7 +674,8 @@ fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
 
 fn health(view: &View) -> Option<Finding> {
     let score = view.diagnosis.health.health_score;
-    // Each refutation raises the health score for a while, and a restarted node usually has accusations to refute.
+    // Each refutation raises the health score for a while, and a restarted node usually has
+    // accusations to refute.
     let is_explained = restart(view).is_some() && score <= view.refuted_at_start;
     if score == 0 || is_explained {
         return None;
@@ -633,9 +683,9 @@ fn health(view: &View) -> Option<Finding> {
     let what = format!(
         "its health score is {score} (0 is healthy): it is missing expected probe responses"
     );
-    let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If the score stays \
-        high, check this host's load and network: the problem may be here even though no member has declared it \
-        failed.";
+    let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If \
+                  the score stays high, check this host's load and network: the problem may be \
+                  here even though no member has declared it failed.";
     Some(Finding::new(
         Severity::Warning,
         "unhealthy",
@@ -657,26 +707,28 @@ fn queues(view: &View) -> Vec<Finding> {
     let queues = ["membership", "intent", "event", "query"]
         .into_iter()
         .zip(depths);
-    queues.filter(|(_, depth)| *depth > QUEUE_MAX)
+    queues
+        .filter(|(_, depth)| *depth > QUEUE_MAX)
         .map(|(queue, depth)| {
             let what = format!("{depth} messages are waiting in its {queue} queue");
-            let remedy = "A backlog after a large join or a burst of events clears in seconds. If it persists, \
-                messages are being sent faster than gossip can spread them.";
+            let remedy = "A backlog after a large join or a burst of events clears in seconds. If \
+                          it persists, messages are being sent faster than gossip can spread them.";
             Finding::new(Severity::Warning, "queue-depth", view.name(), what, remedy)
         })
         .collect()
 }
 
-/// Reports failing TCP streams, which state exchanges and joins need. Pings use UDP, so a blocked TCP port makes no
-/// member fail and shows up only here. (Pings over TCP are counted separately, because a paused member misses them even
-/// though its port is open.)
+/// Reports failing TCP streams, which state exchanges and joins need. Pings use UDP, so a blocked
+/// TCP port makes no member fail and shows up only here. (Pings over TCP are counted separately,
+/// because a paused member misses them even though its port is open.)
 fn streams(view: &View) -> Option<Finding> {
     // Streams that fail for lack of a common key have a separate finding.
     let count = view
         .recent
         .streams_failed
         .saturating_sub(view.recent.streams_undecryptable);
-    // The first agent of a cluster tries its seeds before they run. Once it has found members, that proves nothing.
+    // The first agent of a cluster tries its seeds before they run. Once it has found members, that
+    // proves nothing.
     let count = if view.is_alone() {
         count
     } else {
@@ -702,8 +754,8 @@ fn streams(view: &View) -> Option<Finding> {
     if gone > 0 {
         // Connections break when a member stops, and failed members are retried repeatedly.
         what = format!("{what}; members that failed, left or restarted ({gone}) may be the cause");
-        let remedy = "This is expected after a rolling restart. If connections still fail while all members are \
-            running, the gossip port is blocked for TCP.";
+        let remedy = "This is expected after a rolling restart. If connections still fail while \
+                      all members are running, the gossip port is blocked for TCP.";
         return Some(Finding::new(
             Severity::Note,
             "streams-failed",
@@ -714,9 +766,10 @@ fn streams(view: &View) -> Option<Finding> {
     }
     if is_stalled {
         let what = format!("{what}; most of them connected, and then stalled");
-        let remedy = "The port is open, so the network probably drops large TCP segments. Test the path with 'ping -M do -s 1472 \
-            ADDRESS'. If that fails, lower the interface's MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A \
-            paused or overloaded peer has the same effect.";
+        let remedy = "The port is open, so the network probably drops large TCP segments. Test the \
+                      path with 'ping -M do -s 1472 ADDRESS'. If that fails, lower the interface's \
+                      MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A paused or \
+                      overloaded peer has the same effect.";
         return Some(Finding::new(
             Severity::Warning,
             "streams-failed",
@@ -725,10 +778,11 @@ fn streams(view: &View) -> Option<Finding> {
             remedy,
         ));
     }
-    let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the gossip port (7946 by default) \
-        is probably blocked for TCP. Joins and state exchanges need TCP: open the port between all hosts, in both \
-        directions. The agent's log shows the address and error for each failure. An address that is not a member's is \
-        a health check or a port scan.";
+    let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the \
+                  gossip port (7946 by default) is probably blocked for TCP. Joins and state \
+                  exchanges need TCP: open the port between all hosts, in both directions. The \
+                  agent's log shows the address and error for each failure. An address that is not \
+                  a member's is a health check or a port scan.";
     Some(Finding::new(
         Severity::Warning,
         "streams-failed",
@@ -750,8 +804,9 @@ fn packet_size(view: &View) -> Option<Finding> {
         Severity::Note
     };
     let what = format!("sends packets of up to {size} bytes, which most networks will fragment");
-    let remedy = "Fragmented packets are lost more often, and some networks drop them all. Agents send at most 1400 bytes, \
-        so if healthy members suspect each other, lower Config::udp_buffer_size in the program that embeds this node.";
+    let remedy = "Fragmented packets are lost more often, and some networks drop them all. Agents \
+                  send at most 1400 bytes, so if healthy members suspect each other, lower \
+                  Config::udp_buffer_size in the program that embeds this node.";
     Some(Finding::new(
         severity,
         "packet-size",

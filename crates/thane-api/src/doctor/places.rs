@@ -8,8 +8,8 @@ use super::diagnosis::SilentPlace;
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-const REMEDY: &str = "Either the network link to this location is down, or the whole site is. Check what an agent in \
-    that location sees.";
+const REMEDY: &str = "Either the network link to this location is down, or the whole site is. Check what an agent \
+     in that location sees.";
 
 pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     view.diagnosis.silent_place.iter().map(

@@ -1,4 +1,5 @@
-//! Checks of the key spaces and the service catalog: freshness, capacity, and which keys Consul's `/v1/kv` serves.
+//! Checks of the key spaces and the service catalog: freshness, capacity, and which keys Consul's
+//! `/v1/kv` serves.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use super::view::View;
 use crate::backup::RESTORE_MARKER;
 use crate::key_space::KeySpace;
 
-/// The usage in percent at which a key space is reported as nearly full, and as full. The alert rules use the same
-/// thresholds.
+/// The usage in percent at which a key space is reported as nearly full, and as full. The alert
+/// rules use the same thresholds.
 const NEARLY_FULL: u64 = 80;
 const FULL: u64 = 99;
 
@@ -46,11 +47,12 @@ enum Unit {
     Sessions,
 }
 
-const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It catches up \
-                               automatically. If the missing members are gone permanently, remove them with 'thane force-leave'.";
+const RECONNECT_MEMBERS: &str = "Check the network between this agent and the other members, and its -retry-join addresses. It \
+     catches up automatically. If the missing members are gone permanently, remove them with \
+     'thane force-leave'.";
 
-const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Revoke unused tokens, and forget old \
-                                     records with 'thane operator checkpoint'.";
+const OPERATOR_RECORDS_FULL: &str = "At the limit, no token or policy can be created. Revoke unused tokens, and forget old records \
+     with 'thane operator checkpoint'.";
 
 const REPLICAS: [Replica; 6] = [
     Replica {
@@ -77,20 +79,23 @@ const REPLICAS: [Replica; 6] = [
         name: "consistent keys",
         stale: ("consistent-stale", Severity::Error),
         loading: "consistent-loading",
-        reconnect: "Locks and consistent reads fail here until this agent reaches a leader with a quorum. Run 'thane voters status', and \
-                    check the network between this agent and the voters.",
+        reconnect: "Locks and consistent reads fail here until this agent reaches a leader with a \
+                    quorum. Run 'thane voters status', and check the network between this agent \
+                    and the voters.",
         capacities: &[
             Capacity {
                 unit: Unit::Bytes,
                 kind: "consistent-full",
-                remedy: "At the limit, the voters reject writes other than locks and small records. Find unused keys with \
-                         'thane kv -consistent list' and delete them, or run 'thane voters resize'.",
+                remedy: "At the limit, the voters reject writes other than locks and small \
+                         records. Find unused keys with 'thane kv -consistent list' and delete \
+                         them, or run 'thane voters resize'.",
             },
             Capacity {
                 unit: Unit::Sessions,
                 kind: "sessions-full",
-                remedy: "At the limit, no client can open a session to acquire a lock. Run 'thane voters status', and look for a client \
-                         that opens sessions without a lease and never ends them.",
+                remedy: "At the limit, no client can open a session to acquire a lock. Run 'thane \
+                         voters status', and look for a client that opens sessions without a lease \
+                         and never ends them.",
             },
         ],
     },
@@ -101,7 +106,8 @@ const REPLICAS: [Replica; 6] = [
         loading: "kv-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, the store rejects writes. Find unused keys with 'thane kv -store list', and delete them.",
+            "At the limit, the store rejects writes. Find unused keys with 'thane kv -store list', \
+             and delete them.",
         ),
     },
     Replica {
@@ -111,7 +117,8 @@ const REPLICAS: [Replica; 6] = [
         loading: "kv-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, the shared store rejects writes. Find unused keys with 'thane kv -shared list', and delete them.",
+            "At the limit, the shared store rejects writes. Find unused keys with 'thane kv \
+             -shared list', and delete them.",
         ),
     },
     Replica {
@@ -121,7 +128,8 @@ const REPLICAS: [Replica; 6] = [
         loading: "catalog-loading",
         reconnect: RECONNECT_MEMBERS,
         capacities: &store_capacities(
-            "At the limit, /v1/catalog/register fails. Find unused external nodes in /v1/catalog/nodes, and deregister them.",
+            "At the limit, /v1/catalog/register fails. Find unused external nodes in \
+             /v1/catalog/nodes, and deregister them.",
         ),
     },
     Replica {
@@ -129,8 +137,9 @@ const REPLICAS: [Replica; 6] = [
         name: "directory of cells",
         stale: ("cells-stale", Severity::Warning),
         loading: "cells-loading",
-        reconnect: "Check this agent's seeds, and the network to the rest of its cell and to the other cells. Commands to all \
-                    cells and key changes fail while the directory is loading.",
+        reconnect: "Check this agent's seeds, and the network to the rest of its cell and to the \
+                    other cells. Commands to all cells and key changes fail while the directory is \
+                    loading.",
         capacities: &[],
     },
 ];
@@ -229,11 +238,19 @@ pub(super) fn capacity(view: &View) -> impl Iterator<Item = Finding> {
 /// Reports a restore that has not finished.
 pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
     (view.diagnosis.replica_store.restore.as_deref() == Some("incomplete")).then(|| {
-        let what = "a restore is in progress or was interrupted, so the store and topics may be only partly restored, and backups fail";
+        let what = "a restore is in progress or was interrupted, so the store and topics may be \
+                    only partly restored, and backups fail";
         let remedy = format!(
-            "Let the restore finish, or run it again. To accept the current data instead, run 'thane kv -store delete {RESTORE_MARKER}'."
+            "Let the restore finish, or run it again. To accept the current data instead, run \
+             'thane kv -store delete {RESTORE_MARKER}'."
         );
-        Finding::new(Severity::Warning, "restore-incomplete", "store", what, remedy)
+        Finding::new(
+            Severity::Warning,
+            "restore-incomplete",
+            "store",
+            what,
+            remedy,
+        )
     })
 }
 
@@ -247,7 +264,8 @@ fn reported_space(setting: &str) -> &str {
 }
 
 impl Diagnosis {
-    /// The number of live members that reported no key space: they select none, did not respond, or were not queried.
+    /// The number of live members that reported no key space: they select none, did not respond, or
+    /// were not queried.
     pub const fn unchecked_agents(&self) -> u64 {
         self.survey.skipped + self.survey.unset
     }
@@ -294,8 +312,8 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
     let sides = sides.join(", but ");
     let what =
         format!("the agents serve different keys at /v1/kv, because the kv setting is {sides}");
-    let remedy = "Set the same -kv on every agent, and restart the agents that change. Then collect the keys in that key space with \
-                  'thane kv move -to=SPACE'.";
+    let remedy = "Set the same -kv on every agent, and restart the agents that change. Then \
+                  collect the keys in that key space with 'thane kv move -to=SPACE'.";
     let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);
     Some(finding.in_short(
         "-http-kv",
@@ -310,8 +328,8 @@ pub(super) fn unchecked(own: &View) -> Option<String> {
     let skipped = own.diagnosis.survey.skipped;
     (skipped > 0).then(|| {
         format!(
-            "the -http-kv setting of {skipped} of the members: they do not serve HTTP, run an earlier release, did not respond, or were \
-             not in the sample"
+            "the -http-kv setting of {skipped} of the members: they do not serve HTTP, run an \
+             earlier release, did not respond, or were not in the sample"
         )
     })
 }

@@ -8,8 +8,8 @@ use thane_wire::rpc::MemberStatus;
 use super::finding::{Finding, Severity};
 use super::view::View;
 
-/// Maximum number of messages that all members together may encrypt with one key when nonces are random. (NIST SP
-/// 800-38D, section 8.3.)
+/// Maximum number of messages that all members together may encrypt with one key when nonces are
+/// random. (NIST SP 800-38D, section 8.3.)
 const SEALED_MAX: f64 = 4_294_967_296.0;
 
 /// The fraction of the limit at which the key should be rotated.
@@ -18,8 +18,9 @@ const WORN: f64 = 0.5;
 /// Minimum sampling time. A shorter sample cannot be extrapolated to months.
 const WINDOW_MIN: Duration = Duration::from_secs(600);
 
-/// Estimates the key's total use. The agent knows only what it has encrypted since it started, so we assume that every
-/// member has encrypted at the same rate for as long as the key has been in use.
+/// Estimates the key's total use. The agent knows only what it has encrypted since it started, so
+/// we assume that every member has encrypted at the same rate for as long as the key has been in
+/// use.
 pub(super) fn check(own: &View) -> Option<Finding> {
     let used = own.diagnosis.sealed.as_ref()?;
     let window = Duration::from_secs(used.window_seconds);
@@ -42,15 +43,16 @@ pub(super) fn check(own: &View) -> Option<Finding> {
         _ => return None,
     };
     let what = format!(
-        "the primary key has encrypted about {:.1} billion packets, and the safe limit is 4.3 billion (estimate: {} \
-         encrypts {:.1} per second, there are {members} live members, and the key has been in use for at least {})",
+        "the primary key has encrypted about {:.1} billion packets, and the safe limit is 4.3 \
+         billion (estimate: {} encrypts {:.1} per second, there are {members} live members, and \
+         the key has been in use for at least {})",
         part * SEALED_MAX / 1e9,
         own.name(),
         sealed as f64 / window.as_secs_f64(),
         span(age),
     );
-    let remedy = "Rotate the key: generate one with 'thane keygen', then run 'thane keys -install NEW', 'thane keys \
-        -use NEW' and 'thane keys -remove OLD'.";
+    let remedy = "Rotate the key: generate one with 'thane keygen', then run 'thane keys -install \
+                  NEW', 'thane keys -use NEW' and 'thane keys -remove OLD'.";
     Some(Finding::new(
         severity,
         "key-used-up",

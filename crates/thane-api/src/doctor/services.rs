@@ -1,4 +1,5 @@
-//! Checks for unhealthy services in the cluster, and for local services that would be lost on a restart.
+//! Checks for unhealthy services in the cluster, and for local services that would be lost on a
+//! restart.
 
 use super::diagnosis::FailingService;
 use super::finding::{Finding, Severity};
@@ -7,8 +8,10 @@ use super::view::View;
 /// Reports the cluster's unhealthy services, and prepared queries that have lost their name.
 pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
     let shadowed = view.diagnosis.replica_shadowed_queries.iter().map(|(id, name)| {
-        let what = "two partitions each created a prepared query with this name, and only the newer query has it now";
-        let remedy = format!("Compare them in /v1/query. To keep the newer query, delete /v1/query/{id}; otherwise delete the newer one.");
+        let what = "two partitions each created a prepared query with this name, and only the \
+                    newer query has it now";
+        let remedy = format!("Compare them in /v1/query. To keep the newer query, delete /v1/query/{id}; otherwise \
+             delete the newer one.");
         Finding::new(Severity::Warning, "query-shadowed", format!("query {name}"), what, remedy)
     });
     view.diagnosis
@@ -76,7 +79,8 @@ fn unhealthy(section: &FailingService) -> Finding {
         }
     );
     let remedy = format!(
-        "Failing check on {member}: {says}. Run 'thane services show {service}' to list all instances."
+        "Failing check on {member}: {says}. Run 'thane services show {service}' to list all \
+         instances."
     );
     Finding::new(
         severity,

@@ -43,7 +43,8 @@ fn view(name: &str, members: &[(&str, u8, &str)], values: &[(&str, &str, &str)])
 
 const ALIVE: &[(&str, u8, &str)] = &[("a", 1, "alive"), ("b", 2, "alive")];
 
-/// Returns the kinds of the findings, and checks that each is documented, since scripts may rely on them.
+/// Returns the kinds of the findings, and checks that each is documented, since scripts may rely on
+/// them.
 fn kinds(findings: &[Finding]) -> Vec<(&'static str, Severity)> {
     let document = include_str!("../../../../docs/reference/json.md");
     for finding in findings {
@@ -869,8 +870,9 @@ fn a_heavily_used_key_must_be_rotated() {
     );
     assert_eq!(
         findings[0].what,
-        "the primary key has encrypted about 2.2 billion packets, and the safe limit is 4.3 billion (estimate: a encrypts \
-         2.0 per second, there are 2 live members, and the key has been in use for at least 6500d)"
+        "the primary key has encrypted about 2.2 billion packets, and the safe limit is 4.3 \
+         billion (estimate: a encrypts 2.0 per second, there are 2 live members, and the key has \
+         been in use for at least 6500d)"
     );
 }
 

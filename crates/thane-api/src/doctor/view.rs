@@ -7,7 +7,8 @@ use thane_wire::rpc::{Explanation, Member, MemberStatus};
 use super::counters::Counters;
 use super::diagnosis::Diagnosis;
 
-/// Maximum number of troubled members explained individually. If there are more, they probably share a cause.
+/// Maximum number of troubled members explained individually. If there are more, they probably
+/// share a cause.
 const EXPLAINED_MAX: usize = 8;
 
 /// For this long after startup, an agent may still receive updates about its previous run.
@@ -26,7 +27,8 @@ pub struct View {
     pub(super) recent: Counters,
     /// The offset of its wall clock from this machine's, in milliseconds.
     pub(super) clock_ahead_ms: i64,
-    /// The number of accusations that it refuted within [`START`], which were about its previous run.
+    /// The number of accusations that it refuted within [`START`], which were about its previous
+    /// run.
     pub(super) refuted_at_start: u64,
 }
 
@@ -57,7 +59,8 @@ impl View {
         self.refuted_at_start = refuted_at_start(own, self.uptime());
     }
 
-    /// Returns the first few members that are failed, leaving or suspect, and so need an explanation.
+    /// Returns the first few members that are failed, leaving or suspect, and so need an
+    /// explanation.
     pub fn troubled_members(&self) -> impl Iterator<Item = &str> {
         let is_troubled = |member: &&Member| {
             let is_unwell = member.status == MemberStatus::Failed
@@ -105,7 +108,8 @@ impl View {
     }
 }
 
-/// Counts the accusations that an agent refuted soon after it started, using its explanation of its own state.
+/// Counts the accusations that an agent refuted soon after it started, using its explanation of its
+/// own state.
 fn refuted_at_start(own: &Explanation, uptime: Duration) -> u64 {
     let started_ns = own
         .now_ns

@@ -1,7 +1,7 @@
 //! Converts structs to and from maps of strings. A field's name is its key.
 //!
-//! A value that is missing or malformed reads as its default, and unknown keys are ignored, so that agents and commands
-//! of different releases understand each other.
+//! A value that is missing or malformed reads as its default, and unknown keys are ignored, so that
+//! agents and commands of different releases understand each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;

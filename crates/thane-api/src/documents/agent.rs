@@ -17,7 +17,8 @@ pub struct Joined {
 /// The result of a leave.
 #[derive(Debug, Serialize)]
 pub struct Left {
-    /// Whether the agent left the cluster before it stopped. A failed leave is reported as an error instead.
+    /// Whether the agent left the cluster before it stopped. A failed leave is reported as an error
+    /// instead.
     pub left: bool,
 }
 

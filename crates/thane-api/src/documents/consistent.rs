@@ -97,7 +97,8 @@ impl ConsistentEditDocument {
             session,
             cas,
         } = self;
-        // The voters would ignore the extra field, and the client would wrongly assume that the write was conditional.
+        // The voters would ignore the extra field, and the client would wrongly assume that the
+        // write was conditional.
         let uses_session = matches!(action.as_str(), "acquire" | "release");
         if uses_session && cas.is_some() {
             return Err(Error::invalid(format!(

@@ -1,10 +1,12 @@
-//! A summary of the data that a restore has deleted. The restore reports it as its last progress message (activity).
+//! A summary of the data that a restore has deleted. The restore reports it as its last progress
+//! message (activity).
 
 const SUMMARY_START: &str = "Deleted what the backup does not contain: ";
 const EXPIRED_START: &str =
     "Skipped the keys whose TTL has ended since the backup, by the agent's clock: ";
-const NO_HISTORY: &str = "Warning: this backup's format does not record which writes it had seen. If you have rebuilt the cluster, \
-    wipe the data directory of each member that was away, or it will double counters and revive deleted keys.";
+const NO_HISTORY: &str = "Warning: this backup's format does not record which writes it had seen. If you have rebuilt \
+     the cluster, wipe the data directory of each member that was away, or it will double counters \
+     and revive deleted keys.";
 
 #[derive(Debug, Default)]
 pub struct Deletions {

@@ -15,7 +15,8 @@ pub enum EventDocument<'a> {
         line: &'a str,
     },
     Event(EventEntry<'a>),
-    /// The number of events and lines dropped because the client was too slow. Only HTTP reports this.
+    /// The number of events and lines dropped because the client was too slow. Only HTTP reports
+    /// this.
     Missed {
         missed: u64,
     },

@@ -22,7 +22,8 @@ struct MemberEntry<'a> {
     name: &'a str,
     /// The address that the member advertises.
     addr: &'a str,
-    /// The address that the agent uses to reach the member: its address on a shared network, or else `addr`.
+    /// The address that the agent uses to reach the member: its address on a shared network, or
+    /// else `addr`.
     reached_at: &'a str,
     /// The name of the shared network.
     network: Option<&'a str>,

@@ -3,10 +3,12 @@
 use serde::Serialize;
 use thane_wire::rpc::{IdentityList, JoinTokenEntry, MemberIdentity, RevokedMember};
 
-/// Two values of a member's `identity`: its credential is valid, or its signature has not arrived yet.
+/// Two values of a member's `identity`: its credential is valid, or its signature has not arrived
+/// yet.
 pub const VALID: &str = "valid";
 pub const UNSIGNED: &str = "unsigned";
-/// The `identity` of a former member whose signed messages are retained. Only filtered lists have such entries.
+/// The `identity` of a former member whose signed messages are retained. Only filtered lists have
+/// such entries.
 pub const PUBLISHER: &str = "publisher";
 
 #[derive(Debug, Serialize)]

@@ -140,7 +140,8 @@ pub struct RoundTrip<'a> {
 }
 
 impl<'a> RoundTrip<'a> {
-    /// Estimates the round trip from two members' coordinates. Returns `None` if the coordinates are incompatible.
+    /// Estimates the round trip from two members' coordinates. Returns `None` if the coordinates
+    /// are incompatible.
     pub fn between(from: (&'a str, &Coordinate), to: (&'a str, &Coordinate)) -> Option<Self> {
         Some(Self {
             from: from.0,

@@ -101,7 +101,8 @@ pub struct MissingVoter {
 }
 
 impl MissingVoter {
-    /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten the member.
+    /// `why` is the agent's explanation of the member's state, or `None` if the agent has forgotten
+    /// the member.
     pub fn of(voter: &OrderVoter, why: Option<&Explanation>) -> Self {
         let why = why.filter(|explanation| {
             voter.state == VoterState::Unreachable && explanation.state != "alive"
@@ -140,8 +141,15 @@ impl MissingVoter {
 impl Outlook {
     pub fn sentence(&self) -> String {
         match self {
-            Self { works: false, needed, there, voters, .. } if there < needed => format!(
-                "Nothing can be ordered: {there} of {voters} voters are available, and a quorum requires {needed}."
+            Self {
+                works: false,
+                needed,
+                there,
+                voters,
+                ..
+            } if there < needed => format!(
+                "Nothing can be ordered: {there} of {voters} voters are available, and a quorum \
+                 requires {needed}."
             ),
             Self { works: false, .. } => {
                 "There is no leader: nothing can be ordered until one is elected.".to_owned()
@@ -149,13 +157,25 @@ impl Outlook {
             Self { voters: 1, .. } => {
                 "There is only one voter. If it fails, nothing can be ordered.".to_owned()
             }
-            Self { may_fail: 0, there, needed, .. } if there > needed => {
-                "Some voters cannot reach each other. If the leader fails, they may not elect a new one."
+            Self {
+                may_fail: 0,
+                there,
+                needed,
+                ..
+            } if there > needed => {
+                "Some voters cannot reach each other. If the leader fails, they may not elect a \
+                 new one."
                     .to_owned()
             }
-            Self { may_fail: 0, .. } => "If one more voter fails, nothing can be ordered.".to_owned(),
-            Self { may_fail: 1, .. } => "The cluster can tolerate one more voter failure.".to_owned(),
-            Self { may_fail, .. } => format!("The cluster can tolerate {may_fail} more voter failures."),
+            Self { may_fail: 0, .. } => {
+                "If one more voter fails, nothing can be ordered.".to_owned()
+            }
+            Self { may_fail: 1, .. } => {
+                "The cluster can tolerate one more voter failure.".to_owned()
+            }
+            Self { may_fail, .. } => {
+                format!("The cluster can tolerate {may_fail} more voter failures.")
+            }
         }
     }
 
@@ -176,8 +196,8 @@ impl Outlook {
             return "An election takes a second or two. Check again shortly.".to_owned();
         }
         if missing.iter().all(|it| !it.problem.is_empty()) {
-            return "Fix the problems that these voters report. If a majority of the voters is permanently lost, see \
-                 'thane voters recover -h'."
+            return "Fix the problems that these voters report. If a majority of the voters is \
+                    permanently lost, see 'thane voters recover -h'."
                 .to_owned();
         }
         let gone: Vec<_> = missing
@@ -186,8 +206,8 @@ impl Outlook {
             .map(|it| it.member.as_str())
             .collect();
         format!(
-            "Restart {} with the same -data-dir. If the data is permanently lost, one voter can continue alone: see \
-             'thane voters recover -h'.",
+            "Restart {} with the same -data-dir. If the data is permanently lost, one voter can \
+             continue alone: see 'thane voters recover -h'.",
             gone.join(", ")
         )
     }

@@ -53,7 +53,8 @@ enum FieldValue {
     Bytes { base64: String },
 }
 
-/// Flags are written as a string, because the flags of a Consul lock exceed the integer range of JavaScript and `jq`.
+/// Flags are written as a string, because the flags of a Consul lock exceed the integer range of
+/// JavaScript and `jq`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Flags {
@@ -151,7 +152,8 @@ impl KeyDocument {
         }
     }
 
-    /// Removes the flags and returns them. The other conversions reject a document that still has flags, rather than drop them.
+    /// Removes the flags and returns them. The other conversions reject a document that still has
+    /// flags, rather than drop them.
     pub fn take_flags(&mut self) -> Result<u64, Error> {
         match self.flags.take() {
             None => Ok(0),
@@ -192,7 +194,8 @@ impl KeyDocument {
         document
     }
 
-    /// Converts to a key and value for the consistent keys. Those are untyped, so typed values are encoded as JSON.
+    /// Converts to a key and value for the consistent keys. Those are untyped, so typed values are
+    /// encoded as JSON.
     pub fn plain(self) -> Result<(String, Vec<u8>), Error> {
         self.reject_flags()?;
         let json = |value: serde_json::Result<Vec<u8>>| {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::distance::round_trip_ms;
 use thane::{Coordinate, Member, Tags};
 
-/// Tags that describe a machine's location. The first one that distinguishes members is used to name the locations.
+/// Tags that describe a machine's location. The first one that distinguishes members is used to
+/// name the locations.
 const TAGS: [&str; 7] = ["dc", "datacenter", "region", "site", "zone", "az", "rack"];
 /// The location of the few members that do not have the tag.
 const ELSEWHERE: &str = "elsewhere";
@@ -14,14 +15,16 @@ const ELSEWHERE: &str = "elsewhere";
 const ELSEWHERE_SHARE: usize = 5;
 /// Maximum number of locations. More would make the map unreadable.
 const PLACES_MAX: usize = 12;
-/// Maximum cluster size at which each member is a separate location, so that the map shows every round trip.
+/// Maximum cluster size at which each member is a separate location, so that the map shows every
+/// round trip.
 const ALONE_MAX: usize = 8;
 /// Members within this many milliseconds of round-trip time share a location.
 const TOGETHER_MS: f64 = 2.0;
-/// In a widely spread cluster, members within this fraction of the longest round trip share a location too.
+/// In a widely spread cluster, members within this fraction of the longest round trip share a
+/// location too.
 const TOGETHER_SHARE: f64 = 0.1;
-/// Existing centers are kept as long as the distance between them exceeds this fraction of the minimum distance between
-/// new centers.
+/// Existing centers are kept as long as the distance between them exceeds this fraction of the
+/// minimum distance between new centers.
 const RETAIN_SHARE: f64 = 0.5;
 /// The number of members sampled to find the middle of a location.
 const SAMPLE: usize = 16;
@@ -35,8 +38,8 @@ pub(super) struct Group {
 
 type Coordinates = BTreeMap<Arc<str>, Coordinate>;
 
-/// Groups the members, largest group first. Without a location tag, members that have no coordinate yet are in no
-/// group. `centres` holds the members around which groups were formed last time.
+/// Groups the members, largest group first. Without a location tag, members that have no coordinate
+/// yet are in no group. `centres` holds the members around which groups were formed last time.
 pub(super) fn groups(
     members: &[Member],
     coordinates: &Coordinates,
@@ -47,7 +50,8 @@ pub(super) fn groups(
         members.iter().map(alone).collect()
     } else {
         by_tag(members).unwrap_or_else(|| match coordinates.len() * 2 {
-            // With fewer than half of the members measured, the rest would appear to be somewhere else.
+            // With fewer than half of the members measured, the rest would appear to be somewhere
+            // else.
             measured if measured < members.len() => BTreeMap::new(),
             _ => by_distance(coordinates, centres),
         })
@@ -113,7 +117,8 @@ fn by_distance(
         .collect()
 }
 
-/// Starts with the previous centers, and adds the member farthest from all centers until every member is near one.
+/// Starts with the previous centers, and adds the member farthest from all centers until every
+/// member is near one.
 fn choose_centres(coordinates: &Coordinates, former: &[Arc<str>]) -> Vec<Arc<str>> {
     let Some(first) = former
         .iter()

@@ -1,4 +1,5 @@
-//! Lays out points in a plane so that their distances approximate round-trip times, using stress majorization (SMACOF).
+//! Lays out points in a plane so that their distances approximate round-trip times, using stress
+//! majorization (SMACOF).
 
 /// The number of iterations. With twelve locations, more make no visible difference.
 const ROUNDS: usize = 300;
@@ -28,8 +29,8 @@ pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
     upright(points)
 }
 
-/// Moves a point to where its distances to the others fit best, weighted so that short distances are as accurate as
-/// long ones.
+/// Moves a point to where its distances to the others fit best, weighted so that short distances
+/// are as accurate as long ones.
 fn improved(at: usize, points: &[Point], trips: &[Option<f64>]) -> Point {
     let own = points[at];
     let mut x = 0.0;
@@ -58,7 +59,8 @@ fn improved(at: usize, points: &[Point], trips: &[Option<f64>]) -> Point {
     }
 }
 
-/// Rotates the map so that it is wider than it is tall, with the first location on the left and not below the middle.
+/// Rotates the map so that it is wider than it is tall, with the first location on the left and not
+/// below the middle.
 fn upright(points: Vec<Point>) -> Vec<Point> {
     let Some(count) = Some(points.len() as f64).filter(|count| *count > 0.0) else {
         return points;

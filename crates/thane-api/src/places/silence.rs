@@ -1,4 +1,5 @@
-//! Detects silent locations. When many members in one location fail at about the same time, they share a cause.
+//! Detects silent locations. When many members in one location fail at about the same time, they
+//! share a cause.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

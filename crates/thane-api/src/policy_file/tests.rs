@@ -9,11 +9,20 @@ fn rendered(text: &str) -> String {
 
 #[test]
 fn hcl_and_both_json_forms_mean_the_same() {
-    let expected = "key_prefix \"vault/\" { policy = \"write\" }\nservice \"vault\" { policy = \"write\" }\n\
-                    session_prefix \"\" { policy = \"read\" }\noperator = \"read\"\n";
+    let expected = "key_prefix \"vault/\" { policy = \"write\" }\n\
+                    service \"vault\" { policy = \"write\" }\n\
+                    session_prefix \"\" { policy = \"read\" }\n\
+                    operator = \"read\"\n";
     for text in [
-        "# Vault\noperator = \"write\"\noperator = \"read\"\nkeyring = \"\"\nkey_prefix \"vault/\" {\n  policy = \"write\"\n}\n\
-         service \"vault\" { policy = \"read\" }\nservice \"vault\" { Policy = \"WRITE\" }\nsession_prefix \"\" { policy = \"list\" }",
+        "# Vault\n\
+         operator = \"write\"\n\
+         operator = \"read\"\n\
+         keyring = \"\"\n\
+         key_prefix \"vault/\" {\n  policy = \"write\"\n\
+         }\n\
+         service \"vault\" { policy = \"read\" }\n\
+         service \"vault\" { Policy = \"WRITE\" }\n\
+         session_prefix \"\" { policy = \"list\" }",
         r#"{"key_prefix": {"vault/": {"policy": "write"}}, "service": {"vault": {"policy": "write"}},
             "session_prefix": {"": {"policy": "read"}}, "operator": "read"}"#,
         r#"{"key_prefix": [{"vault/": [{"policy": "write"}]}], "service": [{"vault": [{"policy": "write"}]}],
@@ -35,7 +44,8 @@ fn consuls_query_rule_covers_only_prepared_queries() {
 
 #[test]
 fn rules_for_the_service_mesh_are_ignored_with_a_warning() {
-    let text = "mesh = \"write\"\npeering = \"read\"\nservice \"web\" {\n  policy = \"read\"\n  intentions = \"write\"\n}";
+    let text = "mesh = \"write\"\npeering = \"read\"\nservice \"web\" {\n  policy = \"read\"\n  \
+                intentions = \"write\"\n}";
     let PolicyFile {
         rules, warnings, ..
     } = parse("p.hcl", text).unwrap();
@@ -62,7 +72,8 @@ fn only_the_rules_for_the_default_namespace_and_partition_count() {
         ),
         (
             format!(
-                "partition_prefix \"\" {{\nmesh = \"read\"\nnamespace_prefix \"def\" {{\n{read}}}\n}}"
+                "partition_prefix \"\" {{\nmesh = \"read\"\nnamespace_prefix \"def\" {{\n{read}}}\n\
+                 }}"
             ),
             read.clone(),
         ),

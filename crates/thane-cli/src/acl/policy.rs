@@ -15,12 +15,20 @@ use crate::signed_change::{
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "acl policy set|show|delete [flags] NAME [FILE|-]", "Set, show or delete a policy",
-        "'set' creates or replaces the policy NAME from a Consul policy file, in HCL or JSON. The change applies to all of\n\
-         its tokens. 'show' prints a policy's rules as HCL, and needs no operator key. 'delete' removes a policy; its\n\
-         tokens keep what their other policies grant. The policies admin, dashboard and discovery are built in.",
+        "acl policy set|show|delete [flags] NAME [FILE|-]",
+        "Set, show or delete a policy",
+        "'set' creates or replaces the policy NAME from a Consul policy file, in HCL or JSON. The \
+         change applies to all of\n\
+         its tokens. 'show' prints a policy's rules as HCL, and needs no operator key. 'delete' \
+         removes a policy; its\n\
+         tokens keep what their other policies grant. The policies admin, dashboard and discovery \
+         are built in.",
     ))
-    .bool("force", false, "Delete the policy even if tokens gain access because its restrictions end.")
+    .bool(
+        "force",
+        false,
+        "Delete the policy even if tokens gain access because its restrictions end.",
+    )
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
     .example("thane acl policy show dashboard")
     .example("thane acl policy delete -operator-key=operator.key vault")
@@ -98,13 +106,15 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
                 "deleting '{name}' gives tokens more access: {}",
                 gains.join("; ")
             ),
-            "Revoke these tokens or narrow their other policies first. If they should have that access, add -force.",
+            "Revoke these tokens or narrow their other policies first. If they should have that \
+             access, add -force.",
         )?;
     }
     change.submit(signed.map(|record| vec![record]))?;
     if users > 0 {
         warn(&format!(
-            "{users} of the tokens used this policy; its rules, including any that deny, no longer apply to them"
+            "{users} of the tokens used this policy; its rules, including any that deny, no longer \
+             apply to them"
         ));
     }
     Ok(output.line(&format!("Deleted policy '{name}'."))?)

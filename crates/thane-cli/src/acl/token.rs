@@ -13,24 +13,39 @@ use crate::init_directory::InitDirectory;
 use crate::operator::checkpoint::sign_if_due;
 use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
 
-/// The name of the built-in policy with all permissions, and of the token that `thane init` creates.
+/// The name of the built-in policy with all permissions, and of the token that `thane init`
+/// creates.
 const ADMIN: &str = "admin";
 
 type Signed = Result<Vec<Record>, Error>;
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "acl token create|rotate|revoke [flags] NAME", "Create, rotate or revoke a token",
-        "'create' makes the token NAME and prints its secret, which cannot be shown again. Clients present it wherever\n\
-         they would present rpc_auth. To change a token's policies or TTL, create it again with its -secret-file.\n\
-         'revoke' ends the token NAME permanently. Its name can be used again, but never reuse its secret.\n\
-         'rotate' revokes the token NAME, and prints the secret of a new one with the same name, policies and TTL.\n\n\
-         'create' and 'rotate' need only the operator key, so 'rotate admin' also replaces a lost or expired token. If the\n\
+        "acl token create|rotate|revoke [flags] NAME",
+        "Create, rotate or revoke a token",
+        "'create' makes the token NAME and prints its secret, which cannot be shown again. Clients \
+         present it wherever\n\
+         they would present rpc_auth. To change a token's policies or TTL, create it again with \
+         its -secret-file.\n\
+         'revoke' ends the token NAME permanently. Its name can be used again, but never reuse its \
+         secret.\n\
+         'rotate' revokes the token NAME, and prints the secret of a new one with the same name, \
+         policies and TTL.\n\
+         \n\
+         'create' and 'rotate' need only the operator key, so 'rotate admin' also replaces a lost \
+         or expired token. If the\n\
          key is in a directory from 'thane init', these commands update that directory.",
     ))
     .list("policy", "Name of a policy for the new token.")
-    .duration("ttl", "How long the new token is valid. By default it never expires.")
-    .string("secret-file", "", "File with an existing secret of at least 32 characters to keep, or - for standard input.")
+    .duration(
+        "ttl",
+        "How long the new token is valid. By default it never expires.",
+    )
+    .string(
+        "secret-file",
+        "",
+        "File with an existing secret of at least 32 characters to keep, or - for standard input.",
+    )
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
     .example("thane acl token create -operator-key=operator.key -policy=admin -ttl=8h alice")
     .example("thane acl token rotate -operator-key=prod/operator.key admin")
@@ -178,8 +193,8 @@ fn report(
     Ok(output.line(&token.secret)?)
 }
 
-/// Whether the agent enforces ACLs and refuses this token. The agent's clock decides whether the token has expired, and
-/// may differ from the local clock.
+/// Whether the agent enforces ACLs and refuses this token. The agent's clock decides whether the
+/// token has expired, and may differ from the local clock.
 fn is_refused(parsed: &Parsed, secret: &str) -> bool {
     let connected = Client::connect(parsed.string("rpc-addr"), secret);
     matches!(connected, Err(ConnectError::Refused(error)) if error.message() == UNKNOWN_TOKEN)
@@ -196,7 +211,8 @@ fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     submit(parsed, &mut change, signed)?;
     if is_own {
         warn(
-            "you have revoked your own token; 'thane acl token rotate admin' creates one with the operator key",
+            "you have revoked your own token; 'thane acl token rotate admin' creates one with the \
+             operator key",
         );
     }
     Ok(output.line(&format!("Revoked token '{name}'."))?)

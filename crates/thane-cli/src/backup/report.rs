@@ -123,7 +123,8 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<()
     }
     for topic in &report.kept_topics {
         lines.push(format!(
-            "Kept topic '{topic}', which has changed since the backup. To replace it, delete it and restore with -only=topics."
+            "Kept topic '{topic}', which has changed since the backup. To replace it, delete it \
+             and restore with -only=topics."
         ));
     }
     if lines.is_empty() {

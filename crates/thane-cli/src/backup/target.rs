@@ -1,4 +1,5 @@
-//! The file that a backup is written to. It gets its final name only once it is complete and synced to disk.
+//! The file that a backup is written to. It gets its final name only once it is complete and synced
+//! to disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Seek as _, Write as _};
@@ -55,7 +56,8 @@ impl Target {
             .path
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty());
-        // Ignore errors: not every file system can sync a directory, and the file itself is complete.
+        // Ignore errors: not every file system can sync a directory, and the file itself is
+        // complete.
         _ = File::open(directory.unwrap_or(Path::new(".")))
             .and_then(|directory| directory.sync_all());
         Ok(())

@@ -60,7 +60,8 @@ impl Census {
             .flat_map(|list| list.members.iter().map(|member| (member, &*list.cell)))
     }
 
-    /// Returns the reasons why [`Self::members`] could omit a valid member, or fail to show it as valid.
+    /// Returns the reasons why [`Self::members`] could omit a valid member, or fail to show it as
+    /// valid.
     pub(crate) fn gaps(&self) -> Vec<String> {
         let stale = self.lists.iter().filter(|list| list.is_stale);
         let stale = stale.map(|list| {

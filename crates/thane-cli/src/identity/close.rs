@@ -14,12 +14,19 @@ use crate::signed_change::{SignedChange, warn, with_operator_key};
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "identity close-token [flags] ID", "Stop a join token from admitting new members",
-        "Closes a join token permanently. Its members stay and are listed, however long they have been away, unless\n\
-         they are short-lived. Any other machine needs a new token, even one that has lost its data directory. All cells\n\
+        "identity close-token [flags] ID",
+        "Stop a join token from admitting new members",
+        "Closes a join token permanently. Its members stay and are listed, however long they have \
+         been away, unless\n\
+         they are short-lived. Any other machine needs a new token, even one that has lost its \
+         data directory. All cells\n\
          must respond.",
     ))
-    .bool("dry-run", false, "List the members that would stay, without changing anything.")
+    .bool(
+        "dry-run",
+        false,
+        "List the members that would stay, without changing anything.",
+    )
     .example("thane identity close-token -operator-key=operator.key ID")
 }
 
@@ -44,8 +51,8 @@ pub(super) fn token_argument(parsed: &Parsed) -> Result<PublicKey, Failure> {
     })
 }
 
-/// Closes a token. The member named `revoked` is excluded from the members that remain valid, even if it has just
-/// returned with a new key. Returns the lines to print.
+/// Closes a token. The member named `revoked` is excluded from the members that remain valid, even
+/// if it has just returned with a new key. Returns the lines to print.
 pub(crate) fn close_token(
     change: &mut SignedChange,
     token: &PublicKey,
@@ -74,8 +81,8 @@ pub(crate) fn close_token(
                 gaps.join("; ")
             ),
             format!(
-                "When that is resolved, run 'thane identity close-token' for the token {id}. If a cell is permanently \
-                 gone, first remove it with 'thane cells remove'."
+                "When that is resolved, run 'thane identity close-token' for the token {id}. If a \
+                 cell is permanently gone, first remove it with 'thane cells remove'."
             ),
         ));
     }
@@ -101,7 +108,8 @@ pub(crate) fn close_token(
     );
     if signed.as_ref().is_ok_and(|records| records.len() > 1) {
         warn(
-            "the token has more than 8,000 members, so it stays open on any agent that runs Thane 0.1.1 or earlier",
+            "the token has more than 8,000 members, so it stays open on any agent that runs Thane \
+             0.1.1 or earlier",
         );
     }
     change.submit_part(signed)?;

@@ -18,14 +18,29 @@ use crate::signed_change::{SignedChange, warn, with_operator_key};
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "identity revoke [flags] NAME|KEY", "Remove a member from the cluster permanently",
-        "Bans a member's key in all cells, permanently. It also closes the member's join token, which may have been on\n\
-         that machine, and lists the token's members that stay. If a cell does not respond, the key is still banned,\n\
+        "identity revoke [flags] NAME|KEY",
+        "Remove a member from the cluster permanently",
+        "Bans a member's key in all cells, permanently. It also closes the member's join token, \
+         which may have been on\n\
+         that machine, and lists the token's members that stay. If a cell does not respond, the \
+         key is still banned,\n\
          but the token stays open and the exit status is 1.",
     ))
-    .bool("keep-token", false, "Leave the member's join token open, as for a machine that is merely retired.")
-    .bool("dry-run", false, "Show the whole effect without changing anything.")
-    .bool("force", false, "Revoke a voter even if the other voters then have no quorum.")
+    .bool(
+        "keep-token",
+        false,
+        "Leave the member's join token open, as for a machine that is merely retired.",
+    )
+    .bool(
+        "dry-run",
+        false,
+        "Show the whole effect without changing anything.",
+    )
+    .bool(
+        "force",
+        false,
+        "Revoke a voter even if the other voters then have no quorum.",
+    )
     .example("thane identity revoke -operator-key=operator.key -dry-run web-3")
     .example("thane identity revoke -operator-key=operator.key web-3")
 }
@@ -49,8 +64,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     change.ensure_key_is_deployed(parsed, Some(&member.name))?;
     if parsed.bool("keep-token") {
         warn(
-            "-keep-token bans only this one key: while the join token is open, any earlier disk of this member, and any \
-             machine with a copy of the token, can still join; to prevent that, run 'thane identity close-token'",
+            "-keep-token bans only this one key: while the join token is open, any earlier disk of \
+             this member, and any machine with a copy of the token, can still join; to prevent \
+             that, run 'thane identity close-token'",
         );
     } else {
         warn_of_tokens(&mut change, &member)?;
@@ -80,12 +96,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if let Some(cell) = other_cell.filter(|cell| change.has_missed(cell)) {
         return Err(Failure::with_hint(
             format!(
-                "The member's own cell '{cell}' has not confirmed the revocation, and may still trust it. This command \
-                 has not closed its token."
+                "The member's own cell '{cell}' has not confirmed the revocation, and may still \
+                 trust it. This command has not closed its token."
             ),
             format!(
-                "Repeat the command on another agent of that cell. If the cell has no other agent, run 'thane cells \
-                 remove {cell}', and then 'thane identity close-token' for the token {}.",
+                "Repeat the command on another agent of that cell. If the cell has no other agent, \
+                 run 'thane cells remove {cell}', and then 'thane identity close-token' for the \
+                 token {}.",
                 member.token
             ),
         ));
@@ -96,7 +113,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let Some(token) = parse_key(&member.token) else {
         return Err(Failure::with_hint(
             "No listed member has this key, so its join token is unknown and stays open.",
-            "Find the token with 'thane identity list', and close it with 'thane identity close-token'.",
+            "Find the token with 'thane identity list', and close it with 'thane identity \
+             close-token'.",
         ));
     };
     Ok(close_token(&mut change, &token, Some(&member.name))?
@@ -128,8 +146,9 @@ fn ensure_quorum_survives(
     };
     Err(Failure::with_hint(
         format!(
-            "Nothing was changed, because the voters would lose their quorum without '{name}', and all members would \
-             lose locks and consistent keys. The other voters that are working: {}.",
+            "Nothing was changed, because the voters would lose their quorum without '{name}', and \
+             all members would lose locks and consistent keys. The other voters that are working: \
+             {}.",
             if working.is_empty() {
                 "none".to_owned()
             } else {
@@ -137,8 +156,8 @@ fn ensure_quorum_survives(
             }
         ),
         format!(
-            "First repair or add a voter (see 'thane voters status'), or run 'thane voters remove {name}'. To revoke \
-             it anyway, add -force, and see 'thane voters recover'."
+            "First repair or add a voter (see 'thane voters status'), or run 'thane voters remove \
+             {name}'. To revoke it anyway, add -force, and see 'thane voters recover'."
         ),
     ))
 }
@@ -149,7 +168,8 @@ fn short_of_quorum<'a>(
     name: &str,
     is_alive: impl Fn(&str) -> bool,
 ) -> Option<Vec<&'a str>> {
-    // The leader reports a voter that has just crashed as a follower, but only the voter itself reports `decided`.
+    // The leader reports a voter that has just crashed as a follower, but only the voter itself
+    // reports `decided`.
     let works = |it: &OrderVoter| {
         (it.state == VoterState::Leads || it.state == VoterState::Follows)
             && it.problem.is_empty()
@@ -180,8 +200,9 @@ fn short_of_quorum<'a>(
         })
 }
 
-/// Warns of the machines that closing the member's token would refuse, and of other tokens for the member's name. A
-/// machine that has changed its token may still have the earlier token, and the identity created with that token.
+/// Warns of the machines that closing the member's token would refuse, and of other tokens for the
+/// member's name. A machine that has changed its token may still have the earlier token, and the
+/// identity created with that token.
 fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
     if member.name.is_empty() {
         return Ok(());
@@ -210,9 +231,10 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
         let names = &token.names;
         if *id == member.token && names.ends_with('*') {
             warn(&format!(
-                "revoking '{}' also closes the join token for '{names}', so new machines with that token will be \
-                 refused, as in an autoscaling group; give the group a new token ('thane identity token', or 'thane init \
-                 -group=NAME'), or pass -keep-token if the machine is not compromised",
+                "revoking '{}' also closes the join token for '{names}', so new machines with that \
+                 token will be refused, as in an autoscaling group; give the group a new token \
+                 ('thane identity token', or 'thane init -group=NAME'), or pass -keep-token if the \
+                 machine is not compromised",
                 member.name
             ));
         } else if *id != member.token
@@ -220,8 +242,8 @@ fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<
             && !is_reserved_against(id)
         {
             warn(&format!(
-                "token {id} also covers '{}' and stays open; if the machine has ever had it, close it with \
-                 'thane identity close-token'",
+                "token {id} also covers '{}' and stays open; if the machine has ever had it, close \
+                 it with 'thane identity close-token'",
                 member.name
             ));
         }
@@ -237,8 +259,8 @@ struct Found {
     other_cell: Option<String>,
 }
 
-/// Finds the member with this name or key. Other cells are searched only if the agent's own cell has no match. A key
-/// need not belong to a listed member.
+/// Finds the member with this name or key. Other cells are searched only if the agent's own cell
+/// has no match. A key need not belong to a listed member.
 fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     let request = ListIdentities {
         member: wanted.to_owned(),
@@ -252,7 +274,8 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     {
         return Err(Failure::with_hint(
             format!(
-                "The agent '{}' cannot revoke itself, because it would be cut off before it has finished.",
+                "The agent '{}' cannot revoke itself, because it would be cut off before it has \
+                 finished.",
                 own.agent
             ),
             "Run the command on another member.",
@@ -289,7 +312,8 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
                 "Several members are or were named '{wanted}', with these keys: {}.",
                 keys.join(", ")
             ),
-            "Specify the key instead of the name. 'thane identity list -all-cells' shows each member's cell.",
+            "Specify the key instead of the name. 'thane identity list -all-cells' shows each \
+             member's cell.",
         ));
     }
     let unlisted = || Some((parse_key(wanted)?, MemberIdentity::default()));
@@ -306,7 +330,8 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
         } else {
             (
                 "is not a known member",
-                "'thane identity list' shows the members. A forgotten one can be revoked by its key.",
+                "'thane identity list' shows the members. A forgotten one can be revoked by its \
+                 key.",
             )
         };
         let reasons = [format!("'{wanted}' {problem}")].into_iter().chain(silent);

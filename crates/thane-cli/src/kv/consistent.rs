@@ -7,7 +7,8 @@ use thane_wire::rpc::{
     ReadKeys, WriteConsistentKeys,
 };
 
-/// Maximum number and total size of the edits in one request. These are the limits of a transaction.
+/// Maximum number and total size of the edits in one request. These are the limits of a
+/// transaction.
 pub const BATCH_MAX: (usize, usize) = (64, 512 << 10);
 
 fn entry(

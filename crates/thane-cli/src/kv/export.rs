@@ -17,9 +17,13 @@ const NOT_ATOMIC: &str =
 
 pub(super) fn flags() -> FlagSet {
     with_stale(with_cell(with_space(with_connection(FlagSet::new(
-        "kv export [flags] [PREFIX]", "Export keys as JSON lines",
-        "Writes all keys, or those with a prefix, as one JSON document per line for 'thane kv import'. The keys are read\n\
-         at a single moment, and keep their Consul flags. Of conflicting values, only the newest is written.\n\n\
+        "kv export [flags] [PREFIX]",
+        "Export keys as JSON lines",
+        "Writes all keys, or those with a prefix, as one JSON document per line for 'thane kv \
+         import'. The keys are read\n\
+         at a single moment, and keep their Consul flags. Of conflicting values, only the newest \
+         is written.\n\
+         \n\
          An export covers one key space. To save all of a cluster's data, use 'thane backup save'.",
     )))))
     .mixed()
@@ -75,7 +79,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     if page.is_stale {
         complain(
-            "Warning: the agent is cut off from other members, so this export may be missing recent changes.\n",
+            "Warning: the agent is cut off from other members, so this export may be missing \
+             recent changes.\n",
         );
     }
     if let Some(note) = omission(space, &page) {
@@ -90,12 +95,14 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
     match (space, page.consul_space.as_str()) {
         ("store", "consistent") => Some(
-            "Warning: this export omits the keys behind /v1/kv, which are consistent keys. \
-             Export them with 'thane kv -consistent export', or save everything with 'thane backup save FILE'.\n",
+            "Warning: this export omits the keys behind /v1/kv, which are consistent keys. Export \
+             them with 'thane kv -consistent export', or save everything with 'thane backup save \
+             FILE'.\n",
         ),
         ("consistent", "store") => Some(
-            "Warning: this export omits the keys behind /v1/kv, which are in the store. \
-             Export them with 'thane kv -store export', or save everything with 'thane backup save FILE'.\n",
+            "Warning: this export omits the keys behind /v1/kv, which are in the store. Export \
+             them with 'thane kv -store export', or save everything with 'thane backup save \
+             FILE'.\n",
         ),
         _ => None,
     }
@@ -109,7 +116,8 @@ fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> Result<(
         |entries| write(parsed, entries.iter().map(|entry| (entry, 0)), output),
     )?;
     complain(&format!(
-        "{NOT_ATOMIC} It may also omit flags and the keys behind /v1/kv. Upgrade the agent for complete exports.\n"
+        "{NOT_ATOMIC} It may also omit flags and the keys behind /v1/kv. Upgrade the agent for \
+         complete exports.\n"
     ));
     Ok(())
 }
@@ -119,7 +127,8 @@ fn write<'a>(
     keys: impl Iterator<Item = (&'a KeyEntry, u64)>,
     output: &mut Output,
 ) -> Result<(), Failure> {
-    // Skip the directory entries that each cell writes about itself, because an import would reject them.
+    // Skip the directory entries that each cell writes about itself, because an import would reject
+    // them.
     let keys = keys
         .filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
     let lines =

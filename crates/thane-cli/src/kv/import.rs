@@ -32,11 +32,17 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 
 pub(super) fn flags() -> FlagSet {
     with_cell(with_space(with_connection(FlagSet::new(
-        "kv import [flags] [FILE|-]", "Import keys from an export",
-        "Reads the output of 'thane kv export' or 'consul kv export', and overwrites each of its keys. Other keys are not\n\
-         changed. It stops at the first invalid line and reports it; the lines before it remain imported.\n\n\
-         Consistent keys have no types, so there counters, sets and maps become JSON.\n\n\
-         The output of 'consul kv export' is checked as a whole first. It goes into the key space that the agent serves at\n\
+        "kv import [flags] [FILE|-]",
+        "Import keys from an export",
+        "Reads the output of 'thane kv export' or 'consul kv export', and overwrites each of its \
+         keys. Other keys are not\n\
+         changed. It stops at the first invalid line and reports it; the lines before it remain \
+         imported.\n\
+         \n\
+         Consistent keys have no types, so there counters, sets and maps become JSON.\n\
+         \n\
+         The output of 'consul kv export' is checked as a whole first. It goes into the key space \
+         that the agent serves at\n\
          /v1/kv, unless you choose one with -consistent, -store or -shared.",
     ))))
     .mixed()
@@ -80,7 +86,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         } else if !line.is_empty() {
             has_consul_lines = has_consul_lines || consul_export::resembles_entry(line);
             let document = serde_json::from_str::<KeyDocument>(line);
-            // Earlier releases export the resets of counters, which only apply to the cluster that they come from.
+            // Earlier releases export the resets of counters, which only apply to the cluster that
+            // they come from.
             if !document
                 .as_ref()
                 .is_ok_and(|document| document.key().starts_with(RESETS_PREFIX))
@@ -100,19 +107,22 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     if has_consul_lines {
         complain(
-            "Warning: some lines look like entries of 'consul kv export', but their values were stored without decoding base64. \
-             Import Consul's entries as one JSON array, such as from 'jq -s'.\n",
+            "Warning: some lines look like entries of 'consul kv export', but their values were \
+             stored without decoding base64. Import Consul's entries as one JSON array, such as \
+             from 'jq -s'.\n",
         );
     }
     if import.keys.space != default_space {
         complain(
-            "They are consistent keys, which this agent serves at /v1/kv. List them with 'thane kv -consistent list'.\n",
+            "They are consistent keys, which this agent serves at /v1/kv. List them with 'thane kv \
+             -consistent list'.\n",
         );
     }
     Ok(())
 }
 
-/// Converts UTF-16, which is what `>` writes in `powershell.exe`. UTF-8 is passed through, so that it is read line by line.
+/// Converts UTF-16, which is what `>` writes in `powershell.exe`. UTF-8 is passed through, so that
+/// it is read line by line.
 fn as_utf8(name: &str, mut input: Box<dyn BufRead>) -> Result<Box<dyn BufRead>, Failure> {
     let failed = |reason: &dyn Display| {
         Failure::new(format!(
@@ -173,7 +183,8 @@ impl Unit {
     fn refused(self, number: u64, error: &RpcError) -> Failure {
         let state = if error.is_in_doubt() {
             format!(
-                "{} {number} and everything after it may have been imported; import the file again.",
+                "{} {number} and everything after it may have been imported; import the file \
+                 again.",
                 self.one
             )
         } else {
@@ -238,7 +249,8 @@ impl Import {
         Ok(())
     }
 
-    /// Whether Consul clients of this agent use the consistent keys. `key` is a key that the caller may write.
+    /// Whether Consul clients of this agent use the consistent keys. `key` is a key that the caller
+    /// may write.
     fn is_consistent_served(&self, key: &str) -> Result<bool, Failure> {
         // An earlier release closes the connection after a command that it does not know.
         match consul_space(&mut connect(&self.parsed)?, key) {
@@ -246,7 +258,8 @@ impl Import {
             Err(error) if is_unsupported(&self.parsed, &error) => Ok(false),
             Err(error) => Err(Failure::with_hint(
                 format!(
-                    "Cannot find out which keys the agent serves at /v1/kv: {error}. {NOTHING_IMPORTED}"
+                    "Cannot find out which keys the agent serves at /v1/kv: {error}. \
+                     {NOTHING_IMPORTED}"
                 ),
                 "Choose the key space yourself, with -consistent or -store.",
             )),
@@ -316,7 +329,8 @@ impl Import {
         };
         match self.send(&waiting) {
             Ok(()) => return Ok(()),
-            // Requests are atomic. Sending the lines one by one shows which of them the agent rejects.
+            // Requests are atomic. Sending the lines one by one shows which of them the agent
+            // rejects.
             Err(error @ RpcError::Agent(_))
                 if error.code() != Some(thane::ErrorCode::UnsupportedCommand) => {}
             Err(error) => return Err(self.unit.refused(first.line, &error)),

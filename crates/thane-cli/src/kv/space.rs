@@ -1,4 +1,5 @@
-//! The key space that a command works on: the one that its flags select, or else the agent's default.
+//! The key space that a command works on: the one that its flags select, or else the agent's
+//! default.
 
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ pub(crate) fn with_spaces(flags: FlagSet) -> FlagSet {
         )
 }
 
-/// Returns the key space that the flags select, if any. The store that all cells share counts as a store.
+/// Returns the key space that the flags select, if any. The store that all cells share counts as a
+/// store.
 pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
     let is_negated = |flag| parsed.is_set(flag) && !parsed.bool(flag);
     match (
@@ -104,12 +106,14 @@ impl Keys {
         self.space == KeySpace::Consistent
     }
 
-    /// Returns the agent's default key spaces. The names are empty if the agent is too old to report them.
+    /// Returns the agent's default key spaces. The names are empty if the agent is too old to
+    /// report them.
     pub(super) fn spaces(&mut self) -> Result<KeySpaces, RpcError> {
         self.call_if_known(&ReadKeySpaces)
     }
 
-    /// Sends a command that earlier releases do not know, and returns the default response for them.
+    /// Sends a command that earlier releases do not know, and returns the default response for
+    /// them.
     fn call_if_known<C: RpcCommand>(&mut self, command: &C) -> Result<C::Answer, RpcError> {
         let response = if self.is_old {
             None
@@ -207,7 +211,8 @@ impl Keys {
     /// If the other key space has this key, or keys with this prefix, returns a hint for the user.
     ///
     /// # Errors
-    /// If the other space cannot be read now. One that is turned off or closed to the caller has no keys to report.
+    /// If the other space cannot be read now. One that is turned off or closed to the caller has no
+    /// keys to report.
     pub(crate) fn elsewhere(
         &mut self,
         prefix: &str,

@@ -1,7 +1,7 @@
 //! `thane kv move`: moves keys between the store and the consistent keys.
 //!
-//! Each key is written only if the destination does not have it, and deleted only if it has not changed since it was
-//! read. An interrupted move therefore loses nothing, and can be repeated.
+//! Each key is written only if the destination does not have it, and deleted only if it has not
+//! changed since it was read. An interrupted move therefore loses nothing, and can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,15 +23,26 @@ use crate::connection::{failed, with_connection};
 
 pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
-        "kv move [flags] [PREFIX]", "Move keys to the other key space",
-        "Moves all keys, or those with a prefix, between the store and the consistent keys. It overwrites nothing. Counters, \
-         sets, maps, locks and keys that expire stay where they are. Switch the agents first: while any of them still serves \
-         the old key space, the keys are only copied.",
+        "kv move [flags] [PREFIX]",
+        "Move keys to the other key space",
+        "Moves all keys, or those with a prefix, between the store and the consistent keys. It \
+         overwrites nothing. Counters, sets, maps, locks and keys that expire stay where they are. \
+         Switch the agents first: while any of them still serves the old key space, the keys are \
+         only copied.",
     ))
     .mixed()
     .string("to", "", "Destination: consistent or store.")
-    .bool("copy", false, "Copy the keys before this agent is switched. Stop writes first, because the copies do not follow them.")
-    .bool("force", false, "Delete the originals even if other agents may still serve them.")
+    .bool(
+        "copy",
+        false,
+        "Copy the keys before this agent is switched. Stop writes first, because the copies do not \
+         follow them.",
+    )
+    .bool(
+        "force",
+        false,
+        "Delete the originals even if other agents may still serve them.",
+    )
     .example("thane kv move -to=consistent")
 }
 
@@ -49,7 +60,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if is_served_here && !parsed.bool("copy") {
         return Err(Failure::with_hint(
             format!(
-                "Nothing was moved, because this agent still serves {}. Copies would miss later writes and deletions.",
+                "Nothing was moved, because this agent still serves {}. Copies would miss later \
+                 writes and deletions.",
                 from.noun()
             ),
             format!(
@@ -110,7 +122,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         format!("{} keys", deletions.len())
     };
     replace(client, to, writes)?;
-    // Deleting keys that are still served would take them from templates and clients, and run their handlers.
+    // Deleting keys that are still served would take them from templates and clients, and run their
+    // handlers.
     let objection = match (parsed.bool("copy"), parsed.bool("force")) {
         (true, _) => Some("-copy was given".to_owned()),
         (_, true) => None,
@@ -119,8 +132,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if let Some(reason) = objection {
         output.line(&format!("Copied {count} to {}.", to.noun()))?;
         complain(&format!(
-            "The originals were kept, because {reason}. Do not change these keys until every agent has kv = \"{}\". Then run \
-             'thane kv move' again.\n",
+            "The originals were kept, because {reason}. Do not change these keys until every agent \
+             has kv = \"{}\". Then run 'thane kv move' again.\n",
             to.name()
         ));
     } else {
@@ -182,7 +195,8 @@ fn export(
             .map_err(|error| failed("reading keys", &error))?;
         if page.is_stale {
             return Err(Failure::with_hint(
-                "The agent is cut off from other members, so it may be missing keys. Nothing was moved.",
+                "The agent is cut off from other members, so it may be missing keys. Nothing was \
+                 moved.",
                 "Run 'thane doctor' to see why.",
             ));
         }

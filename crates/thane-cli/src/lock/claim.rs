@@ -1,4 +1,5 @@
-//! The session of `thane lock`, from opening it to losing the lock. This is a state machine without IO. The queue itself is the agent's job.
+//! The session of `thane lock`, from opening it to losing the lock. This is a state machine without
+//! IO. The queue itself is the agent's job.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,8 @@ use super::earliest;
 
 /// Number of renewals per lease while the lock is held.
 const RENEWALS: u32 = 3;
-/// The time that a waiter reserves for a renewal, if its lease is long enough. It covers a leader election.
+/// The time that a waiter reserves for a renewal, if its lease is long enough. It covers a leader
+/// election.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(5);
 /// The pause after a failed request.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -124,8 +126,8 @@ impl Claim {
         self.give_up_at
     }
 
-    /// The time at which the lock is considered lost unless a renewal succeeds. This leaves the last third of the lease
-    /// for stopping the job.
+    /// The time at which the lock is considered lost unless a renewal succeeds. This leaves the
+    /// last third of the lease for stopping the job.
     pub(super) fn lost_at(&self) -> Option<Instant> {
         self.session
             .as_ref()
@@ -136,7 +138,8 @@ impl Claim {
         self.is_revoked || self.lost_at().is_none_or(|at| now >= at)
     }
 
-    /// The time between SIGTERM and SIGKILL after the lock is lost. It leaves a twelfth of the lease for SIGKILL to take effect.
+    /// The time between SIGTERM and SIGKILL after the lock is lost. It leaves a twelfth of the
+    /// lease for SIGKILL to take effect.
     pub(super) fn kill_grace(&self) -> Duration {
         self.lease / 4
     }
@@ -230,7 +233,7 @@ impl Claim {
         match result {
             Ok(reply) => self.succeeded(&request, reply, sent, now),
             Err(error) if error.code() == Some(ErrorCode::UnknownSession) => {
-                self.session_ended(now)
+                self.session_ended(now);
             }
             Err(error) => self.failed(&request, error, now),
         }
@@ -275,7 +278,8 @@ impl Claim {
         }
     }
 
-    /// A waiter has no job to stop, so it renews less often than a holder. In a long queue, renewals are most of the voters' work.
+    /// A waiter has no job to stop, so it renews less often than a holder. In a long queue,
+    /// renewals are most of the voters' work.
     fn renewal_interval(&self) -> Duration {
         let part = self.lease / RENEWALS;
         let is_waiting = self
@@ -291,7 +295,8 @@ impl Claim {
         }
     }
 
-    /// Handles the end of the session. A waiter starts over with a new session, and a holder has lost its lock.
+    /// Handles the end of the session. A waiter starts over with a new session, and a holder has
+    /// lost its lock.
     fn session_ended(&mut self, now: Instant) {
         if self.is_holding {
             self.is_revoked = true;
@@ -315,7 +320,8 @@ impl Claim {
     }
 
     fn may_retry(&mut self, error: &RpcError, now: Instant) -> bool {
-        // Without `-wait`, a cluster that has no voters at all would otherwise block the command forever.
+        // Without `-wait`, a cluster that has no voters at all would otherwise block the command
+        // forever.
         if !self.has_begun && self.deadline.is_none() {
             return false;
         }

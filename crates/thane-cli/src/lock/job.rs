@@ -1,6 +1,7 @@
 //! The command that `thane lock` runs, and all its descendant processes.
 //!
-//! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of them is a child of this process.
+//! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of
+//! them is a child of this process.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
@@ -16,9 +17,11 @@ use super::signals::Received;
 use super::watchdog::{self, Watchdog};
 use super::{earliest, report};
 
-/// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock is held meanwhile.
+/// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock
+/// is held meanwhile.
 const LEFTOVER_GRACE: Duration = Duration::from_secs(10);
-/// How long background processes may outlive the command before we print a message that explains the delay.
+/// How long background processes may outlive the command before we print a message that explains
+/// the delay.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 /// How often SIGKILL is repeated, for processes that were forked at the last moment.
 const KILL_INTERVAL: Duration = Duration::from_millis(50);
@@ -39,13 +42,14 @@ pub(super) struct Job {
     /// The command's exit status, once it has been reaped.
     status: Option<ExitStatus>,
     background: Background,
-    /// Children that are not part of the job: the watchdog, and any children inherited from a shell that started this
-    /// process with `exec`.
+    /// Children that are not part of the job: the watchdog, and any children inherited from a shell
+    /// that started this process with `exec`.
     unrelated: BTreeSet<RawPid>,
     watchdog: Option<Watchdog>,
     /// Whether the job was asked to stop, so that nothing may outlive the command.
     is_interrupted: bool,
-    /// Processes that have received SIGTERM. Many programs treat a second SIGTERM as a request to skip their cleanup.
+    /// Processes that have received SIGTERM. Many programs treat a second SIGTERM as a request to
+    /// skip their cleanup.
     terminated: BTreeSet<RawPid>,
     kill_at: Option<Instant>,
     is_killed: bool,
@@ -61,8 +65,8 @@ enum Notice {
 }
 
 impl Job {
-    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after `kill_grace`. See
-    /// [`Job::limit`] for `limit`.
+    /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after
+    /// `kill_grace`. See [`Job::limit`] for `limit`.
     pub(super) fn start(
         mut command: Command,
         lock: &str,
@@ -116,8 +120,8 @@ impl Job {
         })
     }
 
-    /// Forwards a signal. A request to stop goes to every process, as it would from a terminal or systemd. Other
-    /// signals go only to the command.
+    /// Forwards a signal. A request to stop goes to every process, as it would from a terminal or
+    /// systemd. Other signals go only to the command.
     pub(super) fn forward(
         &mut self,
         Received {
@@ -141,7 +145,8 @@ impl Job {
         send(signal, processes);
     }
 
-    /// Makes the watchdog kill the job at this time, in case this process is suspended and cannot kill the job itself.
+    /// Makes the watchdog kill the job at this time, in case this process is suspended and cannot
+    /// kill the job itself.
     pub(super) fn limit(&mut self, until: Instant) {
         if let Some(watchdog) = &mut self.watchdog {
             watchdog.allow(
@@ -174,7 +179,8 @@ impl Job {
                 if let Some(watchdog) = self.watchdog.take() {
                     watchdog.dismiss();
                 }
-                // An orphan that has left the process group cannot be signaled, but the lock can be held until it exits.
+                // An orphan that has left the process group cannot be signaled, but the lock can be
+                // held until it exits.
                 if is_abandoned
                     || self.group.is_none()
                     || self.has_inherited_children
@@ -223,7 +229,8 @@ impl Job {
         }
     }
 
-    /// All processes of the job. Zombies count, because one that exits during the scan may have forked a child that the scan missed.
+    /// All processes of the job. Zombies count, because one that exits during the scan may have
+    /// forked a child that the scan missed.
     fn processes(&self) -> Vec<RawPid> {
         if let Some(group) = self.group {
             let command = self.status.is_none().then_some(self.command);
@@ -245,8 +252,8 @@ impl Job {
             Notice::NotNeeded => self.notice = Notice::DueAt(now + NOTICE_AFTER),
             Notice::DueAt(at) if now >= at => {
                 report(
-                    "The command has exited, but its background processes are still running. The lock is held until they exit; \
-                     -ignore-background turns this off.\n",
+                    "The command has exited, but its background processes are still running. The \
+                     lock is held until they exit; -ignore-background turns this off.\n",
                 );
                 self.notice = Notice::Shown;
             }

@@ -1,7 +1,8 @@
 //! Finds the descendants of a process in `/proc`.
 //!
-//! A separate process group would be simpler, but it takes the terminal away from the command, and a process can leave it.
-//! It is therefore only the fallback for systems without `/proc`. As in `kill(2)`, a negative ID stands for a process group.
+//! A separate process group would be simpler, but it takes the terminal away from the command, and
+//! a process can leave it. It is therefore only the fallback for systems without `/proc`. As in
+//! `kill(2)`, a negative ID stands for a process group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, process};
@@ -99,7 +100,8 @@ pub(super) fn send(signal: Signal, processes: impl IntoIterator<Item = RawPid>) 
         _ = if id > 0 {
             kill_process(pid, signal)
         } else {
-            // A group that has tried to use the terminal is stopped, and handles no signal until it continues.
+            // A group that has tried to use the terminal is stopped, and handles no signal until it
+            // continues.
             kill_process_group(pid, signal).and_then(|()| kill_process_group(pid, Signal::CONT))
         };
     }

@@ -1,4 +1,5 @@
-//! Sends the requests of a [`Claim`](super::Claim) to the agent, each on its own thread. The agent may restart at any time.
+//! Sends the requests of a [`Claim`](super::Claim) to the agent, each on its own thread. The agent
+//! may restart at any time.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
@@ -127,8 +128,8 @@ impl Shared {
         result
     }
 
-    /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a loss is confirmed
-    /// with the voters.
+    /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a
+    /// loss is confirmed with the voters.
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
         for is_stale in [true, false] {
             let prefix = lock_key(&self.name).to_string();

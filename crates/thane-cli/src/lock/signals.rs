@@ -25,13 +25,14 @@ const FORWARDED: [Signal; 7] = [
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Received {
     pub(super) signal: Signal,
-    /// Whether the signal came from a key such as Ctrl-C, in which case the terminal sent it to the job as well.
+    /// Whether the signal came from a key such as Ctrl-C, in which case the terminal sent it to the
+    /// job as well.
     pub(super) is_from_terminal: bool,
 }
 
 pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
-    // A signal that is ignored, as under `nohup`, must stay ignored for the job. If we installed a handler, the job
-    // would start with the signal's default action.
+    // A signal that is ignored, as under `nohup`, must stay ignored for the job. If we installed a
+    // handler, the job would start with the signal's default action.
     let ignored = ignored_signals();
     let forwarded = FORWARDED
         .map(Signal::as_raw)
@@ -61,7 +62,8 @@ pub(super) fn listen(events: Sender<Event>) -> io::Result<()> {
     Ok(())
 }
 
-/// Terminates the process with the signal's default action, so that a calling shell script is interrupted too.
+/// Terminates the process with the signal's default action, so that a calling shell script is
+/// interrupted too.
 pub(super) fn die_of(signal: Signal) -> ! {
     // Process 1 is immune to the default action.
     if process::id() != 1 {

@@ -1,9 +1,10 @@
-//! A helper process that stops the job if `thane lock` cannot, because it was killed or is suspended.
+//! A helper process that stops the job if `thane lock` cannot, because it was killed or is
+//! suspended.
 //!
-//! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes no matter how
-//! `thane lock` dies. Until then, it carries one line per lease renewal, with the number of milliseconds that the job
-//! may keep running and, while the command runs, its process ID. A job with a separate process group has that group's
-//! negated ID instead.
+//! The helper is this binary, reading a pipe whose other end only `thane lock` has. The pipe closes
+//! no matter how `thane lock` dies. Until then, it carries one line per lease renewal, with the
+//! number of milliseconds that the job may keep running and, while the command runs, its process
+//! ID. A job with a separate process group has that group's negated ID instead.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -21,15 +22,16 @@ use super::process_tree::{ProcessTree, is_live_group, send};
 /// The job's environment variables.
 pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
 pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
-/// The environment variable that makes `thane lock` run as a watchdog. The value is its parent's process ID, the
-/// fencing token, the grace period in milliseconds, and the IDs of any processes that are not part of the job.
+/// The environment variable that makes `thane lock` run as a watchdog. The value is its parent's
+/// process ID, the fencing token, the grace period in milliseconds, and the IDs of any processes
+/// that are not part of the job.
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
 const SCAN: Duration = Duration::from_millis(50);
 /// How often the watchdog records the children of `thane lock`, which include the job's orphans.
 const SAMPLE: Duration = Duration::from_millis(200);
-/// How long the watchdog repeats SIGKILL. A process that survives this belongs to another user, or is stuck in the
-/// kernel.
+/// How long the watchdog repeats SIGKILL. A process that survives this belongs to another user, or
+/// is stuck in the kernel.
 const KILLING_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Watchdog(Child);
@@ -114,7 +116,8 @@ pub(super) fn run_if_requested() -> bool {
     let kill_at = deadline
         .into_iter()
         .fold(lease_time() + kill_grace, Instant::min);
-    // An orphan created since the last sample cannot be traced to the job, but has usually inherited its environment.
+    // An orphan created since the last sample cannot be traced to the job, but has usually
+    // inherited its environment.
     let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
     let markers = [
         format!("{LOCK_VARIABLE}={lock}"),
@@ -142,7 +145,8 @@ pub(super) fn run_if_requested() -> bool {
     true
 }
 
-/// Waits until `thane lock` dies or lets its deadline pass. Returns its last known children that belong to the job, and that deadline.
+/// Waits until `thane lock` dies or lets its deadline pass. Returns its last known children that
+/// belong to the job, and that deadline.
 fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Instant>) {
     let (sender, deadlines) = mpsc::channel();
     thread::spawn(move || {
@@ -164,8 +168,8 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
     let mut deadline = None::<Instant>;
     let mut command = None;
     loop {
-        // The parent may have died even before this process started. In that case, the process ID may now belong to
-        // another process, whose children are not part of the job.
+        // The parent may have died even before this process started. In that case, the process ID
+        // may now belong to another process, whose children are not part of the job.
         if let Some(list) = fs::read_to_string(&path)
             .ok()
             .filter(|list| !list.is_empty() && parent_id() == parent)

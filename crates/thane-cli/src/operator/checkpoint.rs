@@ -19,23 +19,39 @@ use crate::identity::census::{Census, list};
 use crate::signed_change::{SignedChange, fetch, warn, with_operator_key};
 
 const WHAT: &str = "signing a checkpoint";
-/// Lower bound of `-min-age`. A change that is in progress must stay ahead of the horizon, even if clocks differ a little.
+/// Lower bound of `-min-age`. A change that is in progress must stay ahead of the horizon, even if
+/// clocks differ a little.
 const AGE_MIN: Duration = Duration::from_secs(3600);
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
-        "operator checkpoint [flags]", "Forget expired tokens",
-        "Makes all agents forget the tokens that expired more than 7 days ago, even if they were revoked.\n\
+        "operator checkpoint [flags]",
+        "Forget expired tokens",
+        "Makes all agents forget the tokens that expired more than 7 days ago, even if they were \
+         revoked.\n\
          'thane acl token create' and 'thane acl policy set' do this automatically.",
     ))
-    .bool("dry-run", false, "Count the records without changing anything.")
-    .duration("min-age", "Use this age instead of 7 days. It must be at least 1h.")
+    .bool(
+        "dry-run",
+        false,
+        "Count the records without changing anything.",
+    )
+    .duration(
+        "min-age",
+        "Use this age instead of 7 days. It must be at least 1h.",
+    )
     .bool(
         "retire-join-tokens",
         false,
-        "Also invalidate the old join tokens that no listed member uses, even unused ones, and forget their revoked members.",
+        "Also invalidate the old join tokens that no listed member uses, even unused ones, and \
+         forget their revoked members.",
     )
-    .bool("force", false, "Ignore that the agent or a cell is cut off. Old join tokens that the agent is missing may be retired.")
+    .bool(
+        "force",
+        false,
+        "Ignore that the agent or a cell is cut off. Old join tokens that the agent is missing may \
+         be retired.",
+    )
     .example("thane operator checkpoint -operator-key=operator.key")
     .example("thane operator checkpoint -operator-key=operator.key -retire-join-tokens -dry-run")
 }
@@ -61,7 +77,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 "Nothing was forgotten, because the agent may be missing records: {}.",
                 gaps.join("; ")
             ),
-            "Repeat the command when that is resolved. If the missing members or cells are gone permanently, add -force.",
+            "Repeat the command when that is resolved. If the missing members or cells are gone \
+             permanently, add -force.",
         ));
     }
     let in_use = parsed
@@ -107,7 +124,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     ))?)
 }
 
-/// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change still proceeds.
+/// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change
+/// still proceeds.
 pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<(), Failure> {
     if change
         .known
@@ -124,7 +142,8 @@ pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<
     Ok(())
 }
 
-/// A gap only moves the horizon back, so that members that have failed recently do not block checkpoints.
+/// A gap only moves the horizon back, so that members that have failed recently do not block
+/// checkpoints.
 fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
     let (until, gaps) = coverage(change)
         .map_err(|_failure| anyhow!("the agent is unavailable, or runs an earlier release"))?;
@@ -145,8 +164,8 @@ fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the time up to which the agent has all records, and the reasons why that is not the present. It then fetches
-/// the records again, so that they are at least that recent.
+/// Returns the time up to which the agent has all records, and the reasons why that is not the
+/// present. It then fetches the records again, so that they are at least that recent.
 fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Failure> {
     let OperatorCoverage { until_ms, mut gaps } = change
         .client
@@ -164,19 +183,22 @@ fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Fail
     Ok((until, gaps))
 }
 
-/// Returns the join tokens of the members of all cells, whatever their status, and of the former members whose signed
-/// messages are retained.
+/// Returns the join tokens of the members of all cells, whatever their status, and of the former
+/// members whose signed messages are retained.
 fn tokens_in_use(
     parsed: &Parsed,
     change: &mut SignedChange,
 ) -> Result<BTreeSet<PublicKey>, Failure> {
     let own = list(&mut change.client, &ListIdentities::default())?;
     let census = Census::take(&mut change.client, own, ListIdentities::default());
-    // An agent that has left its cluster and restarted has the cluster's tokens, but knows none of their users.
+    // An agent that has left its cluster and restarted has the cluster's tokens, but knows none of
+    // their users.
     if census.members().count() < 2 && !parsed.bool("force") {
         return Err(Failure::with_hint(
-            "Nothing was forgotten, because the agent knows no other member, so it would retire all of their tokens.",
-            "Join the agent to its cluster, or use a different agent. If it is the only member, add -force.",
+            "Nothing was forgotten, because the agent knows no other member, so it would retire \
+             all of their tokens.",
+            "Join the agent to its cluster, or use a different agent. If it is the only member, \
+             add -force.",
         ));
     }
     let mut in_use: BTreeSet<_> = census
@@ -192,7 +214,8 @@ fn tokens_in_use(
     let missing = in_use.iter().filter(|id| !stored.contains(&id[..]));
     let missing = missing.map(|id| format!("the agent does not have the token {}", format_key(id)));
     let mut gaps: Vec<_> = census.gaps().into_iter().chain(missing).collect();
-    // Only a request for one token finds the members that other agents know, and the former publishers.
+    // Only a request for one token finds the members that other agents know, and the former
+    // publishers.
     for id in stored.iter().filter_map(|id| PublicKey::try_from(*id).ok()) {
         if gaps.is_empty() && !in_use.contains(&id) {
             let request = ListIdentities {
@@ -217,7 +240,8 @@ fn tokens_in_use(
             "Nothing was forgotten, because that could shut out valid members: {}.",
             gaps.join("; ")
         ),
-        "Repeat the command when that is resolved. If a cell is permanently gone, remove it with 'thane cells remove'.",
+        "Repeat the command when that is resolved. If a cell is permanently gone, remove it with \
+         'thane cells remove'.",
     ))
 }
 

@@ -1,4 +1,5 @@
-//! Publishes the lines of standard input. A feed may run for months, so it survives restarts of the agent.
+//! Publishes the lines of standard input. A feed may run for months, so it survives restarts of the
+//! agent.
 
 use std::io::{self, BufRead as _, BufReader};
 use std::thread::sleep;
@@ -17,7 +18,8 @@ use crate::connection::{connect, failed};
 /// Maximum number of bytes per read. The lines from one read are published together.
 const READ_BYTES: usize = 256 << 10;
 
-/// How long to retry while the agent is down or is rejecting messages. This is long enough for a restart.
+/// How long to retry while the agent is down or is rejecting messages. This is long enough for a
+/// restart.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The delay between attempts.
@@ -46,7 +48,8 @@ struct PublishFailure {
 }
 
 impl PublishFailure {
-    /// Classifies a failed request. `has_reconnected` means that the agent may have restarted since the last success.
+    /// Classifies a failed request. `has_reconnected` means that the agent may have restarted since
+    /// the last success.
     fn of(error: &RpcError, has_reconnected: bool) -> Self {
         let is_stopping = error.code() == Some(ErrorCode::Stopped);
         let may_pass = match error {
@@ -55,7 +58,8 @@ impl PublishFailure {
             RpcError::Agent(error) => is_stopping || error.kind() == ErrorKind::Overloaded,
             _ => true,
         };
-        // A stopping agent may have published the lines, and earlier releases do not report that as in doubt.
+        // A stopping agent may have published the lines, and earlier releases do not report that as
+        // in doubt.
         Self {
             failure: failed("publishing", error),
             is_in_doubt: error.is_in_doubt() || is_stopping,
@@ -76,9 +80,9 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Publishes each line until the input ends. Lines that are already available are batched, but no line waits for
-    /// more input. Returns the result of publishing the first line, the number of lines, and the members that drop
-    /// them.
+    /// Publishes each line until the input ends. Lines that are already available are batched, but
+    /// no line waits for more input. Returns the result of publishing the first line, the number of
+    /// lines, and the members that drop them.
     pub(super) fn run(mut self) -> Result<(Option<Published>, usize, Doubt), Failure> {
         let mut input = BufReader::with_capacity(READ_BYTES, io::stdin().lock());
         let mut line = Vec::new();
@@ -109,8 +113,8 @@ impl<'a> Feed<'a> {
                 ));
             }
             input.consume(read);
-            // The first line may span many reads. If so, send it alone, since a batch could exceed the agent's size
-            // limit.
+            // The first line may span many reads. If so, send it alone, since a batch could exceed
+            // the agent's size limit.
             let long = messages
                 .first()
                 .is_some_and(|first| first.len() > READ_BYTES);
@@ -130,8 +134,8 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// Publishes a batch of lines, retrying while the agent is down. The lines may be published twice if the agent
-    /// stopped before it responded.
+    /// Publishes a batch of lines, retrying while the agent is down. The lines may be published
+    /// twice if the agent stopped before it responded.
     fn publish(&mut self, messages: &[Vec<u8>]) -> Result<(), Failure> {
         let mut trouble_since = None;
         let mut is_in_doubt = false;
@@ -169,7 +173,8 @@ impl<'a> Feed<'a> {
                     _ => "The agent is unavailable",
                 };
                 complain(&format!(
-                    "{reason}. Holding line {} and later lines for up to {} seconds, until the agent is back.\n",
+                    "{reason}. Holding line {} and later lines for up to {} seconds, until the \
+                     agent is back.\n",
                     self.confirmed + 1,
                     RETRY_TIMEOUT.as_secs()
                 ));
@@ -184,7 +189,8 @@ impl<'a> Feed<'a> {
         messages: &[Vec<u8>],
         is_again: bool,
     ) -> Result<Published, PublishFailure> {
-        // Reconnect first if necessary, since a request on a closed connection would leave the outcome in doubt.
+        // Reconnect first if necessary, since a request on a closed connection would leave the
+        // outcome in doubt.
         let open = self.client.take().filter(Client::is_open);
         let is_new = open.is_none();
         let away = |failure| PublishFailure {
@@ -224,7 +230,8 @@ impl<'a> Feed<'a> {
     }
 }
 
-/// Summarizes how many lines were confirmed, and which of the following lines are in doubt or unsent.
+/// Summarizes how many lines were confirmed, and which of the following lines are in doubt or
+/// unsent.
 fn account(confirmed: usize, in_doubt: usize) -> String {
     let unsent = match in_doubt {
         0 => format!("Not sent: line {} and later lines.", confirmed + 1),

@@ -23,7 +23,8 @@ use thane_wire::rpc::{
 use super::jinja;
 use crate::kv::space::Keys;
 
-/// A template environment whose functions query the agent. They fail while the agent is loading, so incomplete data is never rendered.
+/// A template environment whose functions query the agent. They fail while the agent is loading, so
+/// incomplete data is never rendered.
 pub(super) struct Data {
     environment: Environment<'static>,
     shared: Arc<Mutex<Session>>,
@@ -33,7 +34,8 @@ pub(super) struct Data {
 #[derive(Debug)]
 pub(super) struct Rendered {
     pub(super) text: String,
-    /// One line for each instance that was omitted, each key that is in the other key space, and each stale replica.
+    /// One line for each instance that was omitted, each key that is in the other key space, and
+    /// each stale replica.
     pub(super) warnings: BTreeSet<String>,
 }
 
@@ -46,11 +48,13 @@ struct Session {
 }
 
 impl Session {
-    /// Adds a warning if the last response came from a stale replica. It omits the age, so that it is printed only once.
+    /// Adds a warning if the last response came from a stale replica. It omits the age, so that it
+    /// is printed only once.
     fn note_staleness(&mut self, data: &str) {
         if self.keys.client.stale_age().is_some() {
             self.warnings.insert(format!(
-                "the {data} may be stale, because the agent is cut off from other members; run 'thane doctor' to see why"
+                "the {data} may be stale, because the agent is cut off from other members; run \
+                 'thane doctor' to see why"
             ));
         }
     }
@@ -65,8 +69,8 @@ impl Session {
     }
 }
 
-/// Connects to the keys that templates use. Consistent keys come from the agent's replica, so that the files keep
-/// following the services while the voters have no quorum.
+/// Connects to the keys that templates use. Consistent keys come from the agent's replica, so that
+/// the files keep following the services while the voters have no quorum.
 pub(super) fn connect_to_keys(parsed: &Parsed) -> Result<Keys, Failure> {
     let mut keys = Keys::connect(parsed, "reading the agent's key space")?;
     keys.is_stale = true;
@@ -117,7 +121,8 @@ struct ServiceData {
 impl TryFrom<ServiceEntry> for ServiceData {
     type Error = anyhow::Error;
 
-    /// Agents from earlier releases accept any string as an address, which could inject directives into the rendered file.
+    /// Agents from earlier releases accept any string as an address, which could inject directives
+    /// into the rendered file.
     fn try_from(entry: ServiceEntry) -> anyhow::Result<Self> {
         let ServiceEntry {
             name,
@@ -212,8 +217,8 @@ impl Data {
     }
 }
 
-/// Waits while the agent is still joining its cluster. The member list does not report its freshness, but it is
-/// complete once the catalog or the store has loaded.
+/// Waits while the agent is still joining its cluster. The member list does not report its
+/// freshness, but it is complete once the catalog or the store has loaded.
 fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
     // A Serf agent would close the connection on these commands.
     if !client.is_thane() {

@@ -35,7 +35,8 @@ pub(super) fn environment() -> Environment<'static> {
     environment
 }
 
-/// Removes the byte order mark that some editors add. Most programs reject it in their configuration.
+/// Removes the byte order mark that some editors add. Most programs reject it in their
+/// configuration.
 pub(super) fn without_byte_order_mark(source: &str) -> &str {
     source.strip_prefix('\u{feff}').unwrap_or(source)
 }

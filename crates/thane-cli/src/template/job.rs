@@ -12,8 +12,9 @@ use thane_term::output::Output;
 use super::data::{Data, Rendered};
 use super::target::{Target, Written};
 
-/// How long to wait for this file's commands before moving on to the next file. As long as commands are fast, files are
-/// updated in argument order, so a single reload after the last file covers all of them.
+/// How long to wait for this file's commands before moving on to the next file. As long as commands
+/// are fast, files are updated in argument order, so a single reload after the last file covers all
+/// of them.
 const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The state of a file after an attempt to update it.
@@ -43,8 +44,8 @@ impl Job {
         }
     }
 
-    /// Renders and writes the file, unless the previous write is still running. A write that is still running when this
-    /// returns calls `wake` once it finishes.
+    /// Renders and writes the file, unless the previous write is still running. A write that is
+    /// still running when this returns calls `wake` once it finishes.
     pub(super) fn update(
         &mut self,
         data: &Data,

@@ -17,14 +17,16 @@ use crate::kv::space::Keys;
 const WAIT: Duration = Duration::from_secs(30);
 /// Delay before retrying an agent that is unreachable or cannot provide the data.
 const RETRY: Duration = Duration::from_secs(5);
-/// The retry delay while the data is still loading. It is short because the agent has already held the request for several seconds.
+/// The retry delay while the data is still loading. It is short because the agent has already held
+/// the request for several seconds.
 const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
 /// The interval at which templates are checked for edits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The event filter for membership changes.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
 
-/// One thread each for watching members, services, keys and the templates. The threads run until the process exits.
+/// One thread each for watching members, services, keys and the templates. The threads run until
+/// the process exits.
 #[derive(Debug)]
 pub(super) struct Watch {
     changes: Receiver<()>,
@@ -43,7 +45,8 @@ impl Watch {
                     if let Ok(keys) = connect_to_keys(&parsed) {
                         // Anything may have changed while we were disconnected.
                         notify(&sender);
-                        // Any other error means that the agent is gone, or has this feature turned off.
+                        // Any other error means that the agent is gone, or has this feature turned
+                        // off.
                         if follow(keys, &sender).is_err_and(|error| is_unavailable(&error)) {
                             thread::sleep(RETRY_WHILE_LOADING);
                             continue;

@@ -39,7 +39,8 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Res
     let mut signed = SignedChange::begin_identities(parsed, WHAT)?;
     if !signed.known.keys().contains(&signed.key.public_key()) {
         return Err(Failure::new(
-            "the operator key belongs to another cluster, so no directory was updated and no token closed.",
+            "the operator key belongs to another cluster, so no directory was updated and no token \
+             closed.",
         ));
     }
     let status = signed
@@ -71,7 +72,8 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Res
         fs::rename(file, &renamed)
             .map_err(|error| Failure::new(format!("Cannot rename {}: {error}.", file.display())))?;
         complain(&format!(
-            "Closed the join token of '{member}', and renamed its file to {}. 'thane init -voters={member}' writes a new one.\n\
+            "Closed the join token of '{member}', and renamed its file to {}. 'thane init \
+             -voters={member}' writes a new one.\n\
              If the machine is gone, also run: thane identity revoke {member}\n",
             renamed.display()
         ));

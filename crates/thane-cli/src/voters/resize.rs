@@ -11,9 +11,10 @@ pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "voters resize [flags] SIZE",
         "Change the capacity of the consistent keys",
-        "Sets the capacity of the consistent keys to SIZE, from 1MiB to 1GiB, and allows keys of up to 8 KiB. Every member \
-         that uses locks or consistent keys holds all of them in memory. The command refuses while a member runs Thane \
-         0.1.1 or earlier, and afterward the voters cannot be downgraded to those releases.",
+        "Sets the capacity of the consistent keys to SIZE, from 1MiB to 1GiB, and allows keys of \
+         up to 8 KiB. Every member that uses locks or consistent keys holds all of them in memory. \
+         The command refuses while a member runs Thane 0.1.1 or earlier, and afterward the voters \
+         cannot be downgraded to those releases.",
     ))
     .example("thane voters resize 512MiB")
     .mixed()
@@ -47,7 +48,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         LONG_KEY_BYTES_MAX >> 10
     ))?;
     Ok(output.line(&format!(
-        "When they are full, each member that uses them needs about {} MiB of memory, and each voter up to {} MiB.",
+        "When they are full, each member that uses them needs about {} MiB of memory, and each \
+         voter up to {} MiB.",
         2 * size,
         6 * size
     ))?)

@@ -81,7 +81,8 @@ fn summary(outlook: &Outlook) -> String {
             ..
         } if there < needed => {
             format!(
-                "There is no quorum: {there} of {voters} voters are available, and {needed} are required."
+                "There is no quorum: {there} of {voters} voters are available, and {needed} are \
+                 required."
             )
         }
         Outlook { works: false, .. } => "There is no leader.".to_owned(),

@@ -37,9 +37,9 @@ pub fn documents(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether a file should be read, judging by its name. The auxiliary files of Emacs (`.#NAME`) and macOS (`._NAME`)
-/// keep the original's extension, so they are excluded explicitly. Backups from other editors and package managers have
-/// different suffixes (`~`, `.swp`, `.bak`, `.dpkg-old`).
+/// Whether a file should be read, judging by its name. The auxiliary files of Emacs (`.#NAME`) and
+/// macOS (`._NAME`) keep the original's extension, so they are excluded explicitly. Backups from
+/// other editors and package managers have different suffixes (`~`, `.swp`, `.bak`, `.dpkg-old`).
 fn is_document(file: &Path) -> bool {
     let name = file.file_name().unwrap_or_default().as_encoded_bytes();
     let is_leftover = name.starts_with(b".#") || name.starts_with(b"._");

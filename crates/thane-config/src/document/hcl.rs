@@ -1,7 +1,8 @@
-//! A parser for HCL 1, the syntax of Consul and Nomad definitions: entries, blocks, lists and comments.
+//! A parser for HCL 1, the syntax of Consul and Nomad definitions: entries, blocks, lists and
+//! comments.
 //!
-//! A block is an entry whose value is a map, and may be repeated. As in HCL's library, each label of a block adds a
-//! nested map.
+//! A block is an entry whose value is a map, and may be repeated. As in HCL's library, each label
+//! of a block adds a nested map.
 
 use super::tree::{Entry, Tree, Value};
 use super::{DEPTH_MAX, SyntaxError};
@@ -52,7 +53,8 @@ impl<'a> Reader<'a> {
             self.take_while(|c| matches!(c, ' ' | '\t' | '\r' | '\n'));
             let rest = self.rest();
             if rest.starts_with('#') || rest.starts_with("//") {
-                // Some files end lines with only a carriage return, and would otherwise be one long comment.
+                // Some files end lines with only a carriage return, and would otherwise be one long
+                // comment.
                 self.take_while(|c| !matches!(c, '\r' | '\n'));
             } else if let Some(comment) = rest.strip_prefix("/*") {
                 let end = comment
@@ -257,8 +259,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Parses a quoted string. Inside `${ }`, which other tools interpolate, quotes and backslashes have no special
-    /// meaning.
+    /// Parses a quoted string. Inside `${ }`, which other tools interpolate, quotes and backslashes
+    /// have no special meaning.
     fn quoted(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         self.at += 1;
@@ -326,8 +328,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Parses a heredoc, up to the line that contains only the end marker. With `<<-`, the marker's indentation is
-    /// stripped from each line, provided that all lines start with it.
+    /// Parses a heredoc, up to the line that contains only the end marker. With `<<-`, the marker's
+    /// indentation is stripped from each line, provided that all lines start with it.
     fn heredoc(&mut self) -> Result<String, SyntaxError> {
         let opened = self.at;
         let rest = self.rest();

@@ -11,7 +11,8 @@ const SECRET_CHARS_MIN: usize = 20;
 /// Words that tend to appear near secrets.
 const SECRET_WORDS: [&str; 6] = ["key", "encrypt", "auth", "token", "secret", "passw"];
 
-/// Suggests a fix for the error at this byte offset, if it is a common mistake. `message` is Go's error message.
+/// Suggests a fix for the error at this byte offset, if it is a common mistake. `message` is Go's
+/// error message.
 pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
     let (before, rest) = text.split_at_checked(at)?;
     let before = before.trim_end();
@@ -27,7 +28,8 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
             .iter()
             .any(|comment| rest.starts_with(comment)) =>
         {
-            "JSON has no comments: remove the comment, or write the settings as TOML in a *.toml file"
+            "JSON has no comments: remove the comment, or write the settings as TOML in a *.toml \
+             file"
         }
         '“' | '”' | '„' | '‟' | '«' | '»' | '‘' | '’' | '\'' => {
             "strings and keys must be in straight double quotes, \"like this\""
@@ -35,14 +37,15 @@ pub fn remedy(text: &str, at: usize, message: &str) -> Option<&'static str> {
         '}' | ']' if before.ends_with(',') => "remove the trailing comma before it",
         '}' | ']' if before.ends_with(':') => "the value is missing",
         _ if message.contains("after top-level value") => {
-            "the file must contain a single JSON value; check for a bracket that closes too early, or for two \
-             concatenated files"
+            "the file must contain a single JSON value; check for a bracket that closes too early, \
+             or for two concatenated files"
         }
         '=' => {
             "use a colon between a key and its value; if this is TOML, rename the file to *.toml"
         }
         _ if is_empty_before || looks_like_toml(text) => {
-            "this is not JSON; if it is TOML, rename the file to *.toml, and otherwise convert it to JSON or TOML"
+            "this is not JSON; if it is TOML, rename the file to *.toml, and otherwise convert it \
+             to JSON or TOML"
         }
         ',' => "remove the extra comma, or add the missing item before it",
         _ if message.contains("after object key:value pair")
@@ -89,8 +92,8 @@ fn looks_like_toml(text: &str) -> bool {
     })
 }
 
-/// Formats the line that contains this byte offset, with a caret below the position. Returns `None` if the line may
-/// contain a key or token.
+/// Formats the line that contains this byte offset, with a caret below the position. Returns `None`
+/// if the line may contain a key or token.
 pub fn shown_line(text: &str, at: usize) -> Option<String> {
     let (number, column) = position(text.as_bytes(), at);
     let mut lines = text.lines().skip(number.saturating_sub(2));
@@ -188,7 +191,8 @@ mod tests {
 
     #[test]
     fn a_line_is_shown_unless_it_may_hold_a_secret() {
-        let text = "{\n\t\"bind\": 'ü',\n  \"encrypt_key\": x\n  \"log_level\": x,\n \"node_name\":\n \"MDEyMzQ1Njc4OWFiY2RlZg\n";
+        let text = "{\n\t\"bind\": 'ü',\n  \"encrypt_key\": x\n  \"log_level\": x,\n \
+                    \"node_name\":\n \"MDEyMzQ1Njc4OWFiY2RlZg\n";
         let at = |what: &str| text.find(what).unwrap();
         assert_eq!(
             shown_line(text, at("'ü'")).unwrap(),

@@ -1,4 +1,5 @@
-//! A JSON parser that matches Go's `encoding/json`, including the error messages that Serf shows to operators.
+//! A JSON parser that matches Go's `encoding/json`, including the error messages that Serf shows to
+//! operators.
 //!
 //! `serde_json` has different messages, and does not keep the positions that type errors need.
 
@@ -251,7 +252,8 @@ impl Reader<'_> {
         Ok(character)
     }
 
-    /// Parses four hex digits, or two such escapes for a surrogate pair. An unpaired surrogate becomes U+FFFD.
+    /// Parses four hex digits, or two such escapes for a surrogate pair. An unpaired surrogate
+    /// becomes U+FFFD.
     fn code_point(&mut self) -> Result<char, Fault> {
         let unit = self.hex_digits()?;
         if (0xd800..0xdc00).contains(&unit) && self.text[self.at..].starts_with(br"\u") {

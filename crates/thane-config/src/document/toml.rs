@@ -72,7 +72,8 @@ mod tests {
         let tree = document(text).unwrap();
         assert_eq!(
             tree.value.to_string(),
-            "map[day:2026-11-21 hex:31 list:[a b] name:x number:1000 on:true share:0.5 tags:map[role:web]]"
+            "map[day:2026-11-21 hex:31 list:[a b] name:x number:1000 on:true share:0.5 \
+             tags:map[role:web]]"
         );
         let Value::Map(entries) = &tree.value else {
             panic!("{tree:?}")

@@ -1,4 +1,5 @@
-//! The syntax tree of a configuration file: values with their positions, before keys are interpreted.
+//! The syntax tree of a configuration file: values with their positions, before keys are
+//! interpreted.
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
-//! Coalescing: briefly delaying events in order to merge them, as Serf's agent does before it runs handlers.
+//! Coalescing: briefly delaying events in order to merge them, as Serf's agent does before it runs
+//! handlers.
 //!
-//! There are two stages, each with its own [`Periods`]: one for membership events, and one for user events whose sender
-//! allows coalescing. All other events pass through immediately, so they may overtake delayed events. Like
-//! [`crate::Node`], the coalescer reads no clock and owns no timer.
+//! There are two stages, each with its own [`Periods`]: one for membership events, and one for user
+//! events whose sender allows coalescing. All other events pass through immediately, so they may
+//! overtake delayed events. Like [`crate::Node`], the coalescer reads no clock and owns no timer.
 //!
 //! Source: Serf `coalesce.go`, `coalesce_member.go`, `coalesce_user.go`.
 
@@ -37,7 +38,8 @@ impl Periods {
     };
 }
 
-/// The periods of both stages. A stage delays nothing if it has no periods or either period is zero.
+/// The periods of both stages. A stage delays nothing if it has no periods or either period is
+/// zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CoalesceConfig {
     /// The periods for members that join, leave, fail, change or are reaped.
@@ -46,8 +48,8 @@ pub struct CoalesceConfig {
     pub user: Option<Periods>,
 }
 
-/// The kind of a membership event. Events are delivered in this order, except that a member whose name or address is
-/// taken over by a joining member is reported as gone first.
+/// The kind of a membership event. Events are delivered in this order, except that a member whose
+/// name or address is taken over by a joining member is reported as gone first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberEventKind {
     /// [`Event::Joined`]
@@ -64,7 +66,8 @@ pub enum MemberEventKind {
 
 /// An event, classified for the coalescer.
 ///
-/// The coalescer accepts any type that converts into this, and returns events that it does not delay unchanged.
+/// The coalescer accepts any type that converts into this, and returns events that it does not
+/// delay unchanged.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Coalescable<E> {
     /// An event for the membership stage.
@@ -92,7 +95,8 @@ impl From<Event> for Coalescable<Event> {
 /// An output of the coalescer.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CoalescedEvent<E = Event> {
-    /// The same kind of event for one or more members, with at most one change per member, ordered by name.
+    /// The same kind of event for one or more members, with at most one change per member, ordered
+    /// by name.
     Members {
         /// The kind of event.
         kind: MemberEventKind,
@@ -176,8 +180,8 @@ impl<E> Coalescer<E> {
         self.ready.pop_front()
     }
 
-    /// Returns when [`Coalescer::poll`] will next have an event if no more arrive, or [`Time::NEVER`] if nothing is
-    /// delayed. Events that are already due do not count.
+    /// Returns when [`Coalescer::poll`] will next have an event if no more arrive, or
+    /// [`Time::NEVER`] if nothing is delayed. Events that are already due do not count.
     pub fn poll_timeout(&self) -> Time {
         let members = self
             .members
@@ -195,13 +199,15 @@ impl<E> Coalescer<E> {
         self.flush_due(Time::NEVER);
     }
 
-    /// Makes delayed membership events due, so that a new listener receives every change from now on.
+    /// Makes delayed membership events due, so that a new listener receives every change from now
+    /// on.
     pub fn flush_members(&mut self) {
         self.flush_members_due(Time::NEVER);
     }
 
-    /// Resynchronizes with the current member list after events were missed. Differences from the delivered events are
-    /// delayed as if they had just happened. Membership events that were already delayed are dropped as outdated.
+    /// Resynchronizes with the current member list after events were missed. Differences from the
+    /// delivered events are delayed as if they had just happened. Membership events that were
+    /// already delayed are dropped as outdated.
     pub fn catch_up(&mut self, now: Time, members: &[Member]) {
         if let Some((window, stage)) = &mut self.members {
             window.hold(now);

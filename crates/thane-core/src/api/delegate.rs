@@ -1,7 +1,8 @@
-//! Application hooks that decide which members are admitted and how long departed members are remembered.
+//! Application hooks that decide which members are admitted and how long departed members are
+//! remembered.
 //!
-//! Source: Serf `merge_delegate.go` (`MergeDelegate`), `config.go` (`ReconnectTimeoutOverrider`); memberlist
-//! `merge_delegate.go`, `alive_delegate.go`, `conflict_delegate.go`.
+//! Source: Serf `merge_delegate.go` (`MergeDelegate`), `config.go` (`ReconnectTimeoutOverrider`);
+//! memberlist `merge_delegate.go`, `alive_delegate.go`, `conflict_delegate.go`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -13,13 +14,14 @@ use thiserror::Error;
 
 use crate::api::member::{Member, State, Versions};
 
-/// Hooks that let the application influence the node, set with [`crate::Config::delegate`]. Each method's default
-/// implementation leaves the node's behavior unchanged.
+/// Hooks that let the application influence the node, set with [`crate::Config::delegate`]. Each
+/// method's default implementation leaves the node's behavior unchanged.
 ///
-/// The node calls the delegate while handling an input and cannot acknowledge probes in the meantime, so every method
-/// must return quickly. A panic in the delegate stops the node. The delegate manages its own state; a `Mutex` is
-/// enough, because the node is the only caller. A node is only as deterministic as its delegate, so in a simulation the
-/// delegate should not read a clock or use randomness.
+/// The node calls the delegate while handling an input and cannot acknowledge probes in the
+/// meantime, so every method must return quickly. A panic in the delegate stops the node. The
+/// delegate manages its own state; a `Mutex` is enough, because the node is the only caller. A node
+/// is only as deterministic as its delegate, so in a simulation the delegate should not read a
+/// clock or use randomness.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -42,13 +44,13 @@ use crate::api::member::{Member, State, Versions};
 /// config.delegate = Some(Arc::new(OneDataCentre("north".into())));
 /// ```
 pub trait Delegate: fmt::Debug + Send + Sync {
-    /// Decides whether to admit a member that was just announced by gossip or in a state exchange. A veto makes the
-    /// node ignore the announcement.
+    /// Decides whether to admit a member that was just announced by gossip or in a state exchange.
+    /// A veto makes the node ignore the announcement.
     ///
-    /// This is called for every announcement, so it often sees the same member. It is not called for announcements of
-    /// this node, although the default [`Delegate::admit_merge`] does pass it the peer's record of this node. A member
-    /// that is vetoed after it was admitted eventually fails, because its refutations are ignored. (memberlist:
-    /// `AliveDelegate.NotifyAlive`.)
+    /// This is called for every announcement, so it often sees the same member. It is not called
+    /// for announcements of this node, although the default [`Delegate::admit_merge`] does pass it
+    /// the peer's record of this node. A member that is vetoed after it was admitted eventually
+    /// fails, because its refutations are ignored. (memberlist: `AliveDelegate.NotifyAlive`.)
     ///
     /// # Errors
     /// Returns a veto to reject the member.
@@ -57,13 +59,14 @@ pub trait Delegate: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Decides whether to merge with the other side of a join. `members` holds every member that the peer knows, in any
-    /// state, and may include a previous run of this node.
+    /// Decides whether to merge with the other side of a join. `members` holds every member that
+    /// the peer knows, in any state, and may include a previous run of this node.
     ///
-    /// This is called when this node joins a peer, when a peer joins this node, and when this node reconnects to a
-    /// failed member. A veto aborts the exchange: no records are merged, and the peer receives the reason. The default
-    /// passes each member to [`Delegate::admit_member`]. (memberlist: `MergeDelegate.NotifyMerge`. Serf:
-    /// `MergeDelegate`, which combines this method and [`Delegate::admit_member`].)
+    /// This is called when this node joins a peer, when a peer joins this node, and when this node
+    /// reconnects to a failed member. A veto aborts the exchange: no records are merged, and the
+    /// peer receives the reason. The default passes each member to [`Delegate::admit_member`].
+    /// (memberlist: `MergeDelegate.NotifyMerge`. Serf: `MergeDelegate`, which combines this method
+    /// and [`Delegate::admit_member`].)
     ///
     /// # Errors
     /// Returns a veto to reject the merge.
@@ -73,18 +76,18 @@ pub trait Delegate: fmt::Debug + Send + Sync {
             .try_for_each(|member| self.admit_member(member))
     }
 
-    /// Reports a rejected claim to the name of `holder` from a different address. This is called for every such
-    /// announcement, so expect repeated calls. If the name is this node's own, a cluster vote follows. (memberlist:
-    /// `ConflictDelegate.NotifyConflict`.)
+    /// Reports a rejected claim to the name of `holder` from a different address. This is called
+    /// for every such announcement, so expect repeated calls. If the name is this node's own, a
+    /// cluster vote follows. (memberlist: `ConflictDelegate.NotifyConflict`.)
     fn name_conflict(&self, holder: &Member, claimant: &Candidate<'_>) {
         let _ = (holder, claimant);
     }
 
-    /// Returns how long a member stays listed after it has failed or left (see [`Member::status`]). A failed member is
-    /// retried periodically while it is listed.
+    /// Returns how long a member stays listed after it has failed or left (see [`Member::status`]).
+    /// A failed member is retried periodically while it is listed.
     ///
-    /// `default` is [`crate::Config::reconnect_timeout`] or [`crate::Config::tombstone_timeout`]. This is called for
-    /// each such member once per [`crate::Config::reap_interval`]. (Serf:
+    /// `default` is [`crate::Config::reconnect_timeout`] or [`crate::Config::tombstone_timeout`].
+    /// This is called for each such member once per [`crate::Config::reap_interval`]. (Serf:
     /// `ReconnectTimeoutOverrider.ReconnectTimeout`.)
     fn forget_after(&self, member: &Member, default: Duration) -> Duration {
         let _ = member;
@@ -119,7 +122,8 @@ impl Veto {
 pub struct Candidate<'a> {
     /// The member's name.
     pub name: &'a str,
-    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in mapped form.
+    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in
+    /// mapped form.
     pub addr: SocketAddr,
     /// The encoded tags. See [`Candidate::tags`].
     pub meta: &'a [u8],
@@ -137,7 +141,8 @@ impl<'a> Candidate<'a> {
         tags::decode(self.meta)
     }
 
-    /// Converts an announcement, replacing port 0 with `bind_port`. Returns `None` if the address is unusable.
+    /// Converts an announcement, replacing port 0 with `bind_port`. Returns `None` if the address
+    /// is unusable.
     pub(crate) fn announced(alive: &Alive<'a>, bind_port: u16) -> Option<Self> {
         Some(Self {
             name: alive.node,
@@ -149,7 +154,8 @@ impl<'a> Candidate<'a> {
         })
     }
 
-    /// Converts a record from a peer's table. Returns `None` for records that a merge would also skip.
+    /// Converts a record from a peer's table. Returns `None` for records that a merge would also
+    /// skip.
     pub(crate) fn recorded(record: &NodeState<'a>, bind_port: u16) -> Option<Self> {
         let state = State::of(record.state)?;
         Some(Self {

@@ -8,7 +8,8 @@ use crate::api::event::{Cause, Path, ProbeFailure, Relay, TcpProbe};
 use crate::api::member::State;
 use crate::util::time::Time;
 
-/// The context in which [`Cause::sentence`] describes a [`Cause`]. `Display` uses the default context.
+/// The context in which [`Cause::sentence`] describes a [`Cause`]. `Display` uses the default
+/// context.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Telling<'a> {
@@ -48,8 +49,8 @@ impl fmt::Debug for Telling<'_> {
     }
 }
 
-/// Describes the cause, for example `it did not refute within 4.2s, so this node declared it failed; accused
-/// by web-1, web-3`.
+/// Describes the cause, for example `it did not refute within 4.2s, so this node declared it
+/// failed; accused by web-1, web-3`.
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.sentence(&Telling::default()))
@@ -57,8 +58,8 @@ impl fmt::Display for Cause {
 }
 
 impl Cause {
-    /// Describes the cause in a sentence without a final period, referring to the member as "it". `Display` does the
-    /// same without context.
+    /// Describes the cause in a sentence without a final period, referring to the member as "it".
+    /// `Display` does the same without context.
     pub fn sentence(&self, told: &Telling<'_>) -> String {
         let Telling { own, kind, .. } = told;
         match self {
@@ -76,8 +77,8 @@ impl Cause {
                 };
                 match by {
                     Some(by) => format!(
-                        "{by} accused it (this {kind}) with incarnation {incarnation}, received {heard}; \
-                         {refuted}"
+                        "{by} accused it (this {kind}) with incarnation {incarnation}, received \
+                         {heard}; {refuted}"
                     ),
                     None => format!(
                         "an incorrect announcement described it (this {kind}) with incarnation \
@@ -123,8 +124,8 @@ impl Cause {
                     "connections"
                 };
                 format!(
-                    "it refused {refusals} {noun}{within} and did not respond to pings, so {own} declared it \
-                     failed; accused by {}",
+                    "it refused {refusals} {noun}{within} and did not respond to pings, so {own} \
+                     declared it failed; accused by {}",
                     accusers.join(", ")
                 )
             }
@@ -158,7 +159,8 @@ impl Cause {
                 incarnation,
                 via,
             } => format!(
-                "{by} declared it failed (incarnation {incarnation}) because its port refuses connections, received {}",
+                "{by} declared it failed (incarnation {incarnation}) because its port refuses \
+                 connections, received {}",
                 told.heard(*via)
             ),
             Self::Silent {
@@ -223,13 +225,13 @@ impl Telling<'_> {
         // A failed member is unlikely to have sent the intent itself.
         if matches!(self.before, Some(State::Dead | State::Forgotten)) {
             format!(
-                "it was force-left (Lamport time {ltime}; the message does not identify the sender), \
-                 received {heard}"
+                "it was force-left (Lamport time {ltime}; the message does not identify the \
+                 sender), received {heard}"
             )
         } else {
             format!(
-                "it is leaving or was force-left (Lamport time {ltime}; the message does not say which), \
-                 received {heard}"
+                "it is leaving or was force-left (Lamport time {ltime}; the message does not say \
+                 which), received {heard}"
             )
         }
     }
@@ -330,7 +332,8 @@ mod tests {
                     since: Time::ZERO,
                     accusers: vec!["a".into()],
                 },
-                "it refused 2 connections and did not respond to pings, so this node declared it failed; accused by a",
+                "it refused 2 connections and did not respond to pings, so this node declared it \
+                 failed; accused by a",
             ),
             (
                 Cause::Refuted {
@@ -338,8 +341,8 @@ mod tests {
                     incarnation: 3,
                     via: Path::Local,
                 },
-                "an incorrect announcement described it (this node) with incarnation 3, received from this \
-                 node itself; it refuted",
+                "an incorrect announcement described it (this node) with incarnation 3, received \
+                 from this node itself; it refuted",
             ),
         ] {
             assert_eq!(cause.to_string(), text);

@@ -12,7 +12,8 @@ use crate::api::member::State;
 use crate::api::query::QueryEvent;
 use crate::util::time::Time;
 
-/// Something that happened in the cluster. Events are emitted in the order in which this node observed them.
+/// Something that happened in the cluster. Events are emitted in the order in which this node
+/// observed them.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Event {
@@ -22,8 +23,8 @@ pub enum Event {
     Left(Change),
     /// A member failed.
     Failed(Change),
-    /// A member's tags or versions changed. This event also reports a change of this node's own address. Another
-    /// member's new address is reported with [`Event::Joined`].
+    /// A member's tags or versions changed. This event also reports a change of this node's own
+    /// address. Another member's new address is reported with [`Event::Joined`].
     Updated(Change),
     /// A member was removed from the list.
     Reaped(Change),
@@ -31,11 +32,11 @@ pub enum Event {
     Suspected(Change),
     /// A suspect refuted its suspicion. Serf has no such event.
     Refuted(Change),
-    /// A member's host does not respond to its observers. The member is still alive, and may only be cut off for a
-    /// moment. Serf has no such event.
+    /// A member's host does not respond to its observers. The member is still alive, and may only
+    /// be cut off for a moment. Serf has no such event.
     Unreachable(Change),
-    /// An unreachable member responds again. If it fails or leaves instead, only that event follows. Serf has no such
-    /// event.
+    /// An unreachable member responds again. If it fails or leaves instead, only that event
+    /// follows. Serf has no such event.
     Reachable(Change),
     /// A user event.
     User(UserEvent),
@@ -118,8 +119,8 @@ pub enum Cause {
         /// The final suspicion timeout.
         timeout: Duration,
     },
-    /// The member refused connections from this node, and other members confirm it. Its process has died, but its host is
-    /// up.
+    /// The member refused connections from this node, and other members confirm it. Its process has
+    /// died, but its host is up.
     Refused {
         /// The number of refused connections, with no acknowledged ping in between.
         refusals: u32,
@@ -182,8 +183,8 @@ pub enum Cause {
     },
     /// The cause is unknown because events were missed ([`crate::Coalescer::catch_up`]).
     Missed,
-    /// The operator has revoked the member's [identity](crate::identity), or closed its join token without listing the
-    /// member.
+    /// The operator has revoked the member's [identity](crate::identity), or closed its join token
+    /// without listing the member.
     Revoked,
     /// Like [`Cause::DeclaredDead`], but the author has proof that the member's process is gone.
     Crashed {
@@ -206,7 +207,8 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Returns whether this cause proves that the member's process is gone, as opposed to inferring it from silence.
+    /// Returns whether this cause proves that the member's process is gone, as opposed to inferring
+    /// it from silence.
     pub fn is_proof(&self) -> bool {
         matches!(self, Self::Refused { .. } | Self::Crashed { .. })
     }
@@ -232,8 +234,8 @@ pub struct ProbeFailure {
 pub struct Relay {
     /// The relay's name.
     pub name: Arc<str>,
-    /// Whether a nack was requested. If not, a missing nack means nothing: older members cannot send nacks, and after a
-    /// refused connection there is no time to wait for one.
+    /// Whether a nack was requested. If not, a missing nack means nothing: older members cannot
+    /// send nacks, and after a refused connection there is no time to wait for one.
     pub asked_to_nack: bool,
     /// Whether the relay sent a nack from the address at which it was contacted.
     pub nacked: bool,
@@ -277,7 +279,8 @@ pub struct Comparison {
 pub enum AnswerWay {
     /// As the ack to a direct ping.
     Direct,
-    /// After relays were contacted or a second ping was sent. The response was either relayed or a late direct ack.
+    /// After relays were contacted or a second ping was sent. The response was either relayed or a
+    /// late direct ack.
     Relayed,
     /// Over TCP while a UDP ping was still in flight, which proves nothing about UDP.
     Tcp,
@@ -298,8 +301,8 @@ pub struct Evidence {
     pub cause: Cause,
     /// The health score of this node at the time.
     pub health: u32,
-    /// The last round-trip time measured before the change, in whole microseconds, or `None` if the member had not
-    /// acknowledged a direct ping from this node.
+    /// The last round-trip time measured before the change, in whole microseconds, or `None` if the
+    /// member had not acknowledged a direct ping from this node.
     pub rtt: Option<Duration>,
 }
 

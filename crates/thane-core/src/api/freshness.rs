@@ -5,7 +5,8 @@ use std::time::Duration;
 
 /// The state of a replicated view, such as the consistent keys or the store.
 ///
-/// An empty result from a view that is still loading would look authoritative, so every API checks this before reading.
+/// An empty result from a view that is still loading would look authoritative, so every API checks
+/// this before reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Freshness {
     /// The view has not caught up since the process started. Its contents must not be served.

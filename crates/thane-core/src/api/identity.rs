@@ -11,8 +11,8 @@ pub enum Mode {
     /// The gossip key is the only credential.
     #[default]
     Off,
-    /// The node authenticates to members that have an identity, and also accepts members without one. This mode is for
-    /// migration, and gives no security guarantees.
+    /// The node authenticates to members that have an identity, and also accepts members without
+    /// one. This mode is for migration, and gives no security guarantees.
     Optional,
     /// The node accepts only authenticated traffic and signed announcements, and enforces roles.
     Required,
@@ -99,7 +99,8 @@ counters! {
     packets_forged,
     /// Datagrams that had arrived before.
     packets_replayed,
-    /// Outgoing packets that were dropped because no handshake with their receiver succeeded in time.
+    /// Outgoing packets that were dropped because no handshake with their receiver succeeded in
+    /// time.
     packets_without_keys,
     /// Announcements that were dropped because they were not signed by a valid member.
     announcements_refused,

@@ -3,34 +3,39 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Maximum number of buffered measurements. With a reader that polls once a second, only a node handling thousands of
-/// messages per second reaches it. The oldest measurements are then dropped and counted.
+/// Maximum number of buffered measurements. With a reader that polls once a second, only a node
+/// handling thousands of messages per second reaches it. The oldest measurements are then dropped
+/// and counted.
 const RETAINED_MAX: usize = 4096;
 
 /// The kind of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Measure {
-    /// Seconds taken to prepare and send a gossip round. Measured by the driver, since the core has no clock.
+    /// Seconds taken to prepare and send a gossip round. Measured by the driver, since the core has
+    /// no clock.
     GossipRound,
     /// Seconds from a probe's ping to its verdict. (memberlist: `state.go`, probeNode.)
     Probe,
-    /// Seconds from dialing a state exchange to its end, successful or not. (memberlist: `state.go`, pushPullNode.)
+    /// Seconds from dialing a state exchange to its end, successful or not. (memberlist:
+    /// `state.go`, pushPullNode.)
     StateExchange,
     /// Size in bytes of a peer's state in an exchange, as received on the stream.
     RemoteState,
-    /// Size in bytes of a gossiped Serf message, measured once per packet that carried it. (Serf: `delegate.go`,
-    /// `GetBroadcasts`.)
+    /// Size in bytes of a gossiped Serf message, measured once per packet that carried it. (Serf:
+    /// `delegate.go`, `GetBroadcasts`.)
     MessageSent,
     /// Size in bytes of a received Serf message. (Serf: `delegate.go`, `NotifyMsg`.)
     MessageReceived,
-    /// Distance in seconds by which a probe moved this node's coordinate. (Serf: `ping_delegate.go`.)
+    /// Distance in seconds by which a probe moved this node's coordinate. (Serf:
+    /// `ping_delegate.go`.)
     CoordinateMoved,
     /// Seconds that a topic message waited for a message that must be delivered before it.
     TopicWait,
     /// The number of direct causal dependencies of a topic message.
     TopicFollows,
-    /// Seconds taken to append pending data, usually one line, to the Serf snapshot. Measured by the driver.
+    /// Seconds taken to append pending data, usually one line, to the Serf snapshot. Measured by
+    /// the driver.
     SnapshotAppend,
     /// Seconds taken to rewrite the Serf snapshot. Measured by the driver.
     SnapshotCompact,

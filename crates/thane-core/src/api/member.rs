@@ -122,7 +122,8 @@ impl Versions {
 pub struct Member {
     /// The member's name, which is unique in the cluster.
     pub name: Arc<str>,
-    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in mapped form.
+    /// The announced address. An IPv4 address always appears as IPv4, even if it was announced in
+    /// mapped form.
     pub addr: SocketAddr,
     /// The encoded tags. See [`Member::tags`].
     pub meta: Bytes,
@@ -138,8 +139,8 @@ pub struct Member {
     pub status_ltime: u64,
     /// Protocol versions.
     pub versions: Versions,
-    /// The member's address on a network shared with this node ([`crate::Config::networks`]), if it differs from the
-    /// announced address.
+    /// The member's address on a network shared with this node ([`crate::Config::networks`]), if it
+    /// differs from the announced address.
     pub route: Option<Arc<SocketAddr>>,
 }
 

@@ -40,7 +40,8 @@ pub struct Notice {
     pub level: Level,
     /// The subsystem that produced the notice.
     pub layer: Subsystem,
-    /// A fixed identifier for this kind of notice, for filters and counters: `packet_dropped`, `probe_failed`, ...
+    /// A fixed identifier for this kind of notice, for filters and counters: `packet_dropped`,
+    /// `probe_failed`, ...
     pub kind: &'static str,
     /// The member concerned, if any.
     pub member: Option<std::sync::Arc<str>>,

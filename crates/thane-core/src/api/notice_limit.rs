@@ -24,7 +24,8 @@ struct Window {
 }
 
 impl NoticeLimit {
-    /// Returns `None` to suppress a notice, or the number of notices of its kind suppressed since the last one logged.
+    /// Returns `None` to suppress a notice, or the number of notices of its kind suppressed since
+    /// the last one logged.
     pub(crate) fn admit(&mut self, kind: &'static str, now: Time) -> Option<u64> {
         let window = self.kinds.entry(kind).or_insert(Window {
             began: now,

@@ -24,7 +24,8 @@ pub struct StreamId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// A task for the driver. Call [`crate::Node::poll_output`] until it returns `None`, and handle the tasks in order.
+/// A task for the driver. Call [`crate::Node::poll_output`] until it returns `None`, and handle the
+/// tasks in order.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Output {
@@ -35,7 +36,8 @@ pub enum Output {
         /// The whole payload.
         packet: Vec<u8>,
     },
-    /// Open a TCP stream, then call [`crate::Node::handle_stream_connected`] or [`crate::Node::handle_stream_failed`].
+    /// Open a TCP stream, then call [`crate::Node::handle_stream_connected`] or
+    /// [`crate::Node::handle_stream_failed`].
     Dial {
         /// The ID that the core assigned to the stream.
         stream: StreamId,
@@ -51,7 +53,8 @@ pub enum Output {
         /// The record to write.
         bytes: Bytes,
     },
-    /// Flush pending writes, close the stream and forget its ID. The core needs no further reports about it.
+    /// Flush pending writes, close the stream and forget its ID. The core needs no further reports
+    /// about it.
     Close {
         /// The stream to close.
         stream: StreamId,
@@ -72,19 +75,19 @@ pub enum Output {
         /// The reply.
         reply: QueryReply,
     },
-    /// Write the keyring to its file, then call [`crate::Node::handle_keyring_persisted`]. Emitted only if
-    /// [`crate::Config::persist_keyring`] is set.
+    /// Write the keyring to its file, then call [`crate::Node::handle_keyring_persisted`]. Emitted
+    /// only if [`crate::Config::persist_keyring`] is set.
     PersistKeyring {
         /// The token to pass back with the result.
         token: u64,
         /// The keys, with the primary key first.
         keyring: Keyring,
     },
-    /// Resolve the seed names again, then call [`crate::Node::handle_seeds_looked_up`]. Emitted only after
-    /// [`crate::Node::seeds_changed`].
+    /// Resolve the seed names again, then call [`crate::Node::handle_seeds_looked_up`]. Emitted
+    /// only after [`crate::Node::seeds_changed`].
     LookUpSeeds,
-    /// Write a layer's record to durable storage, then call [`crate::Node::handle_kept`]. Each layer's records are
-    /// ordered.
+    /// Write a layer's record to durable storage, then call [`crate::Node::handle_kept`]. Each
+    /// layer's records are ordered.
     Keep {
         /// The layer's number.
         layer: u8,
@@ -104,21 +107,22 @@ pub enum Output {
     Notice(Notice),
     /// Shut the node down, because it has lost the vote on its name.
     Stop(StopReason),
-    /// Open a TCP stream, run TLS as the client, write `hello`, and read the peer's hello. Then report
-    /// [`IdentityInput::Connected`](crate::identity::IdentityInput::Connected),
+    /// Open a TCP stream, run TLS as the client, write `hello`, and read the peer's hello. Then
+    /// report [`IdentityInput::Connected`](crate::identity::IdentityInput::Connected),
     /// [`IdentityInput::NotTls`](crate::identity::IdentityInput::NotTls) or a failed stream.
     DialSecure {
         /// The ID that the core assigned to the stream.
         stream: StreamId,
         /// The destination.
         to: SocketAddr,
-        /// The timeout for all of these steps. The core also enforces it, by emitting [`Output::Close`].
+        /// The timeout for all of these steps. The core also enforces it, by emitting
+        /// [`Output::Close`].
         timeout: Duration,
         /// This node's hello, including its length.
         hello: Bytes,
     },
-    /// Keep the datagram keys of the handshake that was just reported, even after its stream closes. The keys of all
-    /// other handshakes are not needed.
+    /// Keep the datagram keys of the handshake that was just reported, even after its stream
+    /// closes. The keys of all other handshakes are not needed.
     KeepKeys {
         /// The stream, whose ID now also identifies the keys.
         stream: StreamId,
@@ -164,7 +168,8 @@ pub enum Outcome {
         /// The addresses that failed, each with the reason.
         failed: Vec<JoinFailure>,
     },
-    /// The result of [`crate::Node::leave`], which always succeeds. A broadcast that timed out is logged as a warning.
+    /// The result of [`crate::Node::leave`], which always succeeds. A broadcast that timed out is
+    /// logged as a warning.
     Leave,
     /// The result of [`crate::Node::force_leave`].
     ForceLeave(Result<(), BroadcastTimeout>),
@@ -174,7 +179,8 @@ pub enum Outcome {
     Keys(KeyReport),
 }
 
-/// A message was not transmitted enough times within the broadcast timeout. It still takes effect on this node.
+/// A message was not transmitted enough times within the broadcast timeout. It still takes effect
+/// on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the message was not gossiped to enough members within {0:?}")]
 pub struct BroadcastTimeout(pub Duration);
@@ -216,8 +222,8 @@ pub enum ExchangeError {
     /// The peer responded with an unexpected kind of message.
     #[error("the peer responded with an unexpected message")]
     Unexpected,
-    /// A member responds at the address, but not under the expected name. No state was exchanged, since that member may
-    /// belong to a different cluster.
+    /// A member responds at the address, but not under the expected name. No state was exchanged,
+    /// since that member may belong to a different cluster.
     #[error("the node at this address is not {name}")]
     Stranger {
         /// The expected name.
@@ -229,8 +235,8 @@ pub enum ExchangeError {
         /// The incompatible member.
         name: Arc<str>,
     },
-    /// This node's delegate rejected the peer's members ([`crate::Delegate::admit_merge`]). A rejection by the peer's
-    /// delegate is reported as [`ExchangeError::Remote`].
+    /// This node's delegate rejected the peer's members ([`crate::Delegate::admit_merge`]). A
+    /// rejection by the peer's delegate is reported as [`ExchangeError::Remote`].
     #[error("{0}")]
     Vetoed(#[from] Veto),
     /// The peer is a seed that must resolve its own seeds before the two clusters can be compared.
@@ -254,7 +260,8 @@ impl fmt::Debug for CommandError {
     }
 }
 
-/// The reason a command failed. The command had no effect, unless the error is [in doubt](ErrorKind::InDoubt).
+/// The reason a command failed. The command had no effect, unless the error is [in
+/// doubt](ErrorKind::InDoubt).
 #[derive(Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum CommandError {
@@ -281,7 +288,8 @@ pub enum CommandError {
     },
     /// The message is too large to ever fit in a packet.
     #[error(
-        "the encoded message has {size} bytes, but a packet holds only {room}; shorten it or raise udp_buffer_size"
+        "the encoded message has {size} bytes, but a packet holds only {room}; shorten it or raise \
+         udp_buffer_size"
     )]
     NeverFits {
         /// The encoded size in bytes.
@@ -304,12 +312,12 @@ pub enum CommandError {
         /// The limit.
         limit: usize,
     },
-    /// User events or queries are being sent faster than the cluster can absorb them: either too many are queued on
-    /// this node, or the cluster as a whole has sent too many in a short time. Members would forget the earliest
-    /// messages before those messages had reached every member.
+    /// User events or queries are being sent faster than the cluster can absorb them: either too
+    /// many are queued on this node, or the cluster as a whole has sent too many in a short time.
+    /// Members would forget the earliest messages before those messages had reached every member.
     #[error(
-        "{what} are being sent faster than the cluster can absorb them, so this one was not sent; try again, and send \
-         them more slowly"
+        "{what} are being sent faster than the cluster can absorb them, so this one was not sent; \
+         try again, and send them more slowly"
     )]
     NotYet {
         /// `user events` or `queries`.
@@ -320,8 +328,8 @@ pub enum CommandError {
     /// A layer rejected the command with an untyped error message.
     #[error("{0}")]
     Layer(String),
-    /// A built-in layer rejected the command. Replaces [`CommandError::Layer`] on a node with [typed
-    /// errors](crate::Node::use_typed_errors).
+    /// A built-in layer rejected the command. Replaces [`CommandError::Layer`] on a node with
+    /// [typed errors](crate::Node::use_typed_errors).
     #[error(transparent)]
     Typed(thane_wire::Error),
     /// The command is for a layer that this node does not run.
@@ -335,7 +343,8 @@ pub enum CommandError {
     TagsTooLarge,
 }
 
-/// Applications know the built-in layers by the settings that enable them, not by their numbers on the wire.
+/// Applications know the built-in layers by the settings that enable them, not by their numbers on
+/// the wire.
 fn missing_layer(number: u8) -> String {
     let (feature, method) = match number {
         16 => ("topics", "topics"),
@@ -349,7 +358,8 @@ fn missing_layer(number: u8) -> String {
 }
 
 impl CommandError {
-    /// The class of the failure. [`CommandError::Layer`] is unclassified, and therefore [`ErrorKind::Internal`].
+    /// The class of the failure. [`CommandError::Layer`] is unclassified, and therefore
+    /// [`ErrorKind::Internal`].
     pub fn kind(&self) -> ErrorKind {
         thane_wire::Error::from(self.clone()).kind()
     }

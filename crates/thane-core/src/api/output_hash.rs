@@ -1,11 +1,13 @@
-//! A running hash over outputs. Equal hashes mean that two runs made the same decisions with the same evidence.
+//! A running hash over outputs. Equal hashes mean that two runs made the same decisions with the
+//! same evidence.
 
 use std::net::SocketAddr;
 
 use crate::api::event::{Cause, Change, Event, Path};
 use crate::api::output::Output;
 
-/// A running hash for comparing runs. The value has no meaning by itself and may change between releases.
+/// A running hash for comparing runs. The value has no meaning by itself and may change between
+/// releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutputHash(u64);
 
@@ -115,8 +117,8 @@ impl OutputHash {
             self.addr(**route);
         }
         match &change.cause {
-            // Avoid formatting here: joining a cluster yields one of these per member, which adds up in large
-            // simulations.
+            // Avoid formatting here: joining a cluster yields one of these per member, which adds
+            // up in large simulations.
             Cause::Announced { incarnation, via } => {
                 self.word(u64::from(*incarnation));
                 match via {
@@ -135,7 +137,7 @@ impl OutputHash {
     fn addr(&mut self, addr: SocketAddr) {
         match addr {
             SocketAddr::V4(v4) => {
-                self.word(u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()))
+                self.word(u64::from(v4.ip().to_bits()) << 16 | u64::from(v4.port()));
             }
             SocketAddr::V6(v6) => {
                 self.bytes(&v6.ip().octets());
@@ -157,7 +159,8 @@ impl OutputHash {
         self.word(u64::from_le_bytes(last));
     }
 
-    /// Adds a number to the hash. Multiplying and folding lets every input bit affect every hash bit within two steps.
+    /// Adds a number to the hash. Multiplying and folding lets every input bit affect every hash
+    /// bit within two steps.
     pub fn word(&mut self, word: u64) {
         let wide = u128::from(self.0 ^ word) * 0xa076_1d64_78bd_642f_u128;
         self.0 = ((wide >> 64) as u64) ^ (wide as u64) ^ word.rotate_left(29);

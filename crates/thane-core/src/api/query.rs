@@ -23,11 +23,13 @@ pub struct QueryToken(pub u64);
 pub struct QueryParams {
     /// Limits the query to members with these names. If empty, any name matches.
     pub filter_nodes: Vec<String>,
-    /// Limits the query to members whose tags match these pairs of key and expression (RE2, unanchored).
+    /// Limits the query to members whose tags match these pairs of key and expression (RE2,
+    /// unanchored).
     pub filter_tags: Vec<(String, String)>,
     /// Whether each recipient acknowledges the query before it responds.
     pub request_ack: bool,
-    /// The number of extra copies of each response sent through relays, to guard against packet loss.
+    /// The number of extra copies of each response sent through relays, to guard against packet
+    /// loss.
     pub relay_factor: u8,
     /// How long to accept responses, or `None` for the default, which grows with the cluster.
     pub timeout: Option<Duration>,
@@ -38,9 +40,10 @@ pub struct QueryParams {
 /// When a query ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum QueryEnd {
-    /// As soon as every live recipient has responded (and acknowledged, if requested), or at the deadline at the
-    /// latest. The query does not wait for members that fail, leave or join in the meantime. If it matches no known
-    /// member, it runs until the deadline, since a member that joins or changes its tags may still respond.
+    /// As soon as every live recipient has responded (and acknowledged, if requested), or at the
+    /// deadline at the latest. The query does not wait for members that fail, leave or join in the
+    /// meantime. If it matches no known member, it runs until the deadline, since a member that
+    /// joins or changes its tags may still respond.
     #[default]
     WhenAnswered,
     /// Only at the deadline, as in Serf.
@@ -109,8 +112,8 @@ pub enum RespondError {
 pub enum KeyCommand {
     /// Installs a key without making it the primary key.
     Install(Key),
-    /// Makes an installed key the primary key. Rejected if a live member does not have the key, since that member would
-    /// be locked out.
+    /// Makes an installed key the primary key. Rejected if a live member does not have the key,
+    /// since that member would be locked out.
     Use(Key),
     /// Removes a key that is not in use.
     Remove(Key),
@@ -129,9 +132,11 @@ pub struct KeyReport {
     pub errors: usize,
     /// Messages and errors, by member name.
     pub messages: BTreeMap<String, String>,
-    /// The number of members that have each key installed, by base64-encoded key. Set only for [`KeyCommand::List`].
+    /// The number of members that have each key installed, by base64-encoded key. Set only for
+    /// [`KeyCommand::List`].
     pub keys: BTreeMap<String, usize>,
-    /// The number of members that use each key as their primary key. Set only for [`KeyCommand::List`].
+    /// The number of members that use each key as their primary key. Set only for
+    /// [`KeyCommand::List`].
     pub primary_keys: BTreeMap<String, usize>,
 }
 

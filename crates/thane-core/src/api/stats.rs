@@ -33,7 +33,8 @@ pub struct Stats {
     pub local_state_bytes: usize,
     /// Whether outgoing messages are encrypted.
     pub encrypted: bool,
-    /// The number of times that this node's coordinate became unusable and was reset; `None` if coordinates are off.
+    /// The number of times that this node's coordinate became unusable and was reset; `None` if
+    /// coordinates are off.
     pub coordinate_resets: Option<u64>,
 }
 
@@ -52,7 +53,8 @@ macro_rules! counters {
                 [$((stringify!($name), self.$name)),*].into_iter()
             }
 
-            /// Returns the documentation of each counter as a single line, in the order of [`Counters::iter`].
+            /// Returns the documentation of each counter as a single line, in the order of
+            /// [`Counters::iter`].
             pub fn descriptions() -> impl Iterator<Item = &'static str> {
                 [$(concat!($($doc),+)),*].into_iter().map(str::trim)
             }
@@ -88,7 +90,8 @@ counters! {
     streams_accepted,
     /// Incoming TCP streams rejected because too many were open.
     streams_refused,
-    /// TCP streams that failed, in either direction. Streams that only carry a ping are not counted.
+    /// TCP streams that failed, in either direction. Streams that only carry a ping are not
+    /// counted.
     streams_failed,
     /// TCP streams that failed because the peer shares no key with this node, or does not encrypt.
     streams_undecryptable,
@@ -120,7 +123,8 @@ counters! {
     looks,
     /// Unscheduled checks that found the member alive.
     looks_answered,
-    /// Unscheduled checks that were skipped, or ran without a TCP connection, because too many were in progress.
+    /// Unscheduled checks that were skipped, or ran without a TCP connection, because too many were
+    /// in progress.
     looks_over_limit,
     /// Members declared failed because they refused connections.
     verdicts_by_refusal,
@@ -132,15 +136,18 @@ counters! {
     members_marked_unreachable,
     /// Unreachable marks that expired because no member suspected the marked member.
     marks_expired,
-    /// Times that this node switched to another address of a member after the previous one stopped responding.
+    /// Times that this node switched to another address of a member after the previous one stopped
+    /// responding.
     ways_changed,
     /// Reports that a member responds only intermittently, counted once per reporter.
     complaints,
-    /// Members reported as failed, or kept failed after they returned, because they respond only intermittently.
+    /// Members reported as failed, or kept failed after they returned, because they respond only
+    /// intermittently.
     unsteady_verdicts,
     /// Unscheduled gossip rounds for urgent updates.
     extra_gossip_rounds,
-    /// Times that packets were sent between gossip rounds because many user events or queries were queued.
+    /// Times that packets were sent between gossip rounds because many user events or queries were
+    /// queued.
     rushes,
     /// Unscheduled state exchanges started to fetch missing user events.
     missing_events_asked_for,
@@ -156,7 +163,8 @@ counters! {
     suspicions_expired_unconfirmed,
     /// State exchanges (push/pull) completed.
     push_pulls,
-    /// State exchanges started by this node that ended after the digest because both sides had the same state.
+    /// State exchanges started by this node that ended after the digest because both sides had the
+    /// same state.
     push_pulls_same,
     /// Alive messages that were applied to the member list.
     alive_accepted,
@@ -172,7 +180,8 @@ counters! {
     address_changes,
     /// Reconnections that were abandoned because the peer belongs to another cluster.
     reconnects_refused,
-    /// Members rejected for an unusable address, incompatible versions, an application rule or the member limit.
+    /// Members rejected for an unusable address, incompatible versions, an application rule or the
+    /// member limit.
     members_refused,
     /// State exchanges that the application rejected.
     merges_refused,
@@ -180,7 +189,8 @@ counters! {
     pauses,
     /// New join and leave intents accepted.
     intents_accepted,
-    /// Attempts to send a user event or query that were deferred because the members could not accept it yet.
+    /// Attempts to send a user event or query that were deferred because the members could not
+    /// accept it yet.
     messages_put_off,
     /// New messages accepted by layers, such as topics and the store.
     layer_messages,
@@ -200,7 +210,8 @@ counters! {
     topic_posts_doubted,
     /// Times that messages in a topic were skipped because no member could supply them.
     topic_gaps,
-    /// Times that this node could not accept a topic or its messages, for example because a signing key is missing.
+    /// Times that this node could not accept a topic or its messages, for example because a signing
+    /// key is missing.
     topic_posts_undelivered,
     /// Publishers that topics have forgotten, some time after their last message was trimmed.
     topic_publishers_forgotten,
@@ -226,7 +237,8 @@ counters! {
     kv_writers_forgotten,
     /// Deprecated, and always 0: the store folds no counters.
     kv_parts_folded,
-    /// Store writes that were set aside, because Thane 0.1.1 did not record whether they were deleted.
+    /// Store writes that were set aside, because Thane 0.1.1 did not record whether they were
+    /// deleted.
     kv_writes_outdated,
     /// Times that this member took a new writer identity because its previous one was used twice.
     kv_identities_renewed,
@@ -234,7 +246,8 @@ counters! {
     kv_disk_failures,
     /// Members and member lists rejected because they belong to another cell.
     cell_merges_refused,
-    /// Packets from unknown addresses whose gossip was ignored because it may come from another cell.
+    /// Packets from unknown addresses whose gossip was ignored because it may come from another
+    /// cell.
     cell_packets_quarantined,
     /// Times that this node wrote its cell's summary to the directory.
     cell_summaries_written,
@@ -252,7 +265,8 @@ counters! {
     cell_links_opened,
     /// Links opened by this node that broke or stopped responding.
     cell_links_broken,
-    /// Streams and calls from other cells rejected because this node was busy, not ready, or in another cell or fleet.
+    /// Streams and calls from other cells rejected because this node was busy, not ready, or in
+    /// another cell or fleet.
     cell_streams_refused,
     /// Times that a quarter of the cell failed within ten seconds.
     cell_mass_failures,
@@ -274,7 +288,8 @@ counters! {
     user_events_duplicate,
     /// User events dropped because they were too old to check for duplicates.
     user_events_too_old,
-    /// User events dropped because they predate a join without replay, or their Lamport time was evicted.
+    /// User events dropped because they predate a join without replay, or their Lamport time was
+    /// evicted.
     user_events_unwanted,
     /// User events that this member sent again because other members mistook them for old events.
     user_events_sent_again,
@@ -310,7 +325,8 @@ counters! {
     lamport_jumps_refused,
     /// Intents about unknown members dropped because too many were buffered.
     recent_intents_dropped,
-    /// Reaped members that this node stopped trying to reach, because they left or another member has their address.
+    /// Reaped members that this node stopped trying to reach, because they left or another member
+    /// has their address.
     lost_given_up,
     /// Members that failed or left, and returned within the flap timeout.
     member_flaps,

@@ -13,7 +13,8 @@ use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::vivaldi;
 
-/// Minimum distance that the coordinate must move before it is resent to members that have the previous value.
+/// Minimum distance that the coordinate must move before it is resent to members that have the
+/// previous value.
 const MOVED_MIN: Duration = Duration::from_micros(500);
 /// The same threshold for nodes far from the origin, as a fraction of their distance from it.
 const MOVED_SHARE: f64 = 0.05;
@@ -28,8 +29,8 @@ impl Context {
 
     // ---- short pings ----
 
-    /// Encodes a short ping. Its fingerprint shows which coordinate of the target this node has, so that the ack need
-    /// not repeat it.
+    /// Encodes a short ping. Its fingerprint shows which coordinate of the target this node has, so
+    /// that the ack need not repeat it.
     pub(crate) fn encode_short_ping(&self, seq: u32, id: MemberId) -> Vec<u8> {
         let entry = &self.table[id];
         let held = entry
@@ -41,12 +42,12 @@ impl Context {
                 target: short_name(&entry.name),
                 coordinate: held,
             }
-            .encode(out)
+            .encode(out);
         })
     }
 
-    /// Returns the coordinate to send. It changes only when this node has moved by more than the noise, so it rarely
-    /// has to be resent to a member.
+    /// Returns the coordinate to send. It changes only when this node has moved by more than the
+    /// noise, so it rarely has to be resent to a member.
     pub(crate) fn advertised_coordinate(&mut self) -> Option<Vec<u8>> {
         let now = self.vivaldi.as_ref()?.coordinate();
         let moved = self
@@ -59,8 +60,8 @@ impl Context {
         self.advertised.as_ref().map(payload_of)
     }
 
-    /// Updates coordinates after a timely ack to a direct probe. An empty payload means that the member has coordinates
-    /// disabled.
+    /// Updates coordinates after a timely ack to a direct probe. An empty payload means that the
+    /// member has coordinates disabled.
     pub(crate) fn round_trip_measured(&mut self, name: &str, rtt: Duration, payload: &[u8]) {
         let Some(vivaldi) = &mut self.vivaldi else {
             return;

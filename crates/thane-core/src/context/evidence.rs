@@ -1,4 +1,5 @@
-//! Recording why members are in their states, when they last responded, and whose packets were dropped.
+//! Recording why members are in their states, when they last responded, and whose packets were
+//! dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl Context {
         match error {
             Decrypt { .. } | Envelope(_) => self.counters.packets_undecryptable += 1,
             LabelHeader | LabelMismatch { .. } | LabelUnexpected => {
-                self.counters.packets_mislabeled += 1
+                self.counters.packets_mislabeled += 1;
             }
             _ => {}
         }

@@ -19,7 +19,8 @@ use crate::util::time::Time;
     reason = "the flags are independent of each other"
 )]
 pub(crate) struct Fleet {
-    /// Gossip from unknown addresses is ignored until this time, because another cell may still list this address.
+    /// Gossip from unknown addresses is ignored until this time, because another cell may still
+    /// list this address.
     pub(crate) quarantine_until: Time,
     /// Whether the current packet is quarantined, in which case replies carry no gossip.
     pub(crate) withholds_gossip: bool,
@@ -27,16 +28,19 @@ pub(crate) struct Fleet {
     pub(crate) last_stranger: Option<SocketAddr>,
     /// Whether a seed or a join has led to another cell in the fleet.
     pub(crate) has_met_other_cell: bool,
-    /// Whether the other cell that this node has met has responded to the request for the local cell's contacts.
+    /// Whether the other cell that this node has met has responded to the request for the local
+    /// cell's contacts.
     pub(crate) has_looked_up_cell: bool,
-    /// Whether the local cell's summary counts members that this node has not found through the cell's contacts, but
-    /// that may still appear.
+    /// Whether the local cell's summary counts members that this node has not found through the
+    /// cell's contacts, but that may still appear.
     pub(crate) expects_members: bool,
     /// Whether this member has found or created its cell, and has the directory.
     pub(crate) is_placed: bool,
-    /// Whether this member knows of another cell, or has given other cells enough time to contact it.
+    /// Whether this member knows of another cell, or has given other cells enough time to contact
+    /// it.
     pub(crate) has_listened: bool,
-    /// Whether a leave has to wait, because the other cells have not learned yet that this cell is closed.
+    /// Whether a leave has to wait, because the other cells have not learned yet that this cell is
+    /// closed.
     pub(crate) is_closing_cell: bool,
     /// Requests from the layer, which the node carries out at the end of the input.
     pub(crate) errands: Vec<Errand>,
@@ -99,8 +103,8 @@ impl Context {
             .filter(|entry| entry.abilities.has(Capabilities::layer(cell::LAYER)))
     }
 
-    /// Starts or extends the quarantine. It lasts as long as other members take to declare a member dead and then stop
-    /// gossiping to it.
+    /// Starts or extends the quarantine. It lasts as long as other members take to declare a member
+    /// dead and then stop gossiping to it.
     pub(crate) fn quarantine(&mut self) {
         if self.config.cell.is_some() {
             self.fleet.quarantine_until = self.now + self.config.gossip_to_the_dead_time * 2;

@@ -9,7 +9,8 @@ use crate::util::time::Time;
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) since: Time,
-    /// How much of the blocked time has already been added to suspicions, because this node was also paused during it.
+    /// How much of the blocked time has already been added to suspicions, because this node was
+    /// also paused during it.
     pub(crate) excused: Duration,
     /// Whether a gossip round came due.
     pub(crate) gossip: bool,

@@ -1,4 +1,5 @@
-//! The state of member identities that all parts of the node share. It exists only while identities are on.
+//! The state of member identities that all parts of the node share. It exists only while identities
+//! are on.
 //!
 //! | Part | Purpose |
 //! | --- | --- |
@@ -78,7 +79,8 @@ pub(crate) struct Identities {
     pub(crate) records_generation: Option<u64>,
     /// Frames the messages inside TLS, without the label and the gossip key.
     pub(crate) codec: Codec,
-    /// Like `codec`, but for datagrams and member records, which consist mostly of signatures and do not compress.
+    /// Like `codec`, but for datagrams and member records, which consist mostly of signatures and
+    /// do not compress.
     pub(crate) uncompressed: Codec,
     pub(crate) counters: IdentityCounters,
     pub(crate) last_refusal: Option<LastRefusal>,
@@ -86,17 +88,19 @@ pub(crate) struct Identities {
     /// Increases whenever the mode or a member's role may have changed.
     pub(crate) revision: u64,
     pub(crate) sender: Option<Sender>,
-    /// The verified signature of each member's announcement, including this node's. Whether its credential is still
-    /// valid depends on the directory.
+    /// The verified signature of each member's announcement, including this node's. Whether its
+    /// credential is still valid depends on the directory.
     pub(crate) proofs: BTreeMap<Arc<str>, Proof>,
     pub(crate) keys: DatagramKeys,
     /// Packets that wait for a handshake, by receiver.
     pub(crate) waiting: BTreeMap<(Arc<str>, SocketAddr), Waiting>,
     /// An entry outlives [`Context::take_stream`], because a reply may still be written.
     pub(crate) streams: BTreeMap<StreamId, StreamState>,
-    /// The node's ID for each stream that the driver knows by another ID, because it was dialed again.
+    /// The node's ID for each stream that the driver knows by another ID, because it was dialed
+    /// again.
     pub(crate) redialed: BTreeMap<StreamId, StreamId>,
-    /// The transport that each address turned out to need. It overrides what the member at that address announces.
+    /// The transport that each address turned out to need. It overrides what the member at that
+    /// address announces.
     pub(crate) hints: BTreeMap<SocketAddr, Transport>,
 }
 
@@ -136,8 +140,8 @@ impl Identities {
     pub(crate) fn own_refusal(&self) -> Option<Refusal> {
         let own = self.own.credential();
         match self.directory.role(own.name(), &own.admission) {
-            // The node has offered its own token's record, so the token can be unknown only if it was retired, or its
-            // operator key is not trusted.
+            // The node has offered its own token's record, so the token can be unknown only if it
+            // was retired, or its operator key is not trusted.
             Err(Refusal::UnknownToken) if self.directory.is_retired(&own.record) => {
                 Some(Refusal::TokenClosed)
             }
@@ -165,13 +169,14 @@ impl Context {
         Some(&self.identities.as_ref()?.sender.as_ref()?.peer)
     }
 
-    /// Returns whether identities are required, and the input being handled does not come from this member.
+    /// Returns whether identities are required, and the input being handled does not come from this
+    /// member.
     pub(crate) fn is_from_another(&self, name: &str) -> bool {
         self.requires_identities() && self.sender().is_some_and(|sender| *sender.name != *name)
     }
 
-    /// Returns whether a message must be dropped because it names another member as its sender. If so, reports the
-    /// drop.
+    /// Returns whether a message must be dropped because it names another member as its sender. If
+    /// so, reports the drop.
     pub(crate) fn is_impersonation(&mut self, claimed: &str, what: &str) -> bool {
         let Some(sender) = self.sender().filter(|_| self.is_from_another(claimed)) else {
             return false;

@@ -17,8 +17,8 @@ use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
 impl Context {
-    /// Whether a member with these version bytes (at least six) is compatible with this node. (memberlist:
-    /// `state.go`, verifyProtocol, for one pair.)
+    /// Whether a member with these version bytes (at least six) is compatible with this node.
+    /// (memberlist: `state.go`, verifyProtocol, for one pair.)
     pub(crate) fn versions_fit(&self, theirs: &[u8]) -> bool {
         let ours = self.config.version_bytes();
         let fits = |min: u8, max: u8, current: u8| min <= current && current <= max;
@@ -60,7 +60,7 @@ impl Context {
                 }
             }
             Some(Status::Failed) if now.since(entry.gone_since()) < flap => {
-                self.counters.member_flaps += 1
+                self.counters.member_flaps += 1;
             }
             Some(_) => {}
         }
@@ -69,11 +69,12 @@ impl Context {
         self.emit(id, Event::Joined, cause);
     }
 
-    /// Handles a member that was declared dead or sent a leave message. Its leave intent determines whether it has
-    /// failed or left.
+    /// Handles a member that was declared dead or sent a leave message. Its leave intent determines
+    /// whether it has failed or left.
     ///
-    /// Differs from Serf: only a leaving member sends a leave message, so that counts as a leave even before the intent
-    /// arrives. Serf reports a failure first, and a leave once the intent arrives.
+    /// Differs from Serf: only a leaving member sends a leave message, so that counts as a leave
+    /// even before the intent arrives. Serf reports a failure first, and a leave once the intent
+    /// arrives.
     pub(crate) fn member_gone(&mut self, id: MemberId, cause: Cause) {
         let sent_leave = matches!(cause, Cause::SaidGoodbye { .. });
         match self.table[id].status {
@@ -96,9 +97,9 @@ impl Context {
         self.emit(id, Event::Left, cause);
     }
 
-    /// Returns the leave intent to send with a member's leave message, framed as a packet part. Returns `None` if the
-    /// name is so long that it would crowd out other messages, or if the member is being pruned, since the original
-    /// intent must then reach every member.
+    /// Returns the leave intent to send with a member's leave message, framed as a packet part.
+    /// Returns `None` if the name is so long that it would crowd out other messages, or if the
+    /// member is being pruned, since the original intent must then reach every member.
     pub(crate) fn leave_intent_held(&self, id: MemberId) -> Option<Arc<Message>> {
         let entry = &self.table[id];
         if self.awaiting_prune.contains(&entry.name) {
@@ -119,7 +120,8 @@ impl Context {
         self.emit(id, Event::Updated, cause);
     }
 
-    /// Returns whether another member is alive in Serf's view. If not, there is no need to wait for broadcasts.
+    /// Returns whether another member is alive in Serf's view. If not, there is no need to wait for
+    /// broadcasts.
     pub(crate) fn has_company(&self) -> bool {
         let own_is_alive = self.table[self.own].status == Some(Status::Alive);
         self.table.status_alive() > usize::from(own_is_alive)

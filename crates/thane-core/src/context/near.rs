@@ -1,21 +1,21 @@
 //! Proximity-aware gossip: most messages go to nearby members.
 //!
-//! Targets are drawn from all members, but a target that is known to be far away is usually replaced by a nearby
-//! member. Only a few copies of an update cross between regions, and it spreads within each region at the speed of the
-//! local network.
+//! Targets are drawn from all members, but a target that is known to be far away is usually
+//! replaced by a nearby member. Only a few copies of an update cross between regions, and it
+//! spreads within each region at the speed of the local network.
 //!
-//! * **Near** members have a much shorter round trip than the rest, with the threshold derived from recent round trips.
-//!   If all members are about equally far away, distance is ignored.
-//! * **Far** members with similar coordinates form a region. Regardless of its size, each region gets about as many
-//!   copies as two individual members would ([`COPIES`]). A member that is alone in its region gets all of its
-//!   messages.
+//! * **Near** members have a much shorter round trip than the rest, with the threshold derived from
+//!   recent round trips. If all members are about equally far away, distance is ignored.
+//! * **Far** members with similar coordinates form a region. Regardless of its size, each region
+//!   gets about as many copies as two individual members would ([`COPIES`]). A member that is alone
+//!   in its region gets all of its messages.
 //! * **Unmeasured** members also get all of their messages. In a new cluster, that is every member.
-//! * **Probes** are not redirected, since SWIM probes members in turn. Only one relay of each indirect ping is chosen
-//!   by location.
+//! * **Probes** are not redirected, since SWIM probes members in turn. Only one relay of each
+//!   indirect ping is chosen by location.
 //!
-//! Sources: A. Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987), section 3, for
-//! choosing by distance; D. Kempe, J. Kleinberg, A. Demers, "Spatial Gossip and Resource Location Protocols" (2001),
-//! for doing so at every scale.
+//! Sources: A. Demers et al., "Epidemic Algorithms for Replicated Database Maintenance" (1987),
+//! section 3, for choosing by distance; D. Kempe, J. Kleinberg, A. Demers, "Spatial Gossip and
+//! Resource Location Protocols" (2001), for doing so at every scale.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,14 +28,15 @@ use crate::membership::entry::{Answered, Entry};
 use crate::util::member_id::MemberId;
 use crate::vivaldi;
 
-/// Number of copies of a message that a region gets from all other regions, as a multiple of the number that a single
-/// member sends. With fewer, the last member waits longer if there are two regions or an isolated member. More copies
-/// are no faster.
+/// Number of copies of a message that a region gets from all other regions, as a multiple of the
+/// number that a single member sends. With fewer, the last member waits longer if there are two
+/// regions or an isolated member. More copies are no faster.
 const COPIES: f32 = 2.0;
-/// Minimum number of copies that a region gets from each other region, since the update may have originated there.
+/// Minimum number of copies that a region gets from each other region, since the update may have
+/// originated there.
 const COPIES_MIN: f32 = 0.5;
-/// Number of recent acks used to classify members as near or far. Each pass through the probe ring pings every member
-/// once, so the acks are a fair sample.
+/// Number of recent acks used to classify members as near or far. Each pass through the probe ring
+/// pings every member once, so the acks are a fair sample.
 const SAMPLE: usize = 64;
 /// Minimum number of acks before any member is considered near.
 const SAMPLE_MIN: usize = 16;
@@ -43,8 +44,8 @@ const SAMPLE_MIN: usize = 16;
 const LOOK_EVERY: u32 = 8;
 /// Minimum ratio between consecutive round-trip times that separates near from far members.
 const GAP: u32 = 3;
-/// If there is no such gap, members count as near only if the median round trip is this many times the round
-/// trip of the nearest eighth.
+/// If there is no such gap, members count as near only if the median round trip is this many times
+/// the round trip of the nearest eighth.
 const SLOPE: u32 = 4;
 /// Minimum round trip of a far member, in microseconds. Within a datacenter, differences are noise.
 const FAR_MIN: u32 = 2000;
@@ -54,8 +55,8 @@ const NEAR_MAX: usize = 64;
 const NEAR_MIN: usize = 3;
 /// Number of attempts to draw a nearby member, since some may be gone or already chosen.
 const DRAWS: usize = 4;
-/// Members are in the same region if the distance between them is within this fraction of their distance from this
-/// node.
+/// Members are in the same region if the distance between them is within this fraction of their
+/// distance from this node.
 const TOGETHER: f32 = 0.25;
 /// Number of members sampled to find a relay near the probe target.
 const RELAYS_DRAWN: usize = 16;
@@ -106,7 +107,8 @@ pub(crate) struct Near {
     /// The most recent acks.
     answers: VecDeque<Answer>,
     answered: u32,
-    /// The longest round trip to a near member, in microseconds. `None` if no members are much nearer than the rest.
+    /// The longest round trip to a near member, in microseconds. `None` if no members are much
+    /// nearer than the rest.
     reach: Option<u32>,
     /// The most recently measured nearby members.
     members: VecDeque<MemberId>,
@@ -136,8 +138,8 @@ impl Near {
         self.reach.is_some() && self.members.len() >= NEAR_MIN
     }
 
-    /// Returns the fraction of the messages drawn for this member that are actually sent to it. The rest go to a nearby
-    /// member.
+    /// Returns the fraction of the messages drawn for this member that are actually sent to it. The
+    /// rest go to a nearby member.
     fn share_of(&self, entry: &Entry, ours: &Spot, members: usize) -> f32 {
         let rtt = entry.answered().and_then(Answered::usual_rtt);
         let (Some(reach), Some(rtt), Some(measured)) = (self.reach, rtt, entry.measured()) else {
@@ -148,14 +150,16 @@ impl Near {
         }
         let rtt = rtt.as_secs_f32();
         let there = Spot::of(&measured.coordinate);
-        // If the coordinates mispredict the round trip to this member, they cannot be trusted for other distances.
+        // If the coordinates mispredict the round trip to this member, they cannot be trusted for
+        // other distances.
         if !(rtt / 2.0..=rtt * 2.0).contains(&there.apart(ours)) {
             return 1.0;
         }
         let here = self.part(|answer| answer.rtt <= reach);
         let together = self.part(|answer| answer.from.apart(&there) <= rtt * TOGETHER);
         let wanted = COPIES_MIN.max(COPIES * here);
-        // The number of messages that this region would send to the other region if distance were ignored.
+        // The number of messages that this region would send to the other region if distance were
+        // ignored.
         let drawn = here * together * members as f32;
         wanted / drawn.max(wanted)
     }
@@ -233,8 +237,9 @@ impl Context {
         chosen
     }
 
-    /// Chooses relays for an indirect ping. They are drawn from all members, so that they use different paths than this
-    /// node. One is near the target, so that its ack arrives in time even from the other side of the world.
+    /// Chooses relays for an indirect ping. They are drawn from all members, so that they use
+    /// different paths than this node. One is near the target, so that its ack arrives in time even
+    /// from the other side of the world.
     pub(crate) fn choose_relays(&mut self, target: MemberId) -> Vec<MemberId> {
         let own = self.own;
         let fits =

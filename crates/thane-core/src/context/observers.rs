@@ -1,4 +1,5 @@
-//! The parts of observation that the detector shares: unreachable marks, reports, and the observers' connections.
+//! The parts of observation that the detector shares: unreachable marks, reports, and the
+//! observers' connections.
 
 use std::sync::Arc;
 
@@ -85,8 +86,8 @@ impl Context {
         self.send_to_member(to, self.table[to].reached_at(), &[message]);
     }
 
-    /// Sends this node's verdict directly to some members. Gossip alone can miss a member of a small cluster until the
-    /// next round, because it sends each message only four times there.
+    /// Sends this node's verdict directly to some members. Gossip alone can miss a member of a
+    /// small cluster until the next round, because it sends each message only four times there.
     pub(crate) fn announce_verdict(&mut self, subject: MemberId, verdict: &Message<'_>) {
         let message = encoded(|out| verdict.encode(out));
         for id in self.choose_observers(NOTIFIED_MAX, |id| id != subject) {
@@ -94,7 +95,8 @@ impl Context {
         }
     }
 
-    /// Opens a connection that carries no data. It never uses TLS, which a paused process could not complete.
+    /// Opens a connection that carries no data. It never uses TLS, which a paused process could not
+    /// complete.
     pub(crate) fn test_port(&mut self, member: MemberId) {
         self.counters.streams_dialed += 1;
         let to = self.table[member].reached_at();

@@ -81,10 +81,11 @@ impl Context {
         encoded(|out| request.encode(out))
     }
 
-    /// Returns the reply address for a ping, or an empty address to have the ack sent to the ping's source.
+    /// Returns the reply address for a ping, or an empty address to have the ack sent to the ping's
+    /// source.
     ///
-    /// With several networks, no single address works for every peer. Only the path that the ping took is known to
-    /// work.
+    /// With several networks, no single address works for every peer. Only the path that the ping
+    /// took is known to work.
     fn source(&self) -> (ReplyIp, u16) {
         let own = &self.table[self.own];
         if self.config.networks.is_empty() {
@@ -101,8 +102,8 @@ impl Context {
         }
     }
 
-    /// Returns the address at which to reach a member. A shared network is used only if the member's announced address
-    /// is `announced`.
+    /// Returns the address at which to reach a member. A shared network is used only if the
+    /// member's announced address is `announced`.
     pub(crate) fn way_to(&self, name: &str, announced: SocketAddr) -> SocketAddr {
         let known = self.table.find(name).map(|id| &self.table[id]);
         known
@@ -112,8 +113,8 @@ impl Context {
 
     // ---- sending ----
 
-    /// Returns whether packets to this member carry a checksum. Differs from Serf: it knows the receiver only on some
-    /// code paths, and omits the checksum on the others.
+    /// Returns whether packets to this member carry a checksum. Differs from Serf: it knows the
+    /// receiver only on some code paths, and omits the checksum on the others.
     pub(crate) fn checksum_for(&self, id: MemberId) -> Checksum {
         if self.table[id].protocol_max() >= CHECKSUM_PROTOCOL_MIN {
             Checksum::Add
@@ -198,8 +199,8 @@ impl Context {
         self.outputs.push_back(Output::Send { to, packet });
     }
 
-    /// Returns the nonce for the next encrypted message, and counts the use of the key. Returns zeros if encryption is
-    /// off.
+    /// Returns the nonce for the next encrypted message, and counts the use of the key. Returns
+    /// zeros if encryption is off.
     pub(crate) fn nonce(
         &mut self,
         drawn: Drawn,

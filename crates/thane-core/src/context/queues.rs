@@ -23,8 +23,8 @@ use crate::util::member_id::{MEMBERS_MAX, MemberId};
 /// Size of a compound message's header, in bytes.
 const COMPOUND_BYTES: usize = 2;
 
-/// The factor by which Serf's queues may exceed their maximum depth between depth checks. Differs from Serf: there, a
-/// flood of messages can fill memory until the next check.
+/// The factor by which Serf's queues may exceed their maximum depth between depth checks. Differs
+/// from Serf: there, a flood of messages can fill memory until the next check.
 pub(crate) const QUEUE_SURGE: usize = 2;
 /// Maximum queue length that is left to regular gossip rounds.
 pub(crate) const CALM_MAX: usize = 16;
@@ -49,8 +49,8 @@ impl Context {
         self.send(to, receiver, checksum, &parts(&messages));
     }
 
-    /// Creates a message for the queues, which is a statement if it is `about` a member. Simulated nodes share one
-    /// copy.
+    /// Creates a message for the queues, which is a statement if it is `about` a member. Simulated
+    /// nodes share one copy.
     pub(crate) fn shared(&self, about: Option<&Arc<str>>, message: &[u8]) -> Arc<Message> {
         match &self.config.interner {
             Some(interner) => interner.message(about, message),
@@ -80,9 +80,10 @@ impl Context {
 
     /// Fills `room` bytes: statements about members first, then intents, queries and events.
     ///
-    /// Differs from Serf: while other messages are queued, statements get at most three quarters of a packet, so that
-    /// membership churn does not starve application messages. One packet in four is also filled in reverse order, so
-    /// that an event is not held back by its size or by a backlog of intents.
+    /// Differs from Serf: while other messages are queued, statements get at most three quarters of
+    /// a packet, so that membership churn does not starve application messages. One packet in four
+    /// is also filled in reverse order, so that an event is not held back by its size or by a
+    /// backlog of intents.
     pub(crate) fn take_gossip(&mut self, room: usize, out: &mut Vec<Arc<Message>>) {
         if self.nothing_to_gossip() {
             return;
@@ -101,7 +102,8 @@ impl Context {
         }
     }
 
-    /// Takes messages from Serf's queues, in reverse queue order if `events_first`. Returns the number of bytes taken.
+    /// Takes messages from Serf's queues, in reverse queue order if `events_first`. Returns the
+    /// number of bytes taken.
     pub(crate) fn take_users_messages(
         &mut self,
         room: usize,
@@ -160,8 +162,9 @@ impl Context {
         }
     }
 
-    /// Queues a statement about a member, replacing the previous statement. The queue holds one per member, including
-    /// members forgotten before their statement reached its transmit limit, so it is capped at the member limit.
+    /// Queues a statement about a member, replacing the previous statement. The queue holds one per
+    /// member, including members forgotten before their statement reached its transmit limit, so it
+    /// is capped at the member limit.
     pub(crate) fn queue_statement(
         &mut self,
         message: Arc<Message>,
@@ -177,7 +180,7 @@ impl Context {
     /// Queues a Serf message, including its type byte, for gossip.
     pub(crate) fn queue_serf(&mut self, queue: Queue, message: &[u8], op: Option<OpId>) {
         self.queue_with(queue, message, |queue, message| {
-            queue.queue(message, None, op)
+            queue.queue(message, None, op);
         });
     }
 
@@ -217,7 +220,10 @@ impl Context {
     pub(crate) fn refuse_jump(&mut self, ltime: u64) {
         self.counters.lamport_jumps_refused += 1;
         self.notice(Level::Warn, Subsystem::Serf, "lamport_jump", None, || {
-            format!("dropped a message with Lamport time {ltime}, which is implausibly far ahead of this node's clock")
+            format!(
+                "dropped a message with Lamport time {ltime}, which is implausibly far ahead \
+                     of this node's clock"
+            )
         });
     }
 }

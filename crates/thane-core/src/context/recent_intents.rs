@@ -1,6 +1,7 @@
 //! Intents about unknown names. An intent can overtake the member's announcement.
 //!
-//! When many members join at once, most intents arrive before the announcements, so they are stored compactly.
+//! When many members join at once, most intents arrive before the announcements, so they are stored
+//! compactly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,8 +67,8 @@ impl RecentIntents {
         self.find(name).map(|at| &self.entries[at])
     }
 
-    /// Stores the intent if it is newer than the known intent. `named` supplies the stored copy of a new name. (Serf:
-    /// upsertIntent.)
+    /// Stores the intent if it is newer than the known intent. `named` supplies the stored copy of
+    /// a new name. (Serf: upsertIntent.)
     pub(crate) fn upsert(
         &mut self,
         name: &str,
@@ -90,7 +91,8 @@ impl RecentIntents {
             return Upsert::Refused;
         }
         if self.entries.len() == self.entries.capacity() {
-            // Grow by less than double, because a large cluster fills many of these at the same time.
+            // Grow by less than double, because a large cluster fills many of these at the same
+            // time.
             self.entries.reserve_exact(self.entries.len() / 4 + 4);
         }
         let at = MemberId(self.entries.len() as u32);

@@ -1,6 +1,7 @@
 //! The initial search for the cluster after startup.
 //!
-//! A replica without peers has to know whether peers are still expected, were unreachable, or do not exist.
+//! A replica without peers has to know whether peers are still expected, were unreachable, or do
+//! not exist.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,8 +72,8 @@ pub(crate) struct Progress {
     pub(crate) deadline: Option<Time>,
     /// Whether an attempt has failed.
     pub(crate) has_failed: bool,
-    /// Set if a seed was in another cell, until this member has been placed in the fleet. Also set while other cells
-    /// may still contact this one.
+    /// Set if a seed was in another cell, until this member has been placed in the fleet. Also set
+    /// while other cells may still contact this one.
     pub(crate) placing: Option<Placing>,
 }
 
@@ -85,7 +86,8 @@ pub(crate) enum Placing {
 }
 
 impl Context {
-    /// Whether a seed may still lead to other members, or this node is alone because none has responded.
+    /// Whether a seed may still lead to other members, or this node is alone because none has
+    /// responded.
     pub(crate) fn misses_seeds(&self) -> bool {
         match self.search.seeds {
             Attempt::Pending { deadline } if self.now < deadline => true,

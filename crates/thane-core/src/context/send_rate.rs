@@ -10,13 +10,14 @@ use crate::util::time::Time;
 
 /// Time between rushes, as a fraction of the gossip interval.
 pub(crate) const RUSH_GAP: f64 = 0.1;
-/// Maximum number of this node's unsent messages, as a fraction (1/n) of the number of remembered Lamport times.
+/// Maximum number of this node's unsent messages, as a fraction (1/n) of the number of remembered
+/// Lamport times.
 const WAITING_SHARE: usize = 8;
-/// The backlog of the event clock, as a fraction of the gossip interval, that counts as a burst in which events may be
-/// lost.
+/// The backlog of the event clock, as a fraction of the gossip interval, that counts as a burst in
+/// which events may be lost.
 const HURRY: f64 = 0.02;
-/// The period after a rush in which late copies of old messages are expected, and are therefore not reported. Serf
-/// members send the oldest messages last.
+/// The period after a rush in which late copies of old messages are expected, and are therefore not
+/// reported. Serf members send the oldest messages last.
 const LATE_COPIES: Duration = Duration::from_secs(60);
 
 /// The load on the Lamport clocks for user events and queries.
@@ -28,7 +29,8 @@ pub(crate) struct SendRate {
     pub(crate) crowded: Option<Time>,
 }
 
-/// A leaky bucket, represented as the time at which a Lamport clock's recent steps will have drained.
+/// A leaky bucket, represented as the time at which a Lamport clock's recent steps will have
+/// drained.
 #[derive(Debug, Default)]
 struct Pace {
     busy_until: Time,
@@ -127,7 +129,8 @@ impl Context {
         }
     }
 
-    /// Returns whether a message that is too old is probably a late copy of one that was already delivered.
+    /// Returns whether a message that is too old is probably a late copy of one that was already
+    /// delivered.
     pub(crate) fn expects_late_copies(&self) -> bool {
         self.send_rate
             .crowded

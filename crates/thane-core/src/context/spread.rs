@@ -12,16 +12,18 @@ pub(crate) struct Spread {
     pub(crate) last: Option<Time>,
     /// Whether a queued update still needs more transmissions.
     pub(crate) is_wanted: bool,
-    /// Whether a pending update reports a crash or an unreachable member, which shortens the time between waves.
+    /// Whether a pending update reports a crash or an unreachable member, which shortens the time
+    /// between waves.
     pub(crate) is_urgent: bool,
     /// Whether a timer is set for the next wave.
     pub(crate) is_set: bool,
     /// The input that produced the latest update.
     pub(crate) news_input: u64,
-    /// Members that already have every pending update, because they sent it to this node or received it from this node.
+    /// Members that already have every pending update, because they sent it to this node or
+    /// received it from this node.
     pub(crate) knowing: Vec<SocketAddr>,
-    /// The members that already had the earlier pending updates when the latest update arrived, or `None` if no other
-    /// update was pending.
+    /// The members that already had the earlier pending updates when the latest update arrived, or
+    /// `None` if no other update was pending.
     pub(crate) knew_before: Option<Vec<SocketAddr>>,
 }
 

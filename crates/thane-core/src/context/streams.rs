@@ -25,20 +25,21 @@ use crate::util::time::Time;
 pub(crate) enum Purpose {
     /// A request from another member.
     Inbound,
-    /// An outgoing full state exchange: part of a join, part of a reconnect (`join` without `op`), or routine.
+    /// An outgoing full state exchange: part of a join, part of a reconnect (`join` without `op`),
+    /// or routine.
     PushPull { join: bool, op: Option<OpId> },
-    /// Fetches a peer's list without sending this node's list (see `cell_guard`). With `joins`, a join follows if the
-    /// list is acceptable.
+    /// Fetches a peer's list without sending this node's list (see `cell_guard`). With `joins`, a
+    /// join follows if the list is acceptable.
     Survey { joins: bool, op: Option<OpId> },
-    /// Verifies that the named member is at this address. If so, a state exchange follows as part of a join or
-    /// reconnect.
+    /// Verifies that the named member is at this address. If so, a state exchange follows as part
+    /// of a join or reconnect.
     Ask {
         seq: u32,
         target: Arc<str>,
         op: Option<OpId>,
     },
-    /// Fetches a peer's full list without sending this node's list (see `reconnect_guard`). A join follows if the list
-    /// meets the requirement.
+    /// Fetches a peer's full list without sending this node's list (see `reconnect_guard`). A join
+    /// follows if the list meets the requirement.
     Inspect {
         required: Requirement,
         op: Option<OpId>,
@@ -49,8 +50,8 @@ pub(crate) enum Purpose {
     Look { seq: u32, target: Arc<str> },
     /// Notifies a member that this node's name has moved to this node's address.
     HandOver,
-    /// A state exchange that begins with a digest (see `digests`). It includes the user events in this range of Lamport
-    /// times.
+    /// A state exchange that begins with a digest (see `digests`). It includes the user events in
+    /// this range of Lamport times.
     Compare {
         target: Arc<str>,
         events: Range<u64>,
@@ -59,7 +60,8 @@ pub(crate) enum Purpose {
     Talk { layer: u8, first: Bytes },
     /// A handshake that is made only for its datagram keys.
     Handshake,
-    /// A TCP ping that asks to keep the connection, so that this node can observe the target (see `observers`).
+    /// A TCP ping that asks to keep the connection, so that this node can observe the target (see
+    /// `observers`).
     Observe { target: Arc<str> },
     /// The established connection between an observer and its subject, on either side.
     Idle,
@@ -76,7 +78,8 @@ pub(crate) enum Requirement {
     NoNamesakes,
     /// In addition, the list has something in common with this cluster, or the peer is alone.
     SharedMember,
-    /// The list has no namesakes, and the peer has a member or its seeds in common with this cluster.
+    /// The list has no namesakes, and the peer has a member or its seeds in common with this
+    /// cluster.
     CommonSeeds { has_live_seed: bool },
 }
 
@@ -94,8 +97,8 @@ pub(crate) struct Stream {
     pub(crate) idle_timeout: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
-    /// The cached message that matches the data received so far, if the sender is a node in the same process, together
-    /// with the number of bytes received.
+    /// The cached message that matches the data received so far, if the sender is a node in the
+    /// same process, together with the number of bytes received.
     pub(crate) followed: Option<(Arc<SharedMessage>, usize)>,
     /// The state of the conversation, if more than one message may arrive.
     pub(crate) talk: Option<Conversation>,
@@ -224,7 +227,8 @@ impl Context {
     pub(crate) fn take_stream(&mut self, id: StreamId) -> Option<Stream> {
         let stream = self.streams.remove(&id)?;
         if self.streams.is_empty() {
-            // An emptied map keeps its 5 kB root node, which is an eighth of a simulated member's memory.
+            // An emptied map keeps its 5 kB root node, which is an eighth of a simulated member's
+            // memory.
             self.streams.clear();
         }
         self.timers.cancel(stream.deadline);
@@ -255,8 +259,8 @@ impl Context {
         }
     }
 
-    /// Returns a stream's decoder and the codec for its messages. Inside TLS, the codec uses neither the label nor the
-    /// gossip key.
+    /// Returns a stream's decoder and the codec for its messages. Inside TLS, the codec uses
+    /// neither the label nor the gossip key.
     pub(crate) fn decoder_of(&mut self, id: StreamId) -> Option<(&mut StreamDecoder, &Codec)> {
         let secure = self.identities.as_ref().filter(|_| self.is_secure(id));
         let codec = secure.map_or(&self.codec, |identities| &identities.codec);
@@ -276,7 +280,8 @@ impl Context {
         self.write_sealed(id, bytes.into());
     }
 
-    /// Writes member records. Their signatures do not compress, so TLS streams carry them as they are.
+    /// Writes member records. Their signatures do not compress, so TLS streams carry them as they
+    /// are.
     pub(crate) fn write_records(&mut self, id: StreamId, role: Role, message: &[u8]) {
         match self.identities.as_ref().filter(|_| self.is_secure(id)) {
             Some(identities) => {
@@ -309,7 +314,8 @@ impl Context {
         self.write(id, Role::Acceptor, &framed);
     }
 
-    /// Chooses how to exchange state with a member. `may_compare` allows an exchange that begins with a digest.
+    /// Chooses how to exchange state with a member. `may_compare` allows an exchange that begins
+    /// with a digest.
     pub(crate) fn exchange_with(&self, id: MemberId, may_compare: bool) -> Purpose {
         if may_compare && self.table[id].abilities.has(Capabilities::DIGESTS) {
             Purpose::Compare {

@@ -1,7 +1,8 @@
 //! Tunnels: TCP connections that carry packets to members that UDP does not reach.
 //!
-//! Probes never use a tunnel, because they are how a node finds out whether UDP works. A tunnel is one-way, and is replaced
-//! after a fixed time, so that a connection that broke silently does not swallow packets for long.
+//! Probes never use a tunnel, because they are how a node finds out whether UDP works. A tunnel is
+//! one-way, and is replaced after a fixed time, so that a connection that broke silently does not
+//! swallow packets for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,7 +29,8 @@ pub(crate) const TUNNELS_MAX: usize = 64;
 const WAITING_MAX: usize = 64;
 /// Maximum number of messages in a packet, as in a compound message.
 const MESSAGES_MAX: usize = 255;
-/// The lifetime of a tunnel, as a fraction of the TCP timeout. The dialer must close it before the acceptor times out.
+/// The lifetime of a tunnel, as a fraction of the TCP timeout. The dialer must close it before the
+/// acceptor times out.
 const LIFETIME_SHARE: f64 = 0.8;
 /// Number of consecutive probes that only TCP answers before a node stops relying on UDP.
 const TCP_ONLY_PROBES: u32 = 3;

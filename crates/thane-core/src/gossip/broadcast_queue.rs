@@ -19,8 +19,8 @@ pub(crate) const PART_BYTES: usize = 2;
 /// A queued message, shared by all nodes in a process that queue it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Message {
-    /// The subject of a statement, which replaces any older statement about the same member. `None` for a message that
-    /// replaces nothing.
+    /// The subject of a statement, which replaces any older statement about the same member. `None`
+    /// for a message that replaces nothing.
     about: Option<Arc<str>>,
     bytes: Box<[u8]>,
 }
@@ -33,8 +33,8 @@ impl Message {
         })
     }
 
-    /// Returns whether this message has the given kind and bytes. Statements with equal bytes are about the same
-    /// member.
+    /// Returns whether this message has the given kind and bytes. Statements with equal bytes are
+    /// about the same member.
     pub(crate) fn is(&self, is_statement: bool, bytes: &[u8]) -> bool {
         self.about.is_some() == is_statement && *self.bytes == *bytes
     }
@@ -54,28 +54,32 @@ impl AsRef<[u8]> for Message {
     }
 }
 
-/// A queue that returns its messages least transmitted first, then longest first, then newest first. (memberlist:
-/// `queue.go`, `TransmitLimitedQueue`. Unlike in memberlist, the numbers that order messages by age are never reset.)
+/// A queue that returns its messages least transmitted first, then longest first, then newest
+/// first. (memberlist: `queue.go`, `TransmitLimitedQueue`. Unlike in memberlist, the numbers that
+/// order messages by age are never reset.)
 ///
-/// A member that joins a large cluster queues a message about each member, so entries are kept small: 24 bytes, plus
-/// four in the ordering.
+/// A member that joins a large cluster queues a message about each member, so entries are kept
+/// small: 24 bytes, plus four in the ordering.
 #[derive(Debug)]
 pub(crate) struct BroadcastQueue {
     /// Entries by their slot.
     entries: Vec<Option<Entry>>,
     free: Vec<u32>,
-    /// The slots of messages with the same transmit count and length, oldest first. No list is empty.
+    /// The slots of messages with the same transmit count and length, oldest first. No list is
+    /// empty.
     order: BTreeMap<Rank, VecDeque<u32>>,
     /// Maps names to the slots of statements, which stand in for member IDs.
     by_name: NameIndex,
     next_number: u64,
     /// Commands waiting for a message, by message number. Usually small.
     ops: BTreeMap<u64, OpId>,
-    /// Escorts, by message number. An escort is sent before and after its message in the same packet. Usually small.
+    /// Escorts, by message number. An escort is sent before and after its message in the same
+    /// packet. Usually small.
     escorts: BTreeMap<u64, Arc<Message>>,
     /// The numbers of messages that originated on this node. Usually small.
     ours: BTreeSet<u64>,
-    /// Commands whose message reached its transmit limit, was replaced or was pruned, in the order that happened.
+    /// Commands whose message reached its transmit limit, was replaced or was pruned, in the order
+    /// that happened.
     finished: Vec<OpId>,
     /// The slots in the packet being filled. Empty between packets.
     taken: Vec<u32>,
@@ -145,9 +149,9 @@ impl BroadcastQueue {
 
     /// Queues a message. A statement replaces any older statement about the same member.
     ///
-    /// An `escort` is a second message that receivers need in order to interpret this message correctly. The escort is
-    /// sent both before and after the message in every packet, because memberlist may process a packet's parts in
-    /// reverse order.
+    /// An `escort` is a second message that receivers need in order to interpret this message
+    /// correctly. The escort is sent both before and after the message in every packet, because
+    /// memberlist may process a packet's parts in reverse order.
     pub(crate) fn queue(
         &mut self,
         message: Arc<Message>,
@@ -189,7 +193,8 @@ impl BroadcastQueue {
         }
     }
 
-    /// Attaches an escort to the queued statement about `name`, if there is one and it has no escort yet.
+    /// Attaches an escort to the queued statement about `name`, if there is one and it has no
+    /// escort yet.
     pub(crate) fn escort(&mut self, name: &str, escort: Arc<Message>) {
         let Some(slot) = self.by_name.find(name, |slot| name_in(&self.entries, slot)) else {
             return;
@@ -239,7 +244,8 @@ impl BroadcastQueue {
         let rank = entry.rank();
         let slot = self.free.pop().unwrap_or_else(|| {
             if self.entries.len() == self.entries.capacity() {
-                // Grow by less than double, because a large cluster fills many of these at the same time.
+                // Grow by less than double, because a large cluster fills many of these at the same
+                // time.
                 self.entries.reserve_exact(self.entries.len() / 4 + 4);
             }
             self.entries.push(None);
@@ -252,7 +258,8 @@ impl BroadcastQueue {
 
     fn enter_order(&mut self, slot: u32, number: u64, rank: Rank) {
         let list = self.order.entry(rank).or_default();
-        // The message is usually the newest or oldest of its rank, and a binary search would cause cache misses.
+        // The message is usually the newest or oldest of its rank, and a binary search would cause
+        // cache misses.
         let is_older = |other: &u32| number_in(&self.entries, *other) < number;
         if list.back().is_none_or(is_older) {
             list.push_back(slot);
@@ -312,8 +319,9 @@ impl BroadcastQueue {
         }
     }
 
-    /// Appends messages to `out` until it reaches `room` bytes or `parts_max` messages, charging `overhead` bytes per
-    /// message. Each counts as one transmission. Returns the number of bytes used.
+    /// Appends messages to `out` until it reaches `room` bytes or `parts_max` messages, charging
+    /// `overhead` bytes per message. Each counts as one transmission. Returns the number of bytes
+    /// used.
     pub(crate) fn take(
         &mut self,
         overhead: usize,
@@ -336,8 +344,8 @@ impl BroadcastQueue {
             if free == 0 {
                 break;
             }
-            // Take the longest messages in this tier that still fit, newest first. Longer messages cannot fit later
-            // either.
+            // Take the longest messages in this tier that still fit, newest first. Longer messages
+            // cannot fit later either.
             let from = Rank {
                 transmits: tier,
                 length: Reverse(free),
@@ -407,7 +415,8 @@ impl BroadcastQueue {
         used
     }
 
-    /// Removes and returns the oldest messages that fit in a packet of `room` bytes and `parts_max` parts.
+    /// Removes and returns the oldest messages that fit in a packet of `room` bytes and `parts_max`
+    /// parts.
     pub(crate) fn take_oldest(
         &mut self,
         whose: Whose,
@@ -445,8 +454,8 @@ impl BroadcastQueue {
         taken
     }
 
-    /// Drops the most transmitted, then shortest, then oldest messages until at most `depth_max` remain. Returns the
-    /// number dropped.
+    /// Drops the most transmitted, then shortest, then oldest messages until at most `depth_max`
+    /// remain. Returns the number dropped.
     pub(crate) fn prune(&mut self, depth_max: usize) -> usize {
         let mut dropped = 0;
         while self.len() > depth_max

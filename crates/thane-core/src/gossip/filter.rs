@@ -4,10 +4,11 @@ use thane_wire::filter::Filter;
 
 use crate::util::pattern::PatternCache;
 
-/// Returns whether the named node matches all of a query's filters. `tag` looks up the value of one of its tags.
+/// Returns whether the named node matches all of a query's filters. `tag` looks up the value of one
+/// of its tags.
 ///
-/// A filter matches no node if it is malformed, is of an unknown kind, has an invalid expression or lists no names. A
-/// missing tag is treated as empty.
+/// A filter matches no node if it is malformed, is of an unknown kind, has an invalid expression or
+/// lists no names. A missing tag is treated as empty.
 pub(crate) fn admits<'f, 't>(
     filters: impl IntoIterator<Item = &'f [u8]>,
     name: &str,

@@ -1,7 +1,7 @@
 //! Lamport clocks.
 
-/// Maximum distance by which a message may be ahead of the local clock. No cluster sends 2^40 messages between two
-/// exchanges, and after such a jump every later message would look too old.
+/// Maximum distance by which a message may be ahead of the local clock. No cluster sends 2^40
+/// messages between two exchanges, and after such a jump every later message would look too old.
 pub(crate) const LAMPORT_JUMP_MAX: u64 = 1 << 40;
 
 /// A counter that stays ahead of every time it has seen. (Serf: `lamport.go`.)
@@ -27,8 +27,8 @@ impl LamportClock {
     /// Advances the clock past an observed time.
     ///
     /// # Errors
-    /// Fails if the time is more than [`LAMPORT_JUMP_MAX`] ahead. The clock is unchanged, and the caller should drop
-    /// the message.
+    /// Fails if the time is more than [`LAMPORT_JUMP_MAX`] ahead. The clock is unchanged, and the
+    /// caller should drop the message.
     pub(crate) fn witness(&mut self, seen: u64) -> Result<(), LamportJump> {
         if seen > self.0.saturating_add(LAMPORT_JUMP_MAX) {
             return Err(LamportJump);
@@ -59,8 +59,8 @@ mod tests {
         }
     }
 
-    /// Replays operations recorded from Serf's clock. That clock is unbounded, so ours rejects the times near the end
-    /// of the range.
+    /// Replays operations recorded from Serf's clock. That clock is unbounded, so ours rejects the
+    /// times near the end of the range.
     #[test]
     fn the_clock_matches_every_recorded_operation() {
         let all: serde_json::Value =

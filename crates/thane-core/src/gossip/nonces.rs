@@ -1,15 +1,17 @@
 //! Nonces that never repeat, and usage counters for each key.
 //!
-//! AES-GCM is safe only if no two plaintexts share a nonce under the same key. The node's generator cannot guarantee
-//! that on its own: a virtual machine that is resumed twice from the same memory image has the same generator state
-//! both times. A nonce therefore combines three parts, and is unique if any one of them is:
+//! AES-GCM is safe only if no two plaintexts share a nonce under the same key. The node's generator
+//! cannot guarantee that on its own: a virtual machine that is resumed twice from the same memory
+//! image has the same generator state both times. A nonce therefore combines three parts, and is
+//! unique if any one of them is:
 //!
 //! * The generator's next bytes, which differ from one packet to the next.
-//! * [`Entropy`], which the driver reads from the operating system for each input, after the input is fixed. Two clones
-//!   with the same entropy therefore had the same input, and encrypt the same plaintext.
-//! * A keyed hash of the plaintext, for an operating system that does not notice that it was resumed and repeats its
-//!   own random numbers for up to a minute. (The hypervisor notifies Linux only from version 5.18, and only with
-//!   `vmgenid`.)
+//! * [`Entropy`], which the driver reads from the operating system for each input, after the input
+//!   is fixed. Two clones with the same entropy therefore had the same input, and encrypt the same
+//!   plaintext.
+//! * A keyed hash of the plaintext, for an operating system that does not notice that it was
+//!   resumed and repeats its own random numbers for up to a minute. (The hypervisor notifies Linux
+//!   only from version 5.18, and only with `vmgenid`.)
 
 use std::fmt;
 
@@ -61,8 +63,8 @@ pub(crate) struct Sealing {
     secret: Seed,
     /// The entropy for the current input.
     entropy: Option<Entropy>,
-    /// Whether the driver has ever supplied entropy. If not, the node is running in a simulation or replaying a
-    /// recording that predates entropy.
+    /// Whether the driver has ever supplied entropy. If not, the node is running in a simulation or
+    /// replaying a recording that predates entropy.
     is_supplied: bool,
     /// The key in use comes last.
     uses: Vec<KeyUse>,
@@ -83,7 +85,8 @@ impl Sealing {
         self.is_supplied = true;
     }
 
-    /// Discards the entropy at the end of an input, since two clones that were identical so far may diverge from here.
+    /// Discards the entropy at the end of an input, since two clones that were identical so far may
+    /// diverge from here.
     pub(crate) fn input_over(&mut self) {
         self.entropy = None;
     }
@@ -125,8 +128,8 @@ impl Sealing {
         number ^ self.fresh().unwrap_or_default()
     }
 
-    /// Returns a number that differs between clones, if there is entropy. The number comes from the entropy bytes that
-    /// nonces leave unused.
+    /// Returns a number that differs between clones, if there is entropy. The number comes from the
+    /// entropy bytes that nonces leave unused.
     pub(crate) fn fresh(&self) -> Option<u32> {
         self.entropy
             .map(|Entropy([.., a, b, c, d])| u32::from_le_bytes([a, b, c, d]))

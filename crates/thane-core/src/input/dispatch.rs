@@ -17,7 +17,8 @@ use crate::node::Node;
 use crate::util::time::Time;
 
 impl Node {
-    /// Dispatches an input to the corresponding method. As with those methods, the driver must then drain the outputs.
+    /// Dispatches an input to the corresponding method. As with those methods, the driver must then
+    /// drain the outputs.
     ///
     /// ```
     /// use thane_core::{Answer, Config, Input, Node, Seed, Time};
@@ -45,10 +46,10 @@ impl Node {
             Input::StreamData { stream, bytes } => self.handle_stream_data(now, stream, &bytes),
             Input::StreamEnded { stream } => self.handle_stream_ended(now, stream),
             Input::StreamFailed { stream, failure } => {
-                self.handle_stream_failed(now, stream, failure)
+                self.handle_stream_failed(now, stream, failure);
             }
             Input::KeyringPersisted { token, result } => {
-                self.handle_keyring_persisted(now, token, result)
+                self.handle_keyring_persisted(now, token, result);
             }
             Input::SeedsLookedUp { addrs } => self.handle_seeds_looked_up(now, &addrs),
             Input::Kept {
@@ -88,7 +89,8 @@ impl Node {
             } => {
                 return Answer::Op(self.keys(now, &command, relay_factor));
             }
-            // These stores have no dedicated input, and `Layer::command` would lose the kinds of their errors.
+            // These stores have no dedicated input, and `Layer::command` would lose the kinds of
+            // their errors.
             Input::Layer {
                 layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER),
                 command,
@@ -139,7 +141,7 @@ impl Node {
             IdentityInput::NotTls { stream } => self.peer_has_no_tls(stream),
             IdentityInput::HandshakeFailed { from, error } => self.handshake_failed(from, &error),
             IdentityInput::Packet { from, keys, packet } => {
-                self.secure_packet_arrived(from, keys, packet)
+                self.secure_packet_arrived(from, keys, packet);
             }
             IdentityInput::BadPacket { from, fault } => self.bad_packet_arrived(from, fault),
         }
@@ -147,8 +149,9 @@ impl Node {
         answer
     }
 
-    /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That applies to every input if
-    /// the node encrypts, and otherwise to inputs that send a query or a user event.
+    /// Returns whether this input must be preceded by fresh [`Entropy`](crate::Entropy). That
+    /// applies to every input if the node encrypts, and otherwise to inputs that send a query or a
+    /// user event.
     pub fn wants_entropy(&self, input: &Input) -> bool {
         self.encrypts()
             || matches!(
@@ -171,7 +174,8 @@ impl Node {
         })
     }
 
-    /// Returns a handle to the freshness of the topic definitions. They are always current without [`topics::TRACK_FRESHNESS`].
+    /// Returns a handle to the freshness of the topic definitions. They are always current without
+    /// [`topics::TRACK_FRESHNESS`].
     pub fn topics_view(&self) -> topics::View {
         self.layer::<topics::Topics>()
             .map(|topics| topics.view.clone())
@@ -184,7 +188,8 @@ impl Node {
             .is_some_and(|topics| topics.needs_all_definitions(command))
     }
 
-    /// Returns the identities that the retained messages of signed topics depend on, including those of former members.
+    /// Returns the identities that the retained messages of signed topics depend on, including
+    /// those of former members.
     pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
         let both = self.layer::<topics::Topics>().zip(self.directory());
         both.map(|(topics, directory)| topics.publisher_identities(directory))

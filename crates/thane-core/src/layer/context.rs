@@ -89,8 +89,9 @@ impl LayerContext<'_> {
         all.filter(|entry| entry.is_live() && has_layer(entry, self.number))
     }
 
-    /// Returns up to `count` random live members that run the same layer, excluding this node. Members that are marked
-    /// unreachable come last, and are chosen only if there are too few others.
+    /// Returns up to `count` random live members that run the same layer, excluding this node.
+    /// Members that are marked unreachable come last, and are chosen only if there are too few
+    /// others.
     pub fn choose(&mut self, count: usize) -> Vec<Arc<str>> {
         let chosen = self
             .cx
@@ -98,7 +99,8 @@ impl LayerContext<'_> {
         self.complete_choice(chosen, count)
     }
 
-    /// Like [`LayerContext::choose`], but prefers nearby members if some are much nearer than others.
+    /// Like [`LayerContext::choose`], but prefers nearby members if some are much nearer than
+    /// others.
     pub fn choose_near(&mut self, count: usize) -> Vec<Arc<str>> {
         let chosen = self.cx.choose_near(count, self.is_reachable_listener());
         self.complete_choice(chosen, count)
@@ -149,8 +151,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Gossips a message to all other members that run the same layer. Each reachable member receives it at least once,
-    /// and the rest catch up by [anti-entropy](super::Layer::exchange).
+    /// Gossips a message to all other members that run the same layer. Each reachable member
+    /// receives it at least once, and the rest catch up by [anti-entropy](super::Layer::exchange).
     ///
     /// # Errors
     /// Fails if the message does not fit in a packet.
@@ -175,8 +177,8 @@ impl LayerContext<'_> {
     /// Sends one packet to one member, with no guarantee of delivery.
     ///
     /// # Errors
-    /// Fails if the message does not fit, there is no such member, or the layer has sent too many packets during this
-    /// input.
+    /// Fails if the message does not fit, there is no such member, or the layer has sent too many
+    /// packets during this input.
     pub fn send(&mut self, to: &str, message: &[u8]) -> Result<(), Refused> {
         self.fits(message)?;
         let id = self.listener(to)?;
@@ -200,7 +202,8 @@ impl LayerContext<'_> {
         Ok(())
     }
 
-    /// Schedules a call to [`super::Layer::timer`] with this number, replacing any pending timer with the same number.
+    /// Schedules a call to [`super::Layer::timer`] with this number, replacing any pending timer
+    /// with the same number.
     ///
     /// # Errors
     /// Fails if too many timers are set.
@@ -235,8 +238,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the application to persist a record. [`super::Layer::on_persisted`] is later called with the returned number. Do
-    /// not send messages that depend on the record until then.
+    /// Asks the application to persist a record. [`super::Layer::on_persisted`] is later called
+    /// with the returned number. Do not send messages that depend on the record until then.
     ///
     /// # Errors
     /// Fails if too many records are waiting to be written.

@@ -16,7 +16,8 @@ use crate::membership::cell::is_gateway;
 use crate::membership::entry::Entry;
 use crate::snapshot::Peer;
 
-/// A join that has taken this long is probably waiting for machines that are gone, so another join may start.
+/// A join that has taken this long is probably waiting for machines that are gone, so another join
+/// may start.
 const JOIN_STALL: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent joins.
 const JOINS_MAX: usize = 8;
@@ -26,8 +27,8 @@ impl LayerContext<'_> {
         &mut self.cx.fleet
     }
 
-    /// Like [`LayerContext::open`], but the peer does not have to be a member. The layer must limit these streams
-    /// itself.
+    /// Like [`LayerContext::open`], but the peer does not have to be a member. The layer must limit
+    /// these streams itself.
     pub(crate) fn open_to(&mut self, addr: SocketAddr, first: &[u8]) -> StreamId {
         let purpose = Purpose::Talk {
             layer: self.number,
@@ -36,7 +37,8 @@ impl LayerContext<'_> {
         self.cx.dial(addr, Receiver::Anyone, purpose)
     }
 
-    /// Like [`LayerContext::open_to`], but the stream times out only after this long without progress.
+    /// Like [`LayerContext::open_to`], but the stream times out only after this long without
+    /// progress.
     pub(crate) fn open_lasting(
         &mut self,
         addr: SocketAddr,
@@ -110,8 +112,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Asks the node to join the last unknown peer that has sent it a packet. That peer may remember this node from an
-    /// earlier run.
+    /// Asks the node to join the last unknown peer that has sent it a packet. That peer may
+    /// remember this node from an earlier run.
     pub(crate) fn join_stranger(&mut self) {
         if !self.is_joining()
             && let Some(addr) = self.cx.fleet.last_stranger.take()

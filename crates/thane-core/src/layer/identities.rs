@@ -11,8 +11,9 @@ use crate::trust::grant::Role;
 
 impl LayerContext<'_> {
     /// Returns the member that sent the message being handled, if it has authenticated with its
-    /// [identity](crate::identity). If identities are required, the sender has always authenticated. For gossip, the
-    /// sender is the member that forwarded the message, and not necessarily its author.
+    /// [identity](crate::identity). If identities are required, the sender has always
+    /// authenticated. For gossip, the sender is the member that forwarded the message, and not
+    /// necessarily its author.
     pub fn authenticated_sender(&self) -> Option<&str> {
         self.cx.sender().map(|peer| &*peer.name)
     }
@@ -21,8 +22,8 @@ impl LayerContext<'_> {
         self.cx.requires_identities()
     }
 
-    /// Returns whether a message must be dropped because it names another member as its sender. If so, reports the
-    /// drop.
+    /// Returns whether a message must be dropped because it names another member as its sender. If
+    /// so, reports the drop.
     pub(crate) fn is_impersonation(&mut self, claimed: &str) -> bool {
         self.cx.is_impersonation(claimed, "a layer's message")
     }
@@ -40,8 +41,8 @@ impl LayerContext<'_> {
         }
     }
 
-    /// Returns the role of a stream's peer, or `None` if identities are off. A peer without an identity has the lowest
-    /// role.
+    /// Returns the role of a stream's peer, or `None` if identities are off. A peer without an
+    /// identity has the lowest role.
     pub(crate) fn role_on(&self, stream: StreamId) -> Option<Role> {
         self.cx.identities.as_ref()?;
         let peer = self
@@ -85,8 +86,8 @@ impl LayerContext<'_> {
             .map(|identities| &identities.own)
     }
 
-    /// Returns the directory if it has not been updated with this generation of the operator records. The caller must
-    /// then update it.
+    /// Returns the directory if it has not been updated with this generation of the operator
+    /// records. The caller must then update it.
     pub(crate) fn directory_before(&mut self, generation: u64) -> Option<&mut Directory> {
         let identities = self.cx.identities.as_mut()?;
         (identities.records_generation.replace(generation) != Some(generation))

@@ -111,8 +111,8 @@ impl LayerContext<'_> {
         all.map(|(_, entry)| entry.view()).collect()
     }
 
-    /// Returns whether a member is known to run without this layer. Its capabilities may be unknown, since Serf members
-    /// do not always forward them.
+    /// Returns whether a member is known to run without this layer. Its capabilities may be
+    /// unknown, since Serf members do not always forward them.
     pub(crate) fn lacks_layer(&self, name: &str) -> bool {
         let abilities = self
             .cx

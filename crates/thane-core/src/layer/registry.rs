@@ -44,7 +44,8 @@ pub(super) struct Slot {
     pub(super) timers: BTreeMap<u64, TimerKey>,
     pub(super) keeping: BTreeSet<u64>,
     pub(super) next_record: u64,
-    /// The last input in which the layer sent to individual members, and the number of packets it sent.
+    /// The last input in which the layer sent to individual members, and the number of packets it
+    /// sent.
     pub(super) sends: (u64, usize),
 }
 
@@ -115,7 +116,8 @@ impl Layers {
             .min()
     }
 
-    /// The highest number of queued messages, pending timers and unwritten records in any one layer.
+    /// The highest number of queued messages, pending timers and unwritten records in any one
+    /// layer.
     pub(crate) fn held(&self) -> [usize; 3] {
         let most = |count: fn(&Slot) -> usize| self.slots.iter().map(count).max().unwrap_or(0);
         [
@@ -127,8 +129,8 @@ impl Layers {
 
     // ---- dispatch ----
 
-    /// Calls a layer, or returns `None` if it does not exist or is already running. The layer is taken out of its slot
-    /// for the call, so that its context can reach the other layers.
+    /// Calls a layer, or returns `None` if it does not exist or is already running. The layer is
+    /// taken out of its slot for the call, so that its context can reach the other layers.
     pub(crate) fn call<R>(
         &mut self,
         cx: &mut Context,
@@ -167,7 +169,7 @@ impl Layers {
             Some(Heard::Malformed) => {
                 cx.drop_message(Subsystem::Memberlist, "layer_message", || {
                     format!("layer {layer} cannot read a message from {from}")
-                })
+                });
             }
             None => cx.drop_message(Subsystem::Memberlist, "layer_unknown", || {
                 format!(
@@ -196,8 +198,8 @@ impl Layers {
         self.call(cx, number, |layer, cx| layer.on_stream(cx, stream, what));
     }
 
-    /// Runs at the end of every input, and notifies the layers of changes to membership and to the search for the
-    /// cluster.
+    /// Runs at the end of every input, and notifies the layers of changes to membership and to the
+    /// search for the cluster.
     pub(crate) fn tell_changes(&mut self, cx: &mut Context) {
         for event in cx.changes.as_mut().map(std::mem::take).unwrap_or_default() {
             for number in self.numbers() {
@@ -220,8 +222,9 @@ impl Layers {
 
     // ---- gossip ----
 
-    /// Adds receivers for a layer's messages if too few of the chosen members run that layer. If no live member does,
-    /// the layer's queue is dropped, since members that join later catch up by anti-entropy.
+    /// Adds receivers for a layer's messages if too few of the chosen members run that layer. If no
+    /// live member does, the layer's queue is dropped, since members that join later catch up by
+    /// anti-entropy.
     pub(crate) fn add_listeners(&mut self, cx: &mut Context, receivers: &mut Vec<MemberId>) {
         let own = cx.own;
         for slot in self.slots.iter_mut().filter(|slot| !slot.is_silent()) {
@@ -241,7 +244,8 @@ impl Layers {
         }
     }
 
-    /// Returns whether layer messages go first in the packet to this member, or `None` if no layer has messages for it.
+    /// Returns whether layer messages go first in the packet to this member, or `None` if no layer
+    /// has messages for it.
     pub(crate) fn speak_to(&mut self, cx: &Context, to: MemberId) -> Option<bool> {
         let entry = &cx.table[to];
         let speaks = |slot: &Slot| !slot.is_silent() && has_layer(entry, slot.number);
@@ -337,8 +341,8 @@ impl Layers {
             cx.drop_message(Subsystem::Memberlist, "layer_section", || {
                 let size = said.len();
                 format!(
-                    "layer {number} wrote {size} bytes in one section of a state exchange, but the limit is \
-                    {SECTION_BYTES_MAX}"
+                    "layer {number} wrote {size} bytes in one section of a state exchange, but the \
+                     limit is {SECTION_BYTES_MAX}"
                 )
             });
             return None;

@@ -1,7 +1,8 @@
 //! Rows: the format in which the built-in layers persist their state.
 //!
-//! A layer hands the node [records](super::LayerContext::keep), which are lists of changes to rows. A row has a key and
-//! a value, and rows are ordered by key. That is all a storage backend needs to know.
+//! A layer hands the node [records](super::LayerContext::keep), which are lists of changes to rows.
+//! A row has a key and a value, and rows are ordered by key. That is all a storage backend needs to
+//! know.
 
 use bytes::Bytes;
 use thane_wire::DecodeError;

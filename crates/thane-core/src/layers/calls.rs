@@ -1,9 +1,11 @@
-//! Remote procedure calls between members: a request to a service in another member's application, and its response.
+//! Remote procedure calls between members: a request to a service in another member's application,
+//! and its response.
 //!
-//! Calls are a built-in layer ([`Calls`]), and bodies are opaque bytes. Calls share streams that stay open while in
-//! use, so they need no separate port and are encrypted like all other traffic.
+//! Calls are a built-in layer ([`Calls`]), and bodies are opaque bytes. Calls share streams that
+//! stay open while in use, so they need no separate port and are encrypted like all other traffic.
 //!
-//! The application sends [commands](Command), and receives requests and responses as [`Notification`].
+//! The application sends [commands](Command), and receives requests and responses as
+//! [`Notification`].
 
 mod callers;
 mod reconnect;
@@ -27,21 +29,23 @@ use crate::trust::grant::Role;
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
 
-/// An encoded command that lets the voters decide which side of a partition has current replicas. A driver sends it once,
-/// at the start. It is not the default, because recordings of earlier releases must replay unchanged.
+/// An encoded command that lets the voters decide which side of a partition has current replicas. A
+/// driver sends it once, at the start. It is not the default, because recordings of earlier
+/// releases must replay unchanged.
 pub const DEFER_TO_VOTERS: &[u8] = &[3];
 
 /// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
-/// Maximum number of outstanding calls on one line to another member. A member that does not respond thus blocks no
-/// calls to other members.
+/// Maximum number of outstanding calls on one line to another member. A member that does not
+/// respond thus blocks no calls to other members.
 pub const WAITING_MAX: usize = 1024;
 /// Interval between keep-alive checks. A line that has been idle since the last check is closed.
 const LOOK: Duration = Duration::from_secs(3);
 /// A keep-alive ping is an empty call to this service, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
-/// Maximum number of streams that peers may keep open to this node. Any further stream is closed after one response.
+/// Maximum number of streams that peers may keep open to this node. Any further stream is closed
+/// after one response.
 const INBOUND_STREAMS_MAX: usize = 64;
 /// The built-in services, which require a caller that can sign to prove its identity.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
@@ -53,8 +57,8 @@ pub enum Command {
     Call {
         /// The member's name.
         member: String,
-        /// The line, a logical channel to the member. Calls on the same line are sent in order over one
-        /// stream, and do not delay other lines.
+        /// The line, a logical channel to the member. Calls on the same line are sent in order over
+        /// one stream, and do not delay other lines.
         line: u8,
         /// The service to call.
         service: u8,
@@ -187,8 +191,9 @@ impl Notification {
         wire::decode(encoded)
     }
 
-    /// Like [`Notification::decode`], but also returns the role of the caller in [`Notification::Called`]. There is a
-    /// role only if [identities](crate::identity) are required.
+    /// Like [`Notification::decode`], but also returns the role of the caller in
+    /// [`Notification::Called`]. There is a role only if [identities](crate::identity) are
+    /// required.
     ///
     /// # Errors
     /// Fails if the bytes did not come from the calls layer.
@@ -382,8 +387,8 @@ impl Layer for Calls {
             cx.close(stream);
             self.over(cx, stream, Status::Broken);
         }
-        // After a partition heals, TCP backoff may stall the stream for as long as the partition lasted.
-        // Later calls therefore use a new stream, and the old stream times out.
+        // After a partition heals, TCP backoff may stall the stream for as long as the partition
+        // lasted. Later calls therefore use a new stream, and the old stream times out.
         let silent = std::mem::take(&mut self.silent);
         self.lines.retain(|_, stream| !silent.contains(stream));
         // If the peer is alive and merely slow, its response to the ping keeps the stream open.
@@ -407,7 +412,8 @@ impl Layer for Calls {
             Talk::Unreached => return self.over(cx, stream, Status::Unreached),
         };
         match wire::decode(said).ok().filter(Message::is_possible) {
-            // The built-in services need the topics layer, which holds the keys that authenticate their callers.
+            // The built-in services need the topics layer, which holds the keys that authenticate
+            // their callers.
             Some(Message::Call { id, service, .. })
                 if OWN_SERVICES.contains(&service) && !cx.config().topics =>
             {
@@ -432,8 +438,9 @@ impl Layer for Calls {
                         body: why.to_string().into(),
                     };
                     _ = cx.answer(stream, &wire::encode(&refused));
-                    // Only the first call on a stream carries a proof, so the caller must open a new stream. Its first
-                    // call may have arrived before this member had learned of the caller.
+                    // Only the first call on a stream carries a proof, so the caller must open a
+                    // new stream. Its first call may have arrived before this member had learned of
+                    // the caller.
                     cx.close(stream);
                     self.heard.remove(&stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));

@@ -1,5 +1,5 @@
-//! Cells: a fleet of clusters that know about each other. Each member has a full view of its own cell and a partial
-//! view of the rest, with one [`Summary`] for each other cell.
+//! Cells: a fleet of clusters that know about each other. Each member has a full view of its own
+//! cell and a partial view of the rest, with one [`Summary`] for each other cell.
 //!
 //! | Part | Purpose |
 //! | --- | --- |
@@ -14,8 +14,8 @@
 //! | `link`, `quota` | the lasting streams that carry those calls, and their limits |
 //! | `mass_failure` | catching up on user events after much of a cell has failed |
 //!
-//! Cells communicate only over streams. The node itself keeps the memberships of different cells apart, in
-//! `node/cell_guard.rs`.
+//! Cells communicate only over streams. The node itself keeps the memberships of different cells
+//! apart, in `node/cell_guard.rs`.
 
 mod closing;
 mod directory;
@@ -65,12 +65,14 @@ pub type Told = Notification;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = crate::membership::cell::LAYER;
-/// Maximum size of a request body, and of a response to or from an older release: 1 MiB, plus space for framing.
+/// Maximum size of a request body, and of a response to or from an older release: 1 MiB, plus space
+/// for framing.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
-/// Maximum size of a response: the 128 MiB that an agent's HTTP server allows, plus space for headers.
+/// Maximum size of a response: the 128 MiB that an agent's HTTP server allows, plus space for
+/// headers.
 pub const RESPONSE_BYTES_MAX: usize = (128 << 20) + (64 << 10);
-/// Maximum number of this layer's streams, in both directions. The rest of the usual 1,024 file descriptors are left
-/// for the local cell.
+/// Maximum number of this layer's streams, in both directions. The rest of the usual 1,024 file
+/// descriptors are left for the local cell.
 pub const STREAMS_MAX: usize = 640;
 
 mod timer {
@@ -84,7 +86,8 @@ mod timer {
     pub(super) const FLUSH: u64 = 20;
 }
 
-/// The state of a member's links to other cells, including the links between a gateway and the members behind it.
+/// The state of a member's links to other cells, including the links between a gateway and the
+/// members behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Links {

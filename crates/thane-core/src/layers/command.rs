@@ -1,4 +1,5 @@
-//! Commands to the built-in layers: typed values within the process, and bytes for recordings and [`Layer::command`].
+//! Commands to the built-in layers: typed values within the process, and bytes for recordings and
+//! [`Layer::command`].
 
 use std::any::Any;
 
@@ -31,7 +32,8 @@ pub(crate) fn execute<C: Command>(
     if let Some(own) = own.downcast_mut() {
         return command.execute(own, cx).map_err(CommandError::Typed);
     }
-    // An application may have wrapped the layer in its own type, which exposes only the public interface.
+    // An application may have wrapped the layer in its own type, which exposes only the public
+    // interface.
     let answer = layer
         .command(cx, &wire::encode(&command))
         .map_err(CommandError::Layer)?;

@@ -1,14 +1,16 @@
-//! Consistent keys: a linearizable key-value store with sessions and locks, as a replicated state machine.
+//! Consistent keys: a linearizable key-value store with sessions and locks, as a replicated state
+//! machine.
 //!
-//! The voters apply the same [commands](Command) in the same total order, so all replicas have the same contents. The
-//! state machine has no clock and no randomness. Sessions and lock delays are ended by commands, which the leader
-//! submits when their time is up.
+//! The voters apply the same [commands](Command) in the same total order, so all replicas have the
+//! same contents. The state machine has no clock and no randomness. Sessions and lock delays are
+//! ended by commands, which the leader submits when their time is up.
 //!
-//! Each command has a revision, and revisions only increase. The revision at which a session acquired a lock is its
-//! fencing token.
+//! Each command has a revision, and revisions only increase. The revision at which a session
+//! acquired a lock is its fencing token.
 //!
-//! This module belongs with the layers, but does not implement [`Layer`](crate::layer::Layer): its input is the Raft log rather than gossip,
-//! so nothing else in the core uses it. It lives here because both voters and ordinary members run it, and it must be deterministic.
+//! This module belongs with the layers, but does not implement [`Layer`](crate::layer::Layer): its
+//! input is the Raft log rather than gossip, so nothing else in the core uses it. It lives here
+//! because both voters and ordinary members run it, and it must be deterministic.
 //!
 //! # How locks span four crates
 //!
@@ -21,10 +23,12 @@
 //!
 //! The agent's RPC and `thane lock` are clients of `ConsistentKv` too, and add no further rules.
 //!
-//! To acquire a lock, a member opens a session and then submits a [`Step::Acquire`]. Each command travels to the leader as a message on a
-//! reserved topic, so it is numbered and retried like any totally ordered message. Once a majority has persisted the command, every voter
-//! applies it with [`ConsistentStore::apply`], and the member receives the [`Outcome`]. If the member stops renewing its lease, the leader
-//! commits a command that ends the session, which releases the lock on every replica at the same revision.
+//! To acquire a lock, a member opens a session and then submits a [`Step::Acquire`]. Each command
+//! travels to the leader as a message on a reserved topic, so it is numbered and retried like any
+//! totally ordered message. Once a majority has persisted the command, every voter applies it with
+//! [`ConsistentStore::apply`], and the member receives the [`Outcome`]. If the member stops
+//! renewing its lease, the leader commits a command that ends the session, which releases the lock
+//! on every replica at the same revision.
 //!
 //! # Example
 //!
@@ -116,8 +120,9 @@ impl Applied {
 }
 
 impl ConsistentStore {
-    /// Applies a command. `revision` must be higher than the previous command's. `time` is the command's timestamp in
-    /// the total order, in milliseconds since the Unix epoch, and is only informational.
+    /// Applies a command. `revision` must be higher than the previous command's. `time` is the
+    /// command's timestamp in the total order, in milliseconds since the Unix epoch, and is only
+    /// informational.
     pub fn apply(&mut self, revision: u64, time: u64, command: &Command) -> Applied {
         self.execute(revision, time, command.clone())
     }
@@ -171,8 +176,8 @@ impl ConsistentStore {
         }
     }
 
-    /// Like [`ConsistentStore::apply`], but for an encoded command. A command that this release does not know is
-    /// rejected.
+    /// Like [`ConsistentStore::apply`], but for an encoded command. A command that this release
+    /// does not know is rejected.
     pub fn apply_encoded(&mut self, revision: u64, time: u64, command: &Bytes) -> Applied {
         if let Some(capacity) = Command::capacity_in(command) {
             self.resize(capacity);
@@ -199,14 +204,16 @@ impl ConsistentStore {
         }
     }
 
-    /// Returns whether this replica has seen every command that a replica at `position` has seen. Commands can be
-    /// missing after the voters were restored from a backup, or were recovered after losing their quorum.
+    /// Returns whether this replica has seen every command that a replica at `position` has seen.
+    /// Commands can be missing after the voters were restored from a backup, or were recovered
+    /// after losing their quorum.
     pub fn includes(&self, position: Position) -> bool {
         self.epochs.includes(position, self.revision)
     }
 
-    /// Returns whether this history jumps over the revision, or will never reach it. A client that has seen such a revision read it before
-    /// the voters were restored, or before the cluster was rebuilt with shorter revisions.
+    /// Returns whether this history jumps over the revision, or will never reach it. A client that
+    /// has seen such a revision read it before the voters were restored, or before the cluster was
+    /// rebuilt with shorter revisions.
     pub fn skips(&self, revision: u64) -> bool {
         self.epochs.skips(revision)
             || self.revision < limits::LONG_REVISION_MIN && revision >= limits::LONG_REVISION_MIN

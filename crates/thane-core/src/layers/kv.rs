@@ -1,15 +1,18 @@
 //! A replicated key-value store, built on CRDTs: always writable, eventually consistent.
 //!
-//! [`Kv`] is a layer of the core. Every member has a replica of all keys, which it can read and write at any time, even
-//! during a partition.
+//! [`Kv`] is a layer of the core. Every member has a replica of all keys, which it can read and
+//! write at any time, even during a partition.
 //!
-//! * A write is identified by a [`Dot`]: its writer and a sequence number. It replaces the writes that its author saw.
-//! * Each replica has a version vector of the dots that it has seen (`version_vector`), so deletions need no
-//!   tombstones: if a replica has seen a write but no longer has it, the write was deleted.
-//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are fetched instead.
-//!   Anti-entropy repairs anything that gossip missed (`anti_entropy`) by comparing hash trees of the keys.
-//! * No writer is ever forgotten, so nothing depends on how long a member was away. Writes name the writes that they
-//!   replaced (`lineage`), and deleted counters leave resets (`counters`).
+//! * A write is identified by a [`Dot`]: its writer and a sequence number. It replaces the writes
+//!   that its author saw.
+//! * Each replica has a version vector of the dots that it has seen (`version_vector`), so
+//!   deletions need no tombstones: if a replica has seen a write but no longer has it, the write
+//!   was deleted.
+//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large values are
+//!   fetched instead. Anti-entropy repairs anything that gossip missed (`anti_entropy`) by
+//!   comparing hash trees of the keys.
+//! * No writer is ever forgotten, so nothing depends on how long a member was away. Writes name the
+//!   writes that they replaced (`lineage`), and deleted counters leave resets (`counters`).
 //! * A replica knows whether it is loading, current or stale.
 //! * With storage, replicas survive restarts (`persistence`).
 //!
@@ -107,8 +110,9 @@ pub struct Kv {
 }
 
 impl Kv {
-    /// The system store: a separate instance for the records that Thane itself keeps for the whole cluster, such as
-    /// external services. A node runs it if its [capabilities](crate::Config::abilities) include this layer.
+    /// The system store: a separate instance for the records that Thane itself keeps for the whole
+    /// cluster, such as external services. A node runs it if its
+    /// [capabilities](crate::Config::abilities) include this layer.
     pub fn system() -> Self {
         let mut kv = Self::default();
         kv.replica.scope = Scope::System;
@@ -120,8 +124,8 @@ impl Kv {
         self.view.clone()
     }
 
-    /// Creates a store that uses the given writer ID and never detects that another member shares it. The store loses
-    /// writes, so tests can use it to verify their checker.
+    /// Creates a store that uses the given writer ID and never detects that another member shares
+    /// it. The store loses writes, so tests can use it to verify their checker.
     #[doc(hidden)]
     pub fn writing_as(writer: u64) -> Self {
         let mut kv = Self::default();
@@ -177,7 +181,8 @@ impl Kv {
         self.replica.judge.compared("", PeerState::Current);
     }
 
-    /// Disables the detection of reused dots, to verify that a checker finds the resulting lost writes.
+    /// Disables the detection of reused dots, to verify that a checker finds the resulting lost
+    /// writes.
     #[doc(hidden)]
     pub fn blind(&mut self) {
         self.replica.identity.is_blind = true;
@@ -264,7 +269,7 @@ impl Layer for Kv {
         result: Result<(), String>,
     ) {
         self.with(cx, |replica, cx, _| {
-            replica.on_persisted(cx, result.map_err(Error::internal))
+            replica.on_persisted(cx, result.map_err(Error::internal));
         });
         self.replica.wake_sessions(cx, &self.view.read());
     }

@@ -1,17 +1,20 @@
 //! Operator records: policies, tokens and revocations, signed with a key that no member has.
 //!
-//! [`Operator`] is a layer of the core. Every member that has it keeps all current records, and accepts a record only if a trusted
-//! operator key has signed it. A member can therefore withhold a record, but cannot forge one or roll one back. The core
-//! reads only the records about [identities](crate::identity). The library `thane` gives the others their meaning, and
-//! records of unknown kinds are replicated like any other.
+//! [`Operator`] is a layer of the core. Every member that has it keeps all current records, and
+//! accepts a record only if a trusted operator key has signed it. A member can therefore withhold a
+//! record, but cannot forge one or roll one back. The core reads only the records about
+//! [identities](crate::identity). The library `thane` gives the others their meaning, and records
+//! of unknown kinds are replicated like any other.
 //!
-//! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently (`contents`).
-//! * A [checkpoint] makes members forget expired tokens and retired join tokens. Agents of earlier releases
-//!   forget nothing, so a replica that meets one compares a separate copy with it (`contents`).
-//! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a few others, which
-//!   fetch the difference and then announce it in turn (`replica`).
-//! * Two replicas reconcile in a [`Session`]. Within a cell, its requests travel on a stream. Between cells, the
-//!   application carries the same requests.
+//! * For each kind and ID, the highest serial wins. A revocation replaces its token permanently
+//!   (`contents`).
+//! * A [checkpoint] makes members forget expired tokens and retired join tokens. Agents of earlier
+//!   releases forget nothing, so a replica that meets one compares a separate copy with it
+//!   (`contents`).
+//! * Small records travel by gossip. After a large or bulk change, a member sends its digest to a
+//!   few others, which fetch the difference and then announce it in turn (`replica`).
+//! * Two replicas reconcile in a [`Session`]. Within a cell, its requests travel on a stream.
+//!   Between cells, the application carries the same requests.
 //! * With storage, all records survive restarts (`persistence`).
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -62,7 +65,8 @@ impl Operator {
         self.replica.view.clone()
     }
 
-    /// Lets a token with a higher serial replace its revocation, to prove that a checker detects the bug.
+    /// Lets a token with a higher serial replace its revocation, to prove that a checker detects
+    /// the bug.
     #[doc(hidden)]
     pub fn let_tokens_return(&mut self) {
         self.replica.view.write().lets_tokens_return = true;
@@ -113,7 +117,7 @@ impl Layer for Operator {
         result: Result<(), String>,
     ) {
         self.with(cx, |replica, cx| {
-            replica.on_persisted(cx, result.map_err(Error::internal))
+            replica.on_persisted(cx, result.map_err(Error::internal));
         });
     }
 

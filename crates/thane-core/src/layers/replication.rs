@@ -1,8 +1,9 @@
-//! The shell that the replicated layers share: topics, the key-value store, the service catalog and operator records.
+//! The shell that the replicated layers share: topics, the key-value store, the service catalog and
+//! operator records.
 //!
-//! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`Comparisons`], [`Message`]), a
-//! [`Judge`] decides how fresh a replica is, and changes are written to disk ([`Journal`]). Each layer decides what to
-//! compare and how to merge it.
+//! Updates spread by gossip ([`Rumors`]), anti-entropy repairs what gossip missed ([`Comparisons`],
+//! [`Message`]), a [`Judge`] decides how fresh a replica is, and changes are written to disk
+//! ([`Journal`]). Each layer decides what to compare and how to merge it.
 
 mod comparisons;
 mod freshness;

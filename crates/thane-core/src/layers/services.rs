@@ -1,17 +1,21 @@
-//! The service catalog: a replicated set of records in which each member publishes its own services and their
-//! health.
+//! The service catalog: a replicated set of records in which each member publishes its own services
+//! and their health.
 //!
-//! [`Services`] is a built-in layer. Every member that runs it has a replica of all records, but only a
-//! record's owner can change it. Records are opaque bytes here; the `thane` crate defines their format.
+//! [`Services`] is a built-in layer. Every member that runs it has a replica of all records, but
+//! only a record's owner can change it. Records are opaque bytes here; the `thane` crate defines
+//! their format.
 //!
-//! * Each change is identified by a dot, which consists of a *life* and a sequence number (`owner`). A life
-//!   identifies one run of the owner's process. If a peer reports a change that the owner did not make, the
-//!   owner refutes it, much as in SWIM: it starts a new life and republishes all its records.
-//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large records are announced and
-//!   then fetched (`replica`). Anti-entropy repairs anything that gossip missed (`anti_entropy`).
-//! * With storage, a member's own records survive restarts (`persistence`). Other members' records are
-//!   fetched from peers again.
-//! * A replica knows whether it is loading, current or stale, and which failures may only mean that it is cut off (`outage`).
+//! * Each change is identified by a dot, which consists of a *life* and a sequence number
+//!   (`owner`). A life identifies one run of the owner's process. If a peer reports a change that
+//!   the owner did not make, the owner refutes it, much as in SWIM: it starts a new life and
+//!   republishes all its records.
+//! * Changes are gossiped until a [stop rule](crate::stop) ends their spread. Large records are
+//!   announced and then fetched (`replica`). Anti-entropy repairs anything that gossip missed
+//!   (`anti_entropy`).
+//! * With storage, a member's own records survive restarts (`persistence`). Other members' records
+//!   are fetched from peers again.
+//! * A replica knows whether it is loading, current or stale, and which failures may only mean that
+//!   it is cut off (`outage`).
 //! * Each member independently removes the records of members that have left or have been reaped.
 //!
 //! Applications write with [commands](command), and read through a [`View`].
@@ -113,19 +117,22 @@ impl Services {
         self.replica.break_off();
     }
 
-    /// Makes this member falsely claim that another member wrote a record. Anti-entropy spreads the claim.
+    /// Makes this member falsely claim that another member wrote a record. Anti-entropy spreads the
+    /// claim.
     #[doc(hidden)]
     pub fn claim(&mut self, owner: &str, id: &str, record: Bytes) {
         self.view.change().claim(&owner.into(), &id.into(), record);
     }
 
-    /// Makes this member believe every claim about its records, to prove that a checker detects the bug.
+    /// Makes this member believe every claim about its records, to prove that a checker detects the
+    /// bug.
     #[doc(hidden)]
     pub fn believe_others(&mut self) {
         self.replica.is_credulous = true;
     }
 
-    /// Makes this member publish every change without pacing, to prove that a checker detects the flood.
+    /// Makes this member publish every change without pacing, to prove that a checker detects the
+    /// flood.
     #[doc(hidden)]
     pub fn publish_everything(&mut self) {
         self.replica.pacing.is_off = true;
@@ -260,7 +267,7 @@ impl Layer for Services {
         result: Result<(), String>,
     ) {
         self.with(cx, |replica, cx, _| {
-            replica.on_persisted(cx, result.map_err(Error::internal))
+            replica.on_persisted(cx, result.map_err(Error::internal));
         });
     }
 
@@ -269,8 +276,8 @@ impl Layer for Services {
         if !self.replica.is_alive() {
             self.replica
                 .publish_freshness(cx, &mut self.view.change(), &self.view);
-            // Records from a previous run may still be restored, so wait briefly before publishing this
-            // member's records.
+            // Records from a previous run may still be restored, so wait briefly before publishing
+            // this member's records.
             _ = cx.set_timer(timer::BEGIN, BEGIN_AFTER);
             return;
         }
@@ -289,7 +296,7 @@ impl Layer for Services {
                     }
                 }
                 Event::Left(change) | Event::Reaped(change) => {
-                    contents.member_gone(&change.member.name)
+                    contents.member_gone(&change.member.name);
                 }
                 _ => {}
             }
@@ -304,7 +311,7 @@ impl Layer for Services {
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         self.with(cx, |replica, cx, contents| {
-            replica.on_stream(cx, contents, stream, &what)
+            replica.on_stream(cx, contents, stream, &what);
         });
     }
 }

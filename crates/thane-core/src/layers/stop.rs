@@ -1,7 +1,7 @@
 //! Stopping rules for rumor mongering, which decide when a member stops forwarding a message.
 //!
-//! Before each gossip round, a member consults the topic's rule for each message. No rule guarantees that every member
-//! is reached, so anti-entropy follows.
+//! Before each gossip round, a member consults the topic's rule for each message. No rule
+//! guarantees that every member is reached, so anti-entropy follows.
 //!
 //! To add a rule, create a file in this module and list the rule in [`RULES`].
 
@@ -63,8 +63,8 @@ pub trait Rule: std::fmt::Debug + Send + Sync {
     /// Returns the name by which topics select this rule.
     fn name(&self) -> &'static str;
 
-    /// Returns the action for the next round, in a cluster of the given size. `chance` is a fresh random number from 0
-    /// to 1.
+    /// Returns the action for the next round, in a cluster of the given size. `chance` is a fresh
+    /// random number from 0 to 1.
     fn turn(&self, progress: Progress, members: usize, chance: f64) -> Turn;
 }
 

@@ -1,14 +1,17 @@
 //! Topics: pub/sub over gossip, with optional ordering, history and signatures.
 //!
-//! [`Topics`] is a built-in [layer](crate::layer). Members that do not run it receive none of its traffic.
+//! [`Topics`] is a built-in [layer](crate::layer). Members that do not run it receive none of its
+//! traffic.
 //!
-//! * Publishers send messages in batches (`batch`). Rumor mongering spreads a batch until the topic's [rule](stop)
-//!   stops it (`gossip`). A batch that does not fit in a packet is offered instead, and each member fetches it once.
-//! * Each member delivers messages in the order that the topic guarantees: per-publisher, causal or total (`log`).
-//! * Anti-entropy repairs what gossip missed. Members compare digests after changes and in every push/pull exchange
-//!   (`anti_entropy`).
-//! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs outside
-//!   the core.
+//! * Publishers send messages in batches (`batch`). Rumor mongering spreads a batch until the
+//!   topic's [rule](stop) stops it (`gossip`). A batch that does not fit in a packet is offered
+//!   instead, and each member fetches it once.
+//! * Each member delivers messages in the order that the topic guarantees: per-publisher, causal or
+//!   total (`log`).
+//! * Anti-entropy repairs what gossip missed. Members compare digests after changes and in every
+//!   push/pull exchange (`anti_entropy`).
+//! * For a total order, sequence numbers are assigned by the [`authority`], a Raft group that runs
+//!   outside the core.
 //! * Members sign with Ed25519 keys if the topic requires it ([`keys`]).
 //! * Publishers and keys are forgotten some time after their last message (`forgetting`).
 //! * With persistent storage, topics survive restarts (`persistence`).
@@ -93,9 +96,11 @@ use crate::util::time::{Time, milliseconds};
 /// The number of this layer on the wire.
 pub const NUMBER: u8 = 16;
 
-/// Batches larger than this many bytes are offered instead of pushed, unless the topic sets its own rule.
+/// Batches larger than this many bytes are offered instead of pushed, unless the topic sets its own
+/// rule.
 const OFFERED_FROM: usize = 1024;
-/// Space reserved in a packet for the header before a batch: the sending member's name and a few numbers.
+/// Space reserved in a packet for the header before a batch: the sending member's name and a few
+/// numbers.
 const PACKET_OVERHEAD: usize = 16 + crate::config::NAME_BYTES_MAX;
 
 /// Minimum and maximum time between scans for expired messages.
@@ -112,7 +117,8 @@ mod timer {
 /// The topics layer of one member.
 #[derive(Debug, Default)]
 pub struct Topics {
-    /// Identifies this member's publishing process. Chosen at random with its first message. See [`Sender::life`].
+    /// Identifies this member's publishing process. Chosen at random with its first message. See
+    /// [`Sender::life`].
     life: u32,
     registry: Registry,
     /// Whether another member's definitions have arrived since this process started.
@@ -125,7 +131,8 @@ pub struct Topics {
     by_id: BTreeMap<u64, Topic>,
     rumors: Rumors<BatchId, Arc<MessageBatch>>,
     schedule: AntiEntropySchedule,
-    /// Batches whose topic or publisher key is not known yet, each with the member that sent it and its hop count.
+    /// Batches whose topic or publisher key is not known yet, each with the member that sent it and
+    /// its hop count.
     unresolved: VecDeque<(Time, Arc<MessageBatch>, String, u32)>,
     /// Topics with new messages that the application has not yet been notified of.
     to_notify: BTreeSet<u64>,
@@ -215,7 +222,8 @@ impl Topics {
 
     // ---- members' keys ----
 
-    /// Announces this member's key if any topic is signed, so that other members have it before the first message.
+    /// Announces this member's key if any topic is signed, so that other members have it before the
+    /// first message.
     fn claim_key(&mut self, cx: &mut LayerContext<'_>) {
         let is_needed = self
             .by_id
@@ -227,8 +235,8 @@ impl Topics {
         }
     }
 
-    /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if it
-    /// replaces another key.
+    /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if
+    /// it replaces another key.
     fn take_claim(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -251,12 +259,16 @@ impl Topics {
             cx.notice(Level::Warn, "topic_key_doubted", || {
                 let member = &claim.member;
                 let condition = if authority::is_authority(member) {
-                    "Do not trust the key of another cluster's voters. If you have started this cluster's voters over"
+                    "Do not trust the key of another cluster's voters. If you have started this \
+                     cluster's voters over"
                 } else {
                     "If it was reinstalled"
                 };
-                format!("{member} has a new key that its previous key did not sign, so its messages to topics with \
-                    token=ed25519 are dropped here. {condition}, run 'thane topics trust {member}'")
+                format!(
+                    "{member} has a new key that its previous key did not sign, so its \
+                         messages to topics with token=ed25519 are dropped here. {condition}, run \
+                         'thane topics trust {member}'"
+                )
             });
         }
         self.has_news(cx);
@@ -296,8 +308,8 @@ impl Topics {
         self.trim_in(cx, next);
     }
 
-    /// Starts a new generation of log positions (see `generations`). Cursors from the previous generation
-    /// stay valid up to the current end of the log.
+    /// Starts a new generation of log positions (see `generations`). Cursors from the previous
+    /// generation stay valid up to the current end of the log.
     fn begin_generation(&mut self, cx: &mut LayerContext<'_>) {
         let generation = self.generations.begin(cx.random(), self.clock(cx.now()));
         self.by_id
@@ -311,7 +323,8 @@ impl Topics {
         self.epoch + milliseconds(now.since_start())
     }
 
-    /// Runs at the end of every call: persists changes, and notifies the application of topics with new messages.
+    /// Runs at the end of every call: persists changes, and notifies the application of topics with
+    /// new messages.
     fn persist_and_notify(&mut self, cx: &mut LayerContext<'_>) {
         self.spread_endorsements(cx);
         self.persist(cx);
@@ -329,7 +342,8 @@ fn send_parts(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
     for part in parts {
         wire::write_part(part, &mut packet);
     }
-    // The member may be gone, or this input may have used up its packets. A peer that needs the response retries.
+    // The member may be gone, or this input may have used up its packets. A peer that needs the
+    // response retries.
     _ = cx.send(to, &packet);
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// A score from 0 (healthy) to `max − 1`. It scales the time allowed for a probe, so that a slow node is less likely to
-/// accuse healthy members. (Lifeguard, section 4, "LHA-Probe"; memberlist: `awareness.go`.)
+/// A score from 0 (healthy) to `max − 1`. It scales the time allowed for a probe, so that a slow
+/// node is less likely to accuse healthy members. (Lifeguard, section 4, "LHA-Probe"; memberlist:
+/// `awareness.go`.)
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Awareness {
     score: u32,

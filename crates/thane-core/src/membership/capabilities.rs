@@ -1,9 +1,10 @@
 //! Capabilities: what a Thane member supports beyond Serf's protocols, and how it announces that.
 //!
-//! Each capability is one bit. A member appends the bits to its six version bytes, least significant byte first and
-//! without trailing zero bytes. Serf reads only the first six bytes. Serf forwards the remaining bytes when it gossips
-//! an announcement, but drops them in state exchanges, so a member known only through Serf members may appear to have
-//! no capabilities. A later announcement supplies the capabilities, even if it changes nothing else.
+//! Each capability is one bit. A member appends the bits to its six version bytes, least
+//! significant byte first and without trailing zero bytes. Serf reads only the first six bytes.
+//! Serf forwards the remaining bytes when it gossips an announcement, but drops them in state
+//! exchanges, so a member known only through Serf members may appear to have no capabilities. A
+//! later announcement supplies the capabilities, even if it changes nothing else.
 
 use std::fmt;
 use std::ops::{BitOr, Deref};
@@ -24,34 +25,37 @@ impl Capabilities {
     pub const DIGESTS: Self = Self(1 << 1);
     /// Authenticates itself when it [calls](crate::calls) another member.
     pub const SIGNED_CALLS: Self = Self(1 << 2);
-    /// Checks that other members can reach its advertised address before it suspects any of them. A member behind NAT
-    /// would otherwise declare healthy members failed.
+    /// Checks that other members can reach its advertised address before it suspects any of them. A
+    /// member behind NAT would otherwise declare healthy members failed.
     pub const REACH_CHECK: Self = Self(1 << 3);
-    /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets this capability
-    /// automatically.
+    /// Has an [identity](crate::identity): accepts TLS, and signs its announcements. The node sets
+    /// this capability automatically.
     pub const IDENTITY: Self = Self(1 << 4);
-    /// Forgets the store's old writers, as Thane 0.1.1 does. Such a member stops forgetting while it sees a member without
-    /// this capability, so a node should not announce it.
+    /// Forgets the store's old writers, as Thane 0.1.1 does. Such a member stops forgetting while
+    /// it sees a member without this capability, so a node should not announce it.
     pub const FORGETS: Self = Self(1 << 5);
-    /// Checks that a peer belongs to the same cluster before it reconnects, and tells a reconnecting peer whether it remembers
-    /// that peer.
+    /// Checks that a peer belongs to the same cluster before it reconnects, and tells a
+    /// reconnecting peer whether it remembers that peer.
     pub const RECONNECT_GUARD: Self = Self(1 << 6);
-    /// Observes other members through idle connections and heartbeats, and understands unreachable marks. A node withdraws this
-    /// capability if it does not probe, or if [`Detector::refusals`](crate::Detector::refusals) or TCP pings are off.
+    /// Observes other members through idle connections and heartbeats, and understands unreachable
+    /// marks. A node withdraws this capability if it does not probe, or if
+    /// [`Detector::refusals`](crate::Detector::refusals) or TCP pings are off.
     pub const OBSERVERS: Self = Self(1 << 7);
     /// Checks its clients' tokens against the cluster's policies.
     pub const ENFORCES_ACL: Self = Self(1 << 8);
-    /// Replicates policies, but does not apply them to its clients. Earlier releases announce neither this nor
-    /// [`Self::ENFORCES_ACL`].
+    /// Replicates policies, but does not apply them to its clients. Earlier releases announce
+    /// neither this nor [`Self::ENFORCES_ACL`].
     pub const IGNORES_ACL: Self = Self(1 << 9);
-    /// Never forgets a writer of the store, and records what each write replaces. With members that do the same, it compares
-    /// only the live state of topics.
+    /// Never forgets a writer of the store, and records what each write replaces. With members that
+    /// do the same, it compares only the live state of topics.
     pub const KEEPS_WRITERS: Self = Self(1 << 10);
-    /// Applies the capacity that the voters have set for the consistent keys. The same release introduced both.
+    /// Applies the capacity that the voters have set for the consistent keys. The same release
+    /// introduced both.
     pub const APPLIES_CAPACITY: Self = Self::KEEPS_WRITERS;
     /// Accepts packets over TCP.
     pub const TUNNELS: Self = Self(1 << 11);
-    /// Receives no UDP packets, so other members should use TCP. The node sets and withdraws this capability automatically.
+    /// Receives no UDP packets, so other members should use TCP. The node sets and withdraws this
+    /// capability automatically.
     pub const NO_UDP: Self = Self(1 << 12);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
@@ -64,7 +68,8 @@ impl Capabilities {
             | Self::TUNNELS.0,
     );
 
-    /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16 and up.
+    /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16
+    /// and up.
     pub const fn layer(number: u8) -> Self {
         Self(if number < 64 { 1 << number } else { 0 })
     }
@@ -85,8 +90,8 @@ impl Capabilities {
         VersionBytes::new(versions, self).to_vec()
     }
 
-    /// Parses the capabilities that follow Serf's version bytes, ignoring bytes beyond the longest current
-    /// announcement.
+    /// Parses the capabilities that follow Serf's version bytes, ignoring bytes beyond the longest
+    /// current announcement.
     pub(crate) fn announced(versions: &[u8]) -> Self {
         let mut bits = [0; 8];
         for (bit, byte) in bits.iter_mut().zip(versions.iter().skip(SERF_BYTES)) {

@@ -28,7 +28,8 @@ pub struct Cell {
     pub fleet: String,
     /// The cell's name, which is unique within the fleet.
     pub name: String,
-    /// Whether this member is a gateway. If a cell has live gateways, only they connect to other cells.
+    /// Whether this member is a gateway. If a cell has live gateways, only they connect to other
+    /// cells.
     pub is_gateway: bool,
 }
 
@@ -46,8 +47,8 @@ pub struct CellError {
 impl Cell {
     /// Returns the cell that `spec` assigns to the named member, in the unnamed fleet.
     ///
-    /// `NAME/COUNT` selects one of `NAME-1` to `NAME-COUNT` by rendezvous hashing, so when the count grows, members
-    /// only move to the new cells.
+    /// `NAME/COUNT` selects one of `NAME-1` to `NAME-COUNT` by rendezvous hashing, so when the
+    /// count grows, members only move to the new cells.
     ///
     /// ```
     /// use thane_core::cells::Cell;
@@ -108,8 +109,8 @@ impl Cell {
         }
     }
 
-    /// Returns the cell announced in the encoded tags if it differs from this cell. Every cell admits members that
-    /// announce no cell.
+    /// Returns the cell announced in the encoded tags if it differs from this cell. Every cell
+    /// admits members that announce no cell.
     pub(crate) fn other_in<'a>(&self, meta: &'a [u8]) -> Option<CellId<'a>> {
         CellId::announced(meta).filter(|theirs| *theirs != self.id())
     }
@@ -131,7 +132,8 @@ pub(crate) struct CellId<'a> {
 impl<'a> CellId<'a> {
     pub(crate) fn announced(meta: &'a [u8]) -> Option<Self> {
         let tag = tags::raw_value(meta, CELL_TAG).filter(|tag| !tag.is_empty())?;
-        // Operators set this tag by hand on Serf members, and may omit the slash if the fleet has no name.
+        // Operators set this tag by hand on Serf members, and may omit the slash if the fleet has
+        // no name.
         Some(match tag.iter().position(|byte| *byte == b'/') {
             Some(at) => Self {
                 fleet: &tag[..at],

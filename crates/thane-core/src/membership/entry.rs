@@ -1,6 +1,7 @@
-//! A member's entry in the table. There is one per member however large the cluster is, so it is kept small. Data that
-//! nodes can share sits behind one pointer, and fields that few members need sit behind a second pointer. The first
-//! piece of evidence, which is all that most members ever have, takes twelve bytes.
+//! A member's entry in the table. There is one per member however large the cluster is, so it is
+//! kept small. Data that nodes can share sits behind one pointer, and fields that few members need
+//! sit behind a second pointer. The first piece of evidence, which is all that most members ever
+//! have, takes twelve bytes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Deref;
@@ -20,11 +21,13 @@ use crate::vivaldi::LatencyFilter;
 /// Maximum number of recent changes kept as evidence for each member.
 pub(crate) const EVIDENCE_MAX: usize = 8;
 
-/// The state of one member. Dereferences to the member's announced identity (name, address, metadata, versions).
+/// The state of one member. Dereferences to the member's announced identity (name, address,
+/// metadata, versions).
 #[derive(Debug)]
 pub(crate) struct Entry {
     identity: Arc<Identity>,
-    /// The identity's number in the interner, or [`u32::MAX`] if it has none. Copied here to avoid a cache miss.
+    /// The identity's number in the interner, or [`u32::MAX`] if it has none. Copied here to avoid
+    /// a cache miss.
     number: u32,
     pub(crate) incarnation: u32,
     pub(crate) state: State,
@@ -115,8 +118,8 @@ impl Answered {
     }
 }
 
-/// Compact evidence that an announcement from an IPv4 address added the member. Its time is the member's last state
-/// change.
+/// Compact evidence that an announcement from an IPv4 address added the member. Its time is the
+/// member's last state change.
 #[derive(Debug, Clone, Copy)]
 struct Joining {
     incarnation: u32,
@@ -205,8 +208,8 @@ impl Entry {
         Some(self.number).filter(|number| *number < u32::MAX)
     }
 
-    /// Replaces the announced identity, discarding measurements if the address has changed. Differs from Serf: it keeps
-    /// the round-trip times measured to the old address.
+    /// Replaces the announced identity, discarding measurements if the address has changed. Differs
+    /// from Serf: it keeps the round-trip times measured to the old address.
     pub(crate) fn set_identity(&mut self, identity: Arc<Identity>) {
         let before = self.addr();
         self.number = identity.number().unwrap_or(u32::MAX);
@@ -234,8 +237,8 @@ impl Entry {
         self.rare.as_ref()?.route.as_ref()
     }
 
-    /// Sets the address to send to, or `None` for the announced address. Returns whether it changed, in which case the
-    /// measurements for the old path are discarded.
+    /// Sets the address to send to, or `None` for the announced address. Returns whether it
+    /// changed, in which case the measurements for the old path are discarded.
     pub(crate) fn reach_at(&mut self, route: Option<SocketAddr>) -> bool {
         let route = route.filter(|route| *route != self.addr());
         if self.route().map(|known| **known) == route {

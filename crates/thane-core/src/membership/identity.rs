@@ -18,7 +18,8 @@ const NO_TAGS: &[u8] = &[0xff, 0x80];
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) name: Arc<str>,
-    /// Exactly as announced: an IPv4 address in mapped form stays [`IpAddr::V6`], because Go compares the bytes.
+    /// Exactly as announced: an IPv4 address in mapped form stays [`IpAddr::V6`], because Go
+    /// compares the bytes.
     pub(crate) ip: IpAddr,
     pub(crate) port: u16,
     pub(crate) meta: Bytes,
@@ -35,8 +36,8 @@ pub(crate) struct Identity {
 struct Numbered {
     /// The name's number in the interner.
     number: u32,
-    /// The member's alive record for state exchanges and its announcement for gossip, each paired with the incarnation
-    /// that it encodes.
+    /// The member's alive record for state exchanges and its announcement for gossip, each paired
+    /// with the incarnation that it encodes.
     alive_record: OnceLock<(u32, Box<[u8]>)>,
     alive_message: OnceLock<(u32, Arc<Message>)>,
 }
@@ -120,7 +121,8 @@ impl Identity {
         Some(self.numbered.as_ref()?.number)
     }
 
-    /// Returns the member's alive record for state exchanges, if it can be cached. `encode` fills the cache.
+    /// Returns the member's alive record for state exchanges, if it can be cached. `encode` fills
+    /// the cache.
     pub(crate) fn alive_record(
         &self,
         incarnation: u32,
@@ -157,8 +159,8 @@ fn digest_of(heard: &Announced<'_>) -> u64 {
     parts.iter().fold(0, |sum, part| mix(sum ^ digest(part)))
 }
 
-/// Returns the cached value for this incarnation. Only the first incarnation requested is cached, since few members
-/// ever have more than one.
+/// Returns the cached value for this incarnation. Only the first incarnation requested is cached,
+/// since few members ever have more than one.
 fn ready<T>(place: &OnceLock<(u32, T)>, incarnation: u32, make: impl FnOnce() -> T) -> Option<&T> {
     let (known, ready) = place.get_or_init(|| (incarnation, make()));
     (*known == incarnation).then_some(ready)

@@ -13,12 +13,13 @@ use crate::util::rng::Seed;
 /// Number of slots in the message cache.
 const MESSAGES: usize = 1 << 18;
 
-/// Lets several nodes in one process share announcements, queued messages and state exchanges. In a simulation all
-/// nodes know the same members, so this saves most of the memory and CPU time. A single node does not need an interner.
-/// See [`crate::Config::interner`].
+/// Lets several nodes in one process share announcements, queued messages and state exchanges. In a
+/// simulation all nodes know the same members, so this saves most of the memory and CPU time. A
+/// single node does not need an interner. See [`crate::Config::interner`].
 ///
-/// Sharing does not change how nodes behave, except for the order of members in a state exchange, which is not
-/// significant. The interner keeps the latest announcement for each of up to 2^20 names until it is dropped.
+/// Sharing does not change how nodes behave, except for the order of members in a state exchange,
+/// which is not significant. The interner keeps the latest announcement for each of up to 2^20
+/// names until it is dropped.
 #[derive(Debug, Clone)]
 pub struct Interner(Arc<Mutex<Shared>>);
 
@@ -32,7 +33,8 @@ struct Shared {
 }
 
 impl Interner {
-    /// Creates an empty interner. `seed` keys its hash, so that peers cannot choose names that collide.
+    /// Creates an empty interner. `seed` keys its hash, so that peers cannot choose names that
+    /// collide.
     pub fn new(seed: Seed) -> Self {
         let by_name = NameIndex::new(seed);
         let identities = Vec::new();
@@ -104,7 +106,8 @@ impl Interner {
     }
 }
 
-/// Returns the announced identity: `known` if it is unchanged, otherwise the interned copy or a new allocation.
+/// Returns the announced identity: `known` if it is unchanged, otherwise the interned copy or a new
+/// allocation.
 pub(crate) fn identify(
     interner: Option<&Interner>,
     known: Option<&Arc<Identity>>,

@@ -1,13 +1,14 @@
 //! Support for members on several networks, although the wire format carries only one address.
 //!
-//! A member announces one address, but a machine often has more: a private address for its own datacenter, a public
-//! address for the others, and one that only containers can reach. A member can therefore list its networks, with its
-//! address on each, in a tag ([`NETWORKS_TAG`]). Members on a network with the same name use the listed address. All
-//! other members, including Serf agents, use the announced address. Networks are identified by name rather than by
-//! address range, because the same private ranges are reused in many places.
+//! A member announces one address, but a machine often has more: a private address for its own
+//! datacenter, a public address for the others, and one that only containers can reach. A member
+//! can therefore list its networks, with its address on each, in a tag ([`NETWORKS_TAG`]). Members
+//! on a network with the same name use the listed address. All other members, including Serf
+//! agents, use the announced address. Networks are identified by name rather than by address range,
+//! because the same private ranges are reused in many places.
 //!
-//! A node on several networks omits its address from pings, so that acks return along the path the ping took.
-//! (memberlist: `net.go`, handlePing.)
+//! A node on several networks omits its address from pings, so that acks return along the path the
+//! ping took. (memberlist: `net.go`, handlePing.)
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -27,8 +28,8 @@ pub const NETWORK_NAME_BYTES_MAX: usize = 32;
 /// A network that this node is on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// The network's name, which must be the same on all of its members: 1 to [`NETWORK_NAME_BYTES_MAX`] letters,
-    /// digits, dots, dashes and underscores.
+    /// The network's name, which must be the same on all of its members: 1 to
+    /// [`NETWORK_NAME_BYTES_MAX`] letters, digits, dots, dashes and underscores.
     pub name: String,
     /// This node's address on the network. The IP must not be unspecified, and the port must not be 0.
     pub addr: SocketAddr,
@@ -44,8 +45,8 @@ impl Network {
     }
 }
 
-/// Returns the tags that a node announces: `tags`, plus the networks tag if it has any networks. The generated tag
-/// overrides one that was set by hand.
+/// Returns the tags that a node announces: `tags`, plus the networks tag if it has any networks.
+/// The generated tag overrides one that was set by hand.
 pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     let mut tags = tags.clone();
     if !networks.is_empty() {
@@ -58,8 +59,8 @@ pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     tags
 }
 
-/// Returns the first of this node's networks on which a member with these tags has a usable address, along with that
-/// address.
+/// Returns the first of this node's networks on which a member with these tags has a usable
+/// address, along with that address.
 pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, SocketAddr)> {
     if own.is_empty() {
         return None;
@@ -79,8 +80,9 @@ pub(crate) fn route<'a>(own: &'a [Network], meta: &[u8]) -> Option<(&'a str, Soc
     })
 }
 
-/// Returns the network and address that the member with the encoded tags `from` uses to reach the member with the tags
-/// `to`. The network is the first one in the sender's list that both members are on, if any.
+/// Returns the network and address that the member with the encoded tags `from` uses to reach the
+/// member with the tags `to`. The network is the first one in the sender's list that both members
+/// are on, if any.
 pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
     let own = str::from_utf8(tags::raw_value(from, NETWORKS_TAG)?).ok()?;
     let own = own.split(',').take(NETWORKS_MAX).filter_map(|entry| {

@@ -1,10 +1,11 @@
 //! A cache of state exchanges for nodes in one process that have the same member list.
 //!
-//! In a stable cluster, every node sends the same list and learns nothing from the lists it receives. With n simulated
-//! nodes, that is n lists of n records per interval, which dominates the cost of a simulation. Nodes that share a
-//! [`crate::Interner`] therefore cache the last few lists in it. A node whose members match a cached list sends that
-//! list. A node that receives a cached buffer compares the list with its own and reads only the records that differ.
-//! Everything else is encoded and decoded in full.
+//! In a stable cluster, every node sends the same list and learns nothing from the lists it
+//! receives. With n simulated nodes, that is n lists of n records per interval, which dominates the
+//! cost of a simulation. Nodes that share a [`crate::Interner`] therefore cache the last few lists
+//! in it. A node whose members match a cached list sends that list. A node that receives a cached
+//! buffer compares the list with its own and reads only the records that differ. Everything else is
+//! encoded and decoded in full.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -80,7 +81,8 @@ pub(crate) struct SharedStates {
 }
 
 impl SharedStates {
-    /// Returns the cached list that has this digest and satisfies `is_same`, or else caches a new list.
+    /// Returns the cached list that has this digest and satisfies `is_same`, or else caches a new
+    /// list.
     pub(crate) fn roll(
         &mut self,
         digest: u64,
@@ -113,7 +115,8 @@ impl SharedStates {
         );
     }
 
-    /// Returns the message whose buffer starts with `bytes`, comparing pointers rather than contents.
+    /// Returns the message whose buffer starts with `bytes`, comparing pointers rather than
+    /// contents.
     pub(crate) fn find(&self, bytes: &[u8]) -> Option<Arc<SharedMessage>> {
         // While a message is cached, no other allocation can have its address.
         self.messages

@@ -7,8 +7,8 @@ use crate::timers::TimerKey;
 use crate::util::formulas::{suspicion_timeout, suspicion_total};
 use crate::util::time::Time;
 
-/// Number of accusers remembered even if no confirmations are expected, because an early verdict needs up to three
-/// other accusers.
+/// Number of accusers remembered even if no confirmations are expected, because an early verdict
+/// needs up to three other accusers.
 const WITNESSES_RETAINED: usize = 4;
 
 /// An active suspicion. (Lifeguard, section 4; memberlist: `suspicion.go`.)
@@ -16,7 +16,8 @@ const WITNESSES_RETAINED: usize = 4;
 pub(crate) struct Suspicion {
     /// Distinguishes this suspicion from all others on this node.
     pub(crate) serial: u64,
-    /// The accusers, earliest first. Limited to `k + 1` or [`WITNESSES_RETAINED`], whichever is greater.
+    /// The accusers, earliest first. Limited to `k + 1` or [`WITNESSES_RETAINED`], whichever is
+    /// greater.
     accusers: Vec<Arc<str>>,
     /// The number of independent confirmations expected.
     k: u32,
@@ -91,8 +92,8 @@ impl Suspicion {
         }
     }
 
-    /// Adds an accuser. Returns false if that does not shorten the timeout, because there are already enough accusers
-    /// or the accuser is a duplicate.
+    /// Adds an accuser. Returns false if that does not shorten the timeout, because there are
+    /// already enough accusers or the accuser is a duplicate.
     pub(crate) fn confirm(&mut self, accuser: &Arc<str>) -> bool {
         let retained = WITNESSES_RETAINED.max(self.k as usize + 1);
         if self.accusers.len() >= retained || self.accusers.contains(accuser) {
@@ -129,7 +130,8 @@ impl Suspicion {
         self.since + self.total() + self.excused
     }
 
-    /// Extends the suspicion by the time during which this node could not have received a refutation.
+    /// Extends the suspicion by the time during which this node could not have received a
+    /// refutation.
     pub(crate) fn excuse(&mut self, span: Duration) {
         self.excused += span;
     }

@@ -1,8 +1,9 @@
 //! The membership table: one entry per member, shared by the failure detector and Serf's layer.
 //!
-//! The two forget members at different times: the detector after `gossip_to_the_dead_time`, and Serf after a day, or
-//! immediately on a prune. An entry exists as long as either remembers the member. [`State::Forgotten`] means that the
-//! detector has forgotten it, and an empty [`Entry::status`] means that Serf has.
+//! The two forget members at different times: the detector after `gossip_to_the_dead_time`, and
+//! Serf after a day, or immediately on a prune. An entry exists as long as either remembers the
+//! member. [`State::Forgotten`] means that the detector has forgotten it, and an empty
+//! [`Entry::status`] means that Serf has.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::util::name_index::NameIndex;
 use crate::util::rng::{Rng, Seed};
 use crate::util::time::Time;
 
-/// Number of entries per allocation. A single vector could be twice as large as needed, and would be copied as it grew.
+/// Number of entries per allocation. A single vector could be twice as large as needed, and would
+/// be copied as it grew.
 const CHUNK_ENTRIES: usize = 256;
 
 /// Minimum table size for prefetching. Smaller tables fit in the CPU's inner caches.
@@ -29,7 +31,8 @@ pub(crate) struct Table {
     by_name: NameIndex,
     /// Storage for announcements, shared with other nodes in this process.
     interner: Option<Interner>,
-    /// Slots indexed by member ID, in chunks of [`CHUNK_ENTRIES`]. Every chunk except the last is full.
+    /// Slots indexed by member ID, in chunks of [`CHUNK_ENTRIES`]. Every chunk except the last is
+    /// full.
     chunks: Vec<Vec<Option<Entry>>>,
     free: Vec<MemberId>,
     /// Members the detector remembers, in the order in which they are probed.
@@ -72,14 +75,16 @@ impl Table {
         self.version
     }
 
-    /// Returns an entry without bumping the version, for changing fields that state exchanges do not carry.
+    /// Returns an entry without bumping the version, for changing fields that state exchanges do
+    /// not carry.
     pub(crate) fn aside(&mut self, id: MemberId) -> &mut Entry {
         self.place_mut(id)
             .as_mut()
             .expect("invariant: a member id in use refers to an entry")
     }
 
-    /// Adds a member. As in memberlist, the detector considers it dead until its announcement has been accepted.
+    /// Adds a member. As in memberlist, the detector considers it dead until its announcement has
+    /// been accepted.
     pub(crate) fn add(&mut self, heard: &Announced<'_>, now: Time, rng: &mut Rng) -> MemberId {
         debug_assert!(
             self.find(heard.name).is_none(),
@@ -170,8 +175,9 @@ impl Table {
         self.by_name.hash(name.as_bytes())
     }
 
-    /// Prefetches the entries for these names into the CPU caches before they are read sequentially. In a large table
-    /// almost every entry is a cache miss, and waiting for each in turn would dominate the cost.
+    /// Prefetches the entries for these names into the CPU caches before they are read
+    /// sequentially. In a large table almost every entry is a cache miss, and waiting for each in
+    /// turn would dominate the cost.
     pub(crate) fn fetch<'a>(&self, names: impl Iterator<Item = &'a str>) {
         if self.len() >= FETCH_MEMBERS_MIN {
             let entries = self
@@ -307,8 +313,8 @@ impl Table {
         }
     }
 
-    /// The detector forgets members that have been dead or left for longer than `window`, and shuffles its ring.
-    /// `own` always stays.
+    /// The detector forgets members that have been dead or left for longer than `window`, and
+    /// shuffles its ring. `own` always stays.
     pub(crate) fn forget_and_shuffle(
         &mut self,
         now: Time,
@@ -346,9 +352,9 @@ impl Table {
         self.free.push(id);
     }
 
-    /// Chooses up to `k` distinct members of the ring that satisfy `wanted`, uniformly at random. A few draws are
-    /// enough if most members qualify. Otherwise the whole ring is scanned, so that no member is missed in a small or
-    /// degraded cluster.
+    /// Chooses up to `k` distinct members of the ring that satisfy `wanted`, uniformly at random. A
+    /// few draws are enough if most members qualify. Otherwise the whole ring is scanned, so that
+    /// no member is missed in a small or degraded cluster.
     pub(crate) fn choose(
         &self,
         rng: &mut Rng,

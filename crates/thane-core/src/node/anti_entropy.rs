@@ -22,7 +22,8 @@ pub(in crate::node) use self::push_pull::encode_record;
 use crate::api::event::Comparison;
 use crate::layer::RaftLog;
 
-/// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node itself.
+/// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node
+/// itself.
 #[derive(Debug, Default)]
 pub(in crate::node) struct AntiEntropy {
     newcomers: Newcomers,

@@ -1,7 +1,8 @@
 //! This node's arrival at an address, at startup or while it runs.
 //!
-//! The address may have belonged to a member of another cluster, possibly under the same name. That cluster keeps sending
-//! gossip and reconnection attempts to the address, and this node must not mistake them for its own cluster's.
+//! The address may have belonged to a member of another cluster, possibly under the same name. That
+//! cluster keeps sending gossip and reconnection attempts to the address, and this node must not
+//! mistake them for its own cluster's.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -44,8 +45,9 @@ impl Arrival {
 }
 
 impl Node {
-    /// Announces that this node now has a different address. Networks that used the old address change with it. Other
-    /// members see a leave that is immediately followed by a join. An invalid address is logged and ignored.
+    /// Announces that this node now has a different address. Networks that used the old address
+    /// change with it. Other members see a leave that is immediately followed by a join. An invalid
+    /// address is logged and ignored.
     pub fn handle_address_changed(&mut self, now: Time, addr: SocketAddr) {
         self.advance(now);
         if addr != self.cx.config.advertise && !self.detector.sent_leave {
@@ -84,7 +86,8 @@ impl Node {
         self.cx.counters.address_changes += 1;
         self.detector.announce_move(&mut self.cx, holder);
         self.moved_from(former);
-        // The other members were unreachable while this node had no address, and they retry only its old one.
+        // The other members were unreachable while this node had no address, and they retry only
+        // its old one.
         self.rejoin_failed_members();
     }
 
@@ -92,15 +95,17 @@ impl Node {
     pub(super) fn moved_from(&mut self, former: SocketAddr) {
         self.arrival.former_addr = Some(former);
         self.arrival.is_unlisted = true;
-        // A cell's members find each other through the directory, so a peer that this node does not know is expected.
+        // A cell's members find each other through the directory, so a peer that this node does not
+        // know is expected.
         if self.cx.config.cell.is_none() {
             self.detector.taken_for_another = Some(self.cx.now);
         }
     }
 
-    /// Whether this node is alone, but should not let an unknown peer reconnect to it. The peer would take it for a
-    /// restarted member that knows no one. If this node has moved, its own cluster does not have this address yet. If it
-    /// has just started, its seeds are about to show which cluster it belongs to.
+    /// Whether this node is alone, but should not let an unknown peer reconnect to it. The peer
+    /// would take it for a restarted member that knows no one. If this node has moved, its own
+    /// cluster does not have this address yet. If it has just started, its seeds are about to show
+    /// which cluster it belongs to.
     pub(super) fn avoids_strangers(&self) -> bool {
         let awaits_seeds = matches!(self.cx.search.seeds, Attempt::Pending { .. })
             && self.cx.now.since(self.arrival.started) < SEEDS_FIRST;

@@ -1,11 +1,12 @@
 //! Keeps cells apart. None of this runs on a member without a cell.
 //!
 //! * An announcement with the tag of another cell is never admitted.
-//! * A join begins with a *survey*: a state exchange that fetches the peer's list without revealing anything to the
-//!   peer. Serf merges whatever it receives, so rejecting its reply to a normal exchange would be too late.
-//! * A list with a live member of another cell is rejected as a whole, since its untagged members belong to that cell
-//!   too. If the list includes this member, the list comes from this member's former cell, and this member sends that
-//!   cell a leave message.
+//! * A join begins with a *survey*: a state exchange that fetches the peer's list without revealing
+//!   anything to the peer. Serf merges whatever it receives, so rejecting its reply to a normal
+//!   exchange would be too late.
+//! * A list with a live member of another cell is rejected as a whole, since its untagged members
+//!   belong to that cell too. If the list includes this member, the list comes from this member's
+//!   former cell, and this member sends that cell a leave message.
 //! * After startup, gossip from unknown addresses is quarantined.
 
 use std::net::SocketAddr;
@@ -34,8 +35,8 @@ use crate::membership::cell::{self, CellId};
 const REFERRALS_MAX: usize = 8;
 
 impl Node {
-    /// Returns whether a seed or a join led to another cell in this node's fleet. If so, the node locates its own cell
-    /// automatically.
+    /// Returns whether a seed or a join led to another cell in this node's fleet. If so, the node
+    /// locates its own cell automatically.
     pub fn has_met_other_cell(&self) -> bool {
         self.cx.fleet.has_met_other_cell
     }
@@ -46,7 +47,8 @@ impl Node {
         self.cx.fleet.has_met_other_cell = true;
     }
 
-    /// Returns whether this node has found or created its cell, and has copied the cell directory if there is one.
+    /// Returns whether this node has found or created its cell, and has copied the cell directory
+    /// if there is one.
     pub fn is_placed(&self) -> bool {
         self.cx.fleet.is_placed
     }
@@ -83,8 +85,8 @@ impl Node {
         )))
     }
 
-    /// Checks whether a list may be merged. A routine exchange within the cell is merged without the members of other
-    /// cells, because Serf members list any node that has joined them.
+    /// Checks whether a list may be merged. A routine exchange within the cell is merged without
+    /// the members of other cells, because Serf members list any node that has joined them.
     pub(super) fn guard_cell(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
         let Some(veto) = self.objection_to(remote) else {
             return Ok(());
@@ -155,7 +157,8 @@ impl Node {
         message
     }
 
-    /// Handles the reply to a survey. Members of another cell of the fleet are introduced to the layers.
+    /// Handles the reply to a survey. Members of another cell of the fleet are introduced to the
+    /// layers.
     pub(super) fn surveyed(
         &mut self,
         peer: SocketAddr,
@@ -183,7 +186,7 @@ impl Node {
             if is_of_fleet(member) {
                 self.cx.fleet.has_met_other_cell = true;
                 self.layers.call(&mut self.cx, cell::LAYER, |it, cx| {
-                    it.other_cell_met(cx, peer)
+                    it.other_cell_met(cx, peer);
                 });
             }
         } else if joins {
@@ -204,7 +207,8 @@ impl Node {
         Err(veto)
     }
 
-    /// Checks that a contact joined by the cells layer still has a cell. It may have moved to a cluster without cells.
+    /// Checks that a contact joined by the cells layer still has a cell. It may have moved to a
+    /// cluster without cells.
     pub(super) fn check_contact(&self, remote: &PushPull, op: Option<OpId>) -> Result<(), Veto> {
         let is_contact = op.is_some_and(|op| self.cx.fleet.joins.contains_key(&op));
         if is_contact
@@ -240,8 +244,8 @@ impl Node {
             return false;
         };
         if self.is_us(&member) {
-            // This node made the announcement in a previous run, when it was in another cell. It refutes the
-            // announcement as usual.
+            // This node made the announcement in a previous run, when it was in another cell. It
+            // refutes the announcement as usual.
             return false;
         }
         if !self.moved_away(&member, via) {
@@ -262,7 +266,8 @@ impl Node {
         true
     }
 
-    /// Marks a member as left if it has moved to another cell without leaving. Returns false if it is not in this cell.
+    /// Marks a member as left if it has moved to another cell without leaving. Returns false if it
+    /// is not in this cell.
     fn moved_away(&mut self, member: &Candidate<'_>, via: Path) -> bool {
         let Some(id) = self
             .cx
@@ -292,8 +297,8 @@ impl Node {
             self.cx.member_left(id, Cause::SaidGoodbye { via });
         }
         if !is_first_hand && self.cx.table[id].status.is_some() {
-            // Members without a cell still list the moved member as alive, so each exchange with them would make the
-            // moved member refute its leave.
+            // Members without a cell still list the moved member as alive, so each exchange with
+            // them would make the moved member refute its leave.
             Serf::erase_unless_live(&mut self.cx, id);
         }
         true
@@ -301,8 +306,8 @@ impl Node {
 
     // ---- packets ----
 
-    /// Returns whether a packet is quarantined. If an unknown peer probes this member, this member sends it the cell
-    /// tag.
+    /// Returns whether a packet is quarantined. If an unknown peer probes this member, this member
+    /// sends it the cell tag.
     pub(super) fn is_quarantined(
         &mut self,
         from: SocketAddr,
@@ -341,7 +346,8 @@ impl Node {
             let entry = &self.cx.table[self.cx.own];
             let (addr, addr_len) = ip_bytes(entry.ip);
             let mut message = Vec::new();
-            // Incarnation 0 keeps any member from admitting this node, but a former cell still reads the tags.
+            // Incarnation 0 keeps any member from admitting this node, but a former cell still
+            // reads the tags.
             let alive = Alive {
                 incarnation: 0,
                 node: &entry.name,

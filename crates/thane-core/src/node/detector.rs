@@ -47,11 +47,12 @@ use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// How long a cluster may keep gossiping to the previous owner of an address: until the owner is declared dead, plus
-/// the time for which dead members still receive gossip.
+/// How long a cluster may keep gossiping to the previous owner of an address: until the owner is
+/// declared dead, plus the time for which dead members still receive gossip.
 const FORMER_OWNER: Duration = Duration::from_secs(60);
 
-/// The failure detector's private state. Shared state is in the [`Context`](super::context::Context).
+/// The failure detector's private state. Shared state is in the
+/// [`Context`](super::context::Context).
 #[derive(Debug, Default)]
 pub(in crate::node) struct FailureDetector {
     prober: Prober,
@@ -68,12 +69,13 @@ pub(in crate::node) struct FailureDetector {
     pub(in crate::node) reach: Reach,
     relayed_pings: BTreeMap<u32, RelayedPing>,
     next_suspicion: u64,
-    /// When each member was last notified that this node considers it suspect or dead (see `membership`). Limits these
-    /// reminders to one per interval.
+    /// When each member was last notified that this node considers it suspect or dead (see
+    /// `membership`). Limits these reminders to one per interval.
     reminded: BTreeMap<MemberId, Time>,
     /// The last incarnation that this node announced. It never decreases.
     pub(in crate::node) own_incarnation: u32,
-    /// The highest incarnation that a valid identity has announced for this node's name, in this run or any other run.
+    /// The highest incarnation that a valid identity has announced for this node's name, in this
+    /// run or any other run.
     pub(in crate::node) signed_incarnation: u32,
     /// The encoded tags of this node.
     pub(in crate::node) own_meta: Bytes,
@@ -81,7 +83,8 @@ pub(in crate::node) struct FailureDetector {
     pub(in crate::node) taken_for_another: Option<Time>,
     /// Whether this node has sent its leave message, after which it refutes nothing.
     pub(in crate::node) sent_leave: bool,
-    /// Whether the state being merged is this node's first and is already known to all other members (see `push_pull`).
+    /// Whether the state being merged is this node's first and is already known to all other
+    /// members (see `push_pull`).
     pub(in crate::node) catching_up: bool,
 }
 
@@ -93,8 +96,9 @@ impl FailureDetector {
         }
     }
 
-    /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members, trials, pings to
-    /// alternate addresses, members with an unreliable address, and reminded members.
+    /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members,
+    /// trials, pings to alternate addresses, members with an unreliable address, and reminded
+    /// members.
     pub(in crate::node) fn held(&self) -> [usize; 7] {
         let (watched, trials) = self.steadiness.held();
         let (elsewhere, doubted) = self.ways.held();
@@ -106,8 +110,8 @@ impl FailureDetector {
         ]
     }
 
-    /// Returns whether this node took over its address so recently that members of another cluster may still gossip to
-    /// the previous owner.
+    /// Returns whether this node took over its address so recently that members of another cluster
+    /// may still gossip to the previous owner.
     pub(in crate::node) fn is_taken_for_another(&self, now: Time) -> bool {
         self.taken_for_another
             .is_some_and(|last| now.since(last) < FORMER_OWNER)

@@ -13,7 +13,8 @@ mod waves;
 use self::gossip::GossipClock;
 use self::rush::Rush;
 
-/// Gossip scheduling. The messages themselves are queued in the [`Context`](crate::context::Context) and in the layers.
+/// Gossip scheduling. The messages themselves are queued in the
+/// [`Context`](crate::context::Context) and in the layers.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Dissemination {
     pub(in crate::node) clock: GossipClock,

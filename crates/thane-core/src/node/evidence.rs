@@ -1,5 +1,5 @@
-//! Evidence for operators: why a member is in its state, when it last responded, how long a suspect has left, and which
-//! packets were dropped.
+//! Evidence for operators: why a member is in its state, when it last responded, how long a suspect
+//! has left, and which packets were dropped.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -34,8 +34,8 @@ impl Node {
         })
     }
 
-    /// Whether a member's recent responses to probes all arrived through other members, or late. Packets between the two
-    /// hosts are then probably dropped in at least one direction.
+    /// Whether a member's recent responses to probes all arrived through other members, or late.
+    /// Packets between the two hosts are then probably dropped in at least one direction.
     pub fn is_reached_only_indirectly(&self, name: &str) -> bool {
         let answered = self
             .cx
@@ -45,14 +45,15 @@ impl Node {
         answered.is_some_and(|answered| answered.relayed_in_a_row >= RELAYED_IN_A_ROW_MIN)
     }
 
-    /// Returns the address from which a member joined this node, if the member advertises a different address and has never
-    /// responded there. Such a member is usually behind NAT.
+    /// Returns the address from which a member joined this node, if the member advertises a
+    /// different address and has never responded there. Such a member is usually behind NAT.
     pub fn joined_from_elsewhere(&self, name: &str) -> Option<IpAddr> {
         let entry = &self.cx.table[self.cx.table.find(name)?];
         entry.joined_from().filter(|_| entry.answered().is_none())
     }
 
-    /// Records the source of a join. A state exchange does not name its sender, so the list must have only one member.
+    /// Records the source of a join. A state exchange does not name its sender, so the list must
+    /// have only one member.
     pub(super) fn note_join_source(&mut self, peer: SocketAddr, remote: &PushPull) {
         let sender = remote
             .nodes()
@@ -80,14 +81,15 @@ impl Node {
         }
     }
 
-    /// Returns when a suspect will be declared dead, unless it refutes or more members accuse it. Returns `None` if the
-    /// member is not suspect.
+    /// Returns when a suspect will be declared dead, unless it refutes or more members accuse it.
+    /// Returns `None` if the member is not suspect.
     pub fn suspicion_ends(&self, name: &str) -> Option<Time> {
         let entry = &self.cx.table[self.cx.table.find(name)?];
         Some(entry.suspicion()?.ends())
     }
 
-    /// Returns a suspect's accusers, earliest first. The list is empty if the member is not suspect.
+    /// Returns a suspect's accusers, earliest first. The list is empty if the member is not
+    /// suspect.
     pub fn accusers(&self, name: &str) -> Vec<Arc<str>> {
         let suspicion = self
             .cx
@@ -99,8 +101,8 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Returns the result of the last digest comparison with another member. Returns `None` if there has been none,
-    /// which is always the case if all other members run Serf.
+    /// Returns the result of the last digest comparison with another member. Returns `None` if
+    /// there has been none, which is always the case if all other members run Serf.
     pub fn last_comparison(&self) -> Option<Comparison> {
         self.anti_entropy.last_comparison
     }

@@ -1,15 +1,17 @@
 //! Backpressure: periods in which the socket accepts no more packets.
 //!
-//! The driver reports when its socket is full and when it accepts packets again. In between, probes and gossip rounds
-//! wait, because a round that is never received is useless and a probe whose ping was not sent proves nothing. When
-//! sending resumes, at most one overdue probe and one overdue gossip round run. Tasks that send no packets continue.
-//! memberlist's tasks behave the same way when the socket blocks them. A state exchange started by one of these tasks
-//! still times out like any other stream.
+//! The driver reports when its socket is full and when it accepts packets again. In between, probes
+//! and gossip rounds wait, because a round that is never received is useless and a probe whose ping
+//! was not sent proves nothing. When sending resumes, at most one overdue probe and one overdue
+//! gossip round run. Tasks that send no packets continue. memberlist's tasks behave the same way
+//! when the socket blocks them. A state exchange started by one of these tasks still times out like
+//! any other stream.
 //!
-//! With [`crate::Detector::pause_doubt`], the node is more cautious. A node that cannot send gets no acks, and usually
-//! receives nothing else either, since a full socket is the first symptom of a starved or blocked process. A probe that
-//! times out during this period is therefore dropped without a verdict, no suspicion expires, and every suspicion is
-//! extended by the lost time. A state exchange is deferred and runs afterward, to fetch what was missed.
+//! With [`crate::Detector::pause_doubt`], the node is more cautious. A node that cannot send gets
+//! no acks, and usually receives nothing else either, since a full socket is the first symptom of a
+//! starved or blocked process. A probe that times out during this period is therefore dropped
+//! without a verdict, no suspicion expires, and every suspicion is extended by the lost time. A
+//! state exchange is deferred and runs afterward, to fetch what was missed.
 
 use std::time::Duration;
 
@@ -20,8 +22,8 @@ use crate::node::dissemination::Dissemination;
 use crate::util::time::Time;
 
 impl Node {
-    /// Reports that the socket is full, so the last input's packets cannot be sent yet. The driver may drop or buffer
-    /// them. Repeated calls have no effect.
+    /// Reports that the socket is full, so the last input's packets cannot be sent yet. The driver
+    /// may drop or buffer them. Repeated calls have no effect.
     pub fn handle_sends_held(&mut self, now: Time) {
         let since = self.cx.now;
         self.cx.held.get_or_insert(Held {

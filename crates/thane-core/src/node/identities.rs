@@ -51,7 +51,8 @@ pub(super) struct Gatekeeper {
     /// The members that are next in line for a background handshake.
     to_greet: VecDeque<Arc<str>>,
     is_greeting: bool,
-    /// When another member last joined, not counting those that this node learned of in its own join.
+    /// When another member last joined, not counting those that this node learned of in its own
+    /// join.
     last_newcomer: Option<Time>,
     /// When this node was last in a crowd that other members were joining.
     last_crowd: Option<Time>,
@@ -159,7 +160,8 @@ impl Node {
         Ok(())
     }
 
-    /// Closes streams that are no longer allowed. That is not a network failure, so it does not count as one.
+    /// Closes streams that are no longer allowed. That is not a network failure, so it does not
+    /// count as one.
     fn close_streams(&mut self, streams: Vec<StreamId>, reason: &str) {
         let failed = self.cx.counters.streams_failed;
         for id in streams {
@@ -246,18 +248,28 @@ impl Node {
         }
         self.cx
             .count_identity(|counters| &mut counters.plain_packets_refused);
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "plain_packet_refused", None, || {
-            format!("dropped a packet from {from}: identities are required, and it is not authenticated")
-        });
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "plain_packet_refused",
+            None,
+            || {
+                format!(
+                    "dropped a packet from {from}: identities are required, and it is not \
+                     authenticated"
+                )
+            },
+        );
         true
     }
 
     // ---- operator records ----
 
-    /// Passes records to the layer that verifies, stores and spreads them. The layer then updates the directory.
+    /// Passes records to the layer that verifies, stores and spreads them. The layer then updates
+    /// the directory.
     fn merge_records(&mut self, records: &[Record]) {
         self.layers.call(&mut self.cx, record::LAYER, |layer, cx| {
-            layer.merge_operator_records(cx, records)
+            layer.merge_operator_records(cx, records);
         });
     }
 

@@ -23,9 +23,11 @@ impl Node {
         })
     }
 
-    /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of [`CommandError::Layer`].
+    /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of
+    /// [`CommandError::Layer`].
     ///
-    /// This is opt-in because applications match on `Layer`. It affects no decisions, so recordings do not include it.
+    /// This is opt-in because applications match on `Layer`. It affects no decisions, so recordings
+    /// do not include it.
     pub fn use_typed_errors(&mut self) {
         self.layers.has_typed_errors = true;
     }
@@ -61,7 +63,7 @@ impl Node {
         self.advance(now);
         if self.layers.finish_record(layer, record) {
             self.layers.call(&mut self.cx, layer, |layer, cx| {
-                layer.on_persisted(cx, record, result)
+                layer.on_persisted(cx, record, result);
             });
         }
         self.settle();

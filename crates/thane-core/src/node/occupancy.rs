@@ -34,8 +34,8 @@ pub struct Occupancy {
 }
 
 impl Node {
-    /// Returns the size and limit of every data structure that grows with peers' traffic. Each call scans the open
-    /// streams.
+    /// Returns the size and limit of every data structure that grows with peers' traffic. Each call
+    /// scans the open streams.
     pub fn occupancy(&self) -> impl Iterator<Item = Occupancy> + use<> {
         let surge = self.cx.queue_depth_max().saturating_mul(QUEUE_SURGE);
         let (event_times, event_bytes) = self.serf.user_events.buffer().held();

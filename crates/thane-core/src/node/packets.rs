@@ -73,9 +73,10 @@ impl Node {
         self.cx.received_from(from);
     }
 
-    /// Returns whether a packet is meant for the previous owner of this node's address, in which case its gossip may
-    /// belong to another cluster. Such a packet comes from an unknown sender, and either pings a different name, or
-    /// contains no ping but follows other recent packets that pinged a different name.
+    /// Returns whether a packet is meant for the previous owner of this node's address, in which
+    /// case its gossip may belong to another cluster. Such a packet comes from an unknown sender,
+    /// and either pings a different name, or contains no ping but follows other recent packets that
+    /// pinged a different name.
     fn is_for_another(
         &mut self,
         from: SocketAddr,
@@ -101,7 +102,8 @@ impl Node {
         true
     }
 
-    /// Returns whether a packet responds to a ping of a reaped member. Its sender may be a namesake in another cluster.
+    /// Returns whether a packet responds to a ping of a reaped member. Its sender may be a namesake
+    /// in another cluster.
     fn is_from_lost_member(&self, messages: &[Result<Message<'_>, DecodeError>]) -> bool {
         let is_awaited = |message: &Message<'_>| matches!(message, Message::Ack(ack) if self.serf.lost.awaits(ack.seq));
         self.cx.guards_reconnects() && messages.iter().flatten().any(is_awaited)
@@ -172,11 +174,11 @@ impl Node {
             }
             Message::Layer(message) => self.layers.message_arrived(&mut self.cx, from, message),
             Message::ShortPing(ping) => {
-                FailureDetector::short_ping_arrived(&mut self.cx, from, ping)
+                FailureDetector::short_ping_arrived(&mut self.cx, from, ping);
             }
             Message::ShortAck(ack) => self.short_ack_arrived(ack),
             Message::Heartbeat(heartbeat) => {
-                self.detector.heartbeat_arrived(&mut self.cx, heartbeat)
+                self.detector.heartbeat_arrived(&mut self.cx, heartbeat);
             }
             Message::Report(report) => self.detector.report_arrived(&mut self.cx, from, &report),
             Message::User(payload) => {

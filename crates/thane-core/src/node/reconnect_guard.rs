@@ -1,15 +1,17 @@
 //! Keeps an automatic reconnection from merging two clusters.
 //!
-//! Addresses are reassigned, and two installations of the same software often use the same member names, so a node with
-//! the expected name at the expected address may still belong to another cluster. A reconnection therefore has three steps:
+//! Addresses are reassigned, and two installations of the same software often use the same member
+//! names, so a node with the expected name at the expected address may still belong to another
+//! cluster. A reconnection therefore has three steps:
 //!
-//! 1. The node pings the member by name over TCP. A peer that remembers the sender, by name and address, says so in its ack.
-//! 2. Any other peer is *inspected*: the node fetches the peer's member list without sending its own, because a peer merges
-//!    whatever it receives.
+//! 1. The node pings the member by name over TCP. A peer that remembers the sender, by name and
+//!    address, says so in its ack.
+//! 2. Any other peer is *inspected*: the node fetches the peer's member list without sending its
+//!    own, because a peer merges whatever it receives.
 //! 3. The node joins the peer, unless the list shows a different cluster.
 //!
-//! A visit to a seed starts at the second step. The seed appends the addresses of its own seeds to the list, because two groups
-//! that have never met have nothing else in common.
+//! A visit to a seed starts at the second step. The seed appends the addresses of its own seeds to
+//! the list, because two groups that have never met have nothing else in common.
 //!
 //! A join that the application requests is never checked.
 
@@ -37,7 +39,8 @@ use crate::util::encoded;
 /// The payload of a TCP ack whose sender remembers the node that sent the ping. Serf ignores it.
 pub(super) const REMEMBERED: &[u8] = &[1];
 
-/// The result of comparing a peer's member list with this node's. The peer's own record is not counted.
+/// The result of comparing a peer's member list with this node's. The peer's own record is not
+/// counted.
 #[derive(Debug, Default)]
 struct Overlap<'a> {
     /// The number of members that both sides know at the same address.
@@ -117,7 +120,8 @@ impl Node {
     ) {
         // Serf members and earlier releases report no seeds.
         let seeds: PeerSeeds = trailer::read(remote, Trailer::Seeds).unwrap_or_default();
-        // The cell guard rejects a peer in another cell, and learns from the attempt that the peer has moved there.
+        // The cell guard rejects a peer in another cell, and learns from the attempt that the peer
+        // has moved there.
         let difference = self
             .difference_from(peer, remote, &seeds, required)
             .filter(|_| self.objection_to(remote).is_none());
@@ -133,9 +137,13 @@ impl Node {
         self.cx.counters.reconnects_refused += 1;
         // A visit logs each seed only once.
         if !op.is_some_and(|op| self.is_visit(op)) {
-            self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
-                format!("not reconnecting to {peer}, because {reason}; if the two clusters should be one, join that address")
-            });
+            self.cx
+                .notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+                    format!(
+                        "not reconnecting to {peer}, because {reason}; if the two clusters should \
+                         be one, join that address"
+                    )
+                });
         }
         if let Some(op) = op {
             self.join_exchange_over(op, peer, Err(Veto::new(reason).into()));
@@ -151,8 +159,9 @@ impl Node {
         required: Requirement,
     ) -> Option<String> {
         let overlap = self.overlap_with(peer, remote);
-        // A member that has just moved is a namesake for a moment, and a second reassigned address looks like a shared
-        // member. A tie counts as a different cluster, because a reconnection is retried and a merge cannot be undone.
+        // A member that has just moved is a namesake for a moment, and a second reassigned address
+        // looks like a shared member. A tie counts as a different cluster, because a reconnection
+        // is retried and a merge cannot be undone.
         if let Some(namesake) = overlap
             .namesakes
             .first()
@@ -192,7 +201,8 @@ impl Node {
             {
                 "it has left this one"
             }
-            // The first member of a cluster often has no seeds, and may have restarted without its disk.
+            // The first member of a cluster often has no seeds, and may have restarted without its
+            // disk.
             Requirement::CommonSeeds {
                 has_live_seed: false,
             } if self.is_named_in(remote)
@@ -217,8 +227,8 @@ impl Node {
 
     /// Whether the seeds of both sides lead to the same cluster.
     ///
-    /// A common address inside the peer's cluster is not enough by itself: the other cluster may have taken that address over
-    /// from one of this node's seeds.
+    /// A common address inside the peer's cluster is not enough by itself: the other cluster may
+    /// have taken that address over from one of this node's seeds.
     fn shares_seeds(&self, peer: SocketAddr, seeds: &PeerSeeds, overlap: &Overlap<'_>) -> bool {
         let theirs: BTreeSet<SocketAddr> = seeds
             .addrs
@@ -286,8 +296,8 @@ impl Node {
         overlap
     }
 
-    /// Whether a peer lists this node's name in any status. A state exchange has no address for a member that failed
-    /// more than a few seconds ago.
+    /// Whether a peer lists this node's name in any status. A state exchange has no address for a
+    /// member that failed more than a few seconds ago.
     fn is_named_in(&self, remote: &PushPull) -> bool {
         let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else {
             return false;
@@ -298,8 +308,8 @@ impl Node {
             .any(|(name, _)| *name == self.cx.config.name)
     }
 
-    /// Whether the last address that this node has for a member matches. For this node's own name, the address before
-    /// the last move matches too.
+    /// Whether the last address that this node has for a member matches. For this node's own name,
+    /// the address before the last move matches too.
     fn remembers(&self, name: &str, matches: impl Fn(SocketAddr) -> bool) -> bool {
         match self.cx.table.find(name).map(|id| &self.cx.table[id]) {
             Some(entry) => {
@@ -359,8 +369,9 @@ impl Node {
     }
 }
 
-/// Encodes the request of an inspection: a state exchange without members. Serf's part distinguishes it from the survey of
-/// a cell, to which a member responds with only its own record. A visit sets the join flag.
+/// Encodes the request of an inspection: a state exchange without members. Serf's part
+/// distinguishes it from the survey of a cell, to which a member responds with only its own record.
+/// A visit sets the join flag.
 pub(super) fn inspection(required: Requirement) -> Vec<u8> {
     let is_visit = matches!(required, Requirement::CommonSeeds { .. });
     encoded(|out| PushPull::encode(is_visit, 0, &[], &empty_serf_state(), out))

@@ -40,7 +40,8 @@ pub(in crate::node) struct Serf {
     pub(in crate::node) user_events: UserEvents,
     pub(in crate::node) queries: Queries,
     pub(in crate::node) lost: LostMembers,
-    /// Keyring changes that have been applied, and are waiting to be persisted before the response is sent.
+    /// Keyring changes that have been applied, and are waiting to be persisted before the response
+    /// is sent.
     pub(in crate::node) persisting: PersistingTable,
     next_persist: u64,
 }

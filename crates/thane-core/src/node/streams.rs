@@ -26,8 +26,8 @@ use crate::layer::Talk;
 use crate::layer::limits::TURNS_MAX;
 use crate::util::encoded;
 
-/// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a large cluster that
-/// starts all at once sees more than that, and streams are cheap here.
+/// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
+/// large cluster that starts all at once sees more than that, and streams are cheap here.
 pub(crate) const INBOUND_STREAMS_MAX: usize = 512;
 /// How an HTTP request can begin. HTTP/2 begins with `PRI`.
 const HTTP_METHODS: &str = "GET HEAD POST PUT DELETE OPTIONS PATCH CONNECT PRI ";
@@ -178,7 +178,8 @@ impl Node {
         }
     }
 
-    /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a peer without the key.
+    /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a
+    /// peer without the key.
     fn turns_away_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
         let is_new =
             |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
@@ -200,12 +201,19 @@ impl Node {
         self.cx.drop_stream(id);
         self.cx.counters.streams_http += 1;
         self.cx.last_http_client = Some(peer.ip());
-        self.cx.notice(Level::Warn, Subsystem::Memberlist, "http_request", None, || {
-            format!(
-                "{} sent an HTTP request to the gossip port; point it at the HTTP or metrics address instead",
-                peer.ip()
-            )
-        });
+        self.cx.notice(
+            Level::Warn,
+            Subsystem::Memberlist,
+            "http_request",
+            None,
+            || {
+                format!(
+                    "{} sent an HTTP request to the gossip port; point it at the HTTP or metrics \
+                 address instead",
+                    peer.ip()
+                )
+            },
+        );
         true
     }
 
@@ -247,7 +255,7 @@ impl Node {
                         seq: ACCEPT_OBSERVER_SEQ,
                         payload: None,
                     }
-                    .encode(out)
+                    .encode(out);
                 });
                 self.cx.write(id, Role::Acceptor, &ack);
                 self.detector.observation.admit(&mut self.cx, observer, id);
@@ -376,12 +384,12 @@ impl Node {
                 }),
                 result,
             ) => {
-                // A layer that dials a member that has just gone simply tries another member. That is not a network
-                // failure.
+                // A layer that dials a member that has just gone simply tries another member. That
+                // is not a network failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
                 match &result {
                     Err(error) if is_about_keys(error) => {
-                        self.note_fault(id, StreamFault::WrongKey)
+                        self.note_fault(id, StreamFault::WrongKey);
                     }
                     Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
                         self.note_fault(id, StreamFault::IdentityRefused);
@@ -407,8 +415,8 @@ impl Node {
         }
     }
 
-    /// Buffers bytes and returns a message once it is complete. Messages from a node in the same process skip decoding
-    /// (see `shared_state`).
+    /// Buffers bytes and returns a message once it is complete. Messages from a node in the same
+    /// process skip decoding (see `shared_state`).
     fn take_in(
         &mut self,
         id: StreamId,
@@ -482,7 +490,8 @@ impl Node {
         }
     }
 
-    /// Handles a complete message. The peer sends only one message per stream, so this ends the stream.
+    /// Handles a complete message. The peer sends only one message per stream, so this ends the
+    /// stream.
     fn stream_message(&mut self, id: StreamId, stream: &Stream, message: StreamMessage) {
         if matches!(message, StreamMessage::PushPull(_)) {
             self.cx
@@ -502,7 +511,8 @@ impl Node {
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.is_meant_for_another(stream.peer, &remote) =>
             {
-                // Reply with an empty list, which reveals nothing. An error reply would show up in the peer's log.
+                // Reply with an empty list, which reveals nothing. An error reply would show up in
+                // the peer's log.
                 self.cx.write(id, Role::Acceptor, &empty_state());
                 self.cx.close(id);
             }
@@ -510,7 +520,7 @@ impl Node {
                 self.answer_exchange(id, stream.peer, &remote);
             }
             (Purpose::Inbound, StreamMessage::Ping(body)) => {
-                self.stream_ping(id, stream.peer, &body)
+                self.stream_ping(id, stream.peer, &body);
             }
             (_, message) => {
                 self.cx.close(id);
@@ -567,7 +577,7 @@ impl Node {
                 self.tcp_ping_over(stream, *seq, &answer);
             }
             (_, StreamMessage::Error(text)) => {
-                self.stream_over(id, stream, ExchangeError::Remote(text))
+                self.stream_over(id, stream, ExchangeError::Remote(text));
             }
             _ => self.stream_over(id, stream, ExchangeError::Unexpected),
         }
@@ -576,15 +586,18 @@ impl Node {
     /// Responds to a full state exchange that a peer started, and merges the peer's state.
     fn answer_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
         if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
-            // Differs from Serf: it replies with its state anyway, so the peer believes that the join succeeded.
+            // Differs from Serf: it replies with its state anyway, so the peer believes that the
+            // join succeeded.
             let message = encoded(|out| stream::encode_error(veto.reason(), out));
             self.cx.write(id, Role::Acceptor, &message);
             self.cx.close(id);
             return self.exchange_failed(peer, &veto.into());
         }
-        // A join may arrive at any of this node's addresses, but members send other exchanges to the advertised address.
+        // A join may arrive at any of this node's addresses, but members send other exchanges to
+        // the advertised address.
         self.detector.reach.is_reached |= !remote.header.join;
-        // Reply first, so that the peer gets the table as it was before the merge, as in memberlist.
+        // Reply first, so that the peer gets the table as it was before the merge, as in
+        // memberlist.
         self.write_state(id, Role::Acceptor, remote.header.join);
         self.cx.close(id);
         match self.merge(peer, remote, None) {
@@ -645,9 +658,13 @@ impl Node {
             }
             Ok(ping) => {
                 let node = ping.node.to_owned();
-                self.cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
-                    format!("{peer} pinged {node} over TCP at this node's address; is an old address still in use?")
-                });
+                self.cx
+                    .drop_message(Subsystem::Memberlist, "ping_for_another", || {
+                        format!(
+                            "{peer} pinged {node} over TCP at this node's address; is an old \
+                             address still in use?"
+                        )
+                    });
             }
             Err(error) => self
                 .cx
@@ -662,9 +679,18 @@ impl Node {
         let is_remembered = self.remembers_sender(peer, ping);
         // Another node with this node's name must find out that the name is in use.
         if !is_remembered && ping.source_node != self.cx.config.name && self.avoids_strangers() {
-            return self.cx.notice(Level::Info, Subsystem::Memberlist, "ping_from_stranger", None, || {
-                format!("ignored a TCP ping from {peer}: this node has not found its cluster yet, and does not know the sender")
-            });
+            return self.cx.notice(
+                Level::Info,
+                Subsystem::Memberlist,
+                "ping_from_stranger",
+                None,
+                || {
+                    format!(
+                        "ignored a TCP ping from {peer}: this node has not found its cluster yet, \
+                         and does not know the sender"
+                    )
+                },
+            );
         }
         self.detector.reach.is_reached = true;
         let mut message = Vec::new();
@@ -698,8 +724,8 @@ impl Node {
             return;
         };
         if stream.purpose == Purpose::Inbound {
-            // A peer that connects and closes without sending anything is only checking the port, which is not an
-            // error.
+            // A peer that connects and closes without sending anything is only checking the port,
+            // which is not an error.
             let said_nothing = error == StreamError::Ended(0);
             if error.deserves_reply() {
                 let message = encoded(|out| stream::encode_error(&error.to_string(), out));
@@ -794,8 +820,8 @@ impl Node {
             | Purpose::Inspect { op, .. } => {
                 self.exchange_over(stream, *op, Err(error));
             }
-            // Only count the failure. A probe handles the missing response at its deadline, and a check needs no action
-            // here.
+            // Only count the failure. A probe handles the missing response at its deadline, and a
+            // check needs no action here.
             Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
@@ -810,8 +836,8 @@ impl Node {
             Purpose::Talk { .. } | Purpose::Inbound => {
                 self.talk_over(id, stream, Err(error));
             }
-            // Packets that waited for keys are counted as dropped, and a probe acts on the silence. An observer dials
-            // again with its next probe, and a tunnel with its next packet.
+            // Packets that waited for keys are counted as dropped, and a probe acts on the silence.
+            // An observer dials again with its next probe, and a tunnel with its next packet.
             Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. } => {}
             Purpose::Idle => {
                 let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
@@ -847,7 +873,8 @@ impl Node {
             // The search has its own report of seeds that are absent or in another cluster.
             (Err(_), Some(_)) if stream.is_visit() => {}
             (Err(error), None) => self.exchange_failed(stream.peer, error),
-            // A member of a cell constantly retries seeds and former contacts. Their absence is not a network failure.
+            // A member of a cell constantly retries seeds and former contacts. Their absence is not
+            // a network failure.
             (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}
             (Err(error), Some(_)) => {
                 self.cx.counters.streams_seed_unreachable += u64::from(!stream.connected);
@@ -867,8 +894,8 @@ impl Node {
             self.advance_join_queue();
             self.join_exchange_over(op, stream.peer, result);
         } else if reconnected {
-            // Differs from Serf: it sends no join intent after a reconnect, so peers may keep listing the member as
-            // left.
+            // Differs from Serf: it sends no join intent after a reconnect, so peers may keep
+            // listing the member as left.
             self.serf.send_join_intent(&mut self.cx);
         }
     }

@@ -1,4 +1,5 @@
-//! Receiving packets through [tunnels](crate::context::tunnels), and asking other members to use them.
+//! Receiving packets through [tunnels](crate::context::tunnels), and asking other members to use
+//! them.
 
 use bytes::Bytes;
 use thane_wire::packet::OpenedPacket;
@@ -13,7 +14,8 @@ use crate::context::LifeState;
 use crate::context::tunnels::TunneledPacket;
 use crate::membership::capabilities::Capabilities;
 
-/// Number of inbound streams above which a tunnel is closed after one packet, to leave room for probes and joins.
+/// Number of inbound streams above which a tunnel is closed after one packet, to leave room for
+/// probes and joins.
 const KEPT_STREAMS_MAX: usize = INBOUND_STREAMS_MAX / 2;
 
 impl Node {
@@ -45,7 +47,8 @@ impl Node {
         }
     }
 
-    /// Announces whether this node receives UDP. In a large cluster, other members would need minutes to find out by probing.
+    /// Announces whether this node receives UDP. In a large cluster, other members would need
+    /// minutes to find out by probing.
     pub(super) fn review_udp(&mut self) {
         let abilities = self.cx.config.abilities;
         let is_blocked = self.cx.receives_no_udp() && abilities.has(Capabilities::TUNNELS);

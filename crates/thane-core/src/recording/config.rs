@@ -1,4 +1,5 @@
-//! Encoding of settings. Each is stored with its name, so that settings added later get defaults in older recordings.
+//! Encoding of settings. Each is stored with its name, so that settings added later get defaults in
+//! older recordings.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,8 +8,8 @@ use crate::config::Config;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::detector_rules::Detector;
 
-/// Encodes all fields of a type except those listed in `without`. Omitting a field is a compile error. Fields that did
-/// not exist when a recording was made are taken from `base`.
+/// Encodes all fields of a type except those listed in `without`. Omitting a field is a compile
+/// error. Fields that did not exist when a recording was made are taken from `base`.
 macro_rules! settings {
     ($name:ident, base: $base:expr, without: [$($other:ident),*], $($field:ident),* $(,)?) => {
         impl Value for $name {

@@ -1,4 +1,5 @@
-//! The file format: length-prefixed entries, each followed by a checksum that is chained to the previous entry's.
+//! The file format: length-prefixed entries, each followed by a checksum that is chained to the
+//! previous entry's.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ const HAPPENED: u8 = 4;
 const FORMATS: std::ops::RangeInclusive<u16> = 1..=2;
 
 const CHECKSUM_BYTES: usize = 4;
-/// Maximum duration of a recording. It is far below the clock's limit, where timers would saturate and fire in an
-/// endless loop.
+/// Maximum duration of a recording. It is far below the clock's limit, where timers would saturate
+/// and fire in an endless loop.
 const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 /// The content of an entry.
@@ -59,7 +60,8 @@ pub(super) enum Piece {
     Unknown(Malformed),
 }
 
-/// Encodes a node's inputs and outputs. Each method that writes entries appends them to the given vector.
+/// Encodes a node's inputs and outputs. Each method that writes entries appends them to the given
+/// vector.
 #[derive(Debug)]
 pub struct Recorder {
     chain: u32,
@@ -165,8 +167,8 @@ impl Recorder {
     }
 }
 
-/// Computes an entry's checksum: CRC-32 over the previous checksum and the entry's bytes, so that entries cannot be
-/// dropped or reordered unnoticed.
+/// Computes an entry's checksum: CRC-32 over the previous checksum and the entry's bytes, so that
+/// entries cannot be dropped or reordered unnoticed.
 fn chained(before: u32, body: &[u8]) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&before.to_le_bytes());
@@ -230,8 +232,8 @@ impl<'a> Recording<'a> {
         &self.header
     }
 
-    /// Returns the next entry, or `None` at the end. A truncated final entry, such as after a power failure, is
-    /// skipped. Outcomes are skipped too; use a [`super::Story`] to read them.
+    /// Returns the next entry, or `None` at the end. A truncated final entry, such as after a power
+    /// failure, is skipped. Outcomes are skipped too; use a [`super::Story`] to read them.
     ///
     /// # Errors
     /// Fails if the recording is corrupt. Nothing after that point can be read.
@@ -281,13 +283,14 @@ impl<'a> Recording<'a> {
         self.format > 1
     }
 
-    /// Returns the size in bytes of an incomplete final entry. Valid only after all entries have been read.
+    /// Returns the size in bytes of an incomplete final entry. Valid only after all entries have
+    /// been read.
     pub fn torn_bytes(&self) -> usize {
         self.torn.unwrap_or(0)
     }
 
-    /// Returns the recorded reason for the end, or `None` if the process was killed. Valid only after all entries have
-    /// been read.
+    /// Returns the recorded reason for the end, or `None` if the process was killed. Valid only
+    /// after all entries have been read.
     pub fn end(&self) -> Option<End> {
         self.end
     }
@@ -313,7 +316,8 @@ impl<'a> Recording<'a> {
 
     fn body(&mut self) -> Result<Option<&'a [u8]>, RecordingError> {
         let left = &self.file[self.at..];
-        // Some file systems leave zeros where the last bytes did not reach the disk. No entry is empty.
+        // Some file systems leave zeros where the last bytes did not reach the disk. No entry is
+        // empty.
         if left.iter().all(|byte| *byte == 0) {
             self.torn = Some(left.len());
             return Ok(None);

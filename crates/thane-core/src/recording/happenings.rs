@@ -1,8 +1,8 @@
-//! Outcomes in a recording: events with their causes. A later release can show them without replaying the decisions
-//! that led to them.
+//! Outcomes in a recording: events with their causes. A later release can show them without
+//! replaying the decisions that led to them.
 //!
-//! Each outcome is a number followed by its fields. Later releases may add fields and numbers, but never change the
-//! meaning of existing ones.
+//! Each outcome is a number followed by its fields. Later releases may add fields and numbers, but
+//! never change the meaning of existing ones.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,8 +65,8 @@ pub enum Happening {
     Done(String),
     /// The reason the node asked to be stopped.
     Stop(String),
-    /// A received statement about a member. Only format 1 recordings yield this, because they have no outcomes and the
-    /// node's conclusion is unknown.
+    /// A received statement about a member. Only format 1 recordings yield this, because they have
+    /// no outcomes and the node's conclusion is unknown.
     Heard {
         /// How the statement arrived.
         via: Path,

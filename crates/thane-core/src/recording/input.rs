@@ -62,8 +62,8 @@ fn put_layer_command(input: &Input, out: &mut Vec<u8>) {
         .put(out);
 }
 
-/// Decodes a built-in layer's command into a typed input. If this release cannot decode it, the raw bytes are passed on
-/// for the layer to reject.
+/// Decodes a built-in layer's command into a typed input. If this release cannot decode it, the raw
+/// bytes are passed on for the layer to reject.
 fn get_layer_command(from: &mut Reader<'_>) -> Taken<Input> {
     let (layer, command): (u8, Bytes) = Value::get(from)?;
     let own = match layer {

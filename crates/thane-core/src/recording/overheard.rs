@@ -1,5 +1,5 @@
-//! Extracts statements about members from the messages in a recording. Short of replaying the decisions, a format 1
-//! recording has no other information about members.
+//! Extracts statements about members from the messages in a recording. Short of replaying the
+//! decisions, a format 1 recording has no other information about members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

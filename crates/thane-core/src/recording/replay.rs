@@ -93,7 +93,8 @@ impl fmt::Display for Difference {
         if recorded == replayed {
             write!(
                 f,
-                "the number of outputs matches the recording ({recorded}), but their contents differ"
+                "the number of outputs matches the recording ({recorded}), but their contents \
+                 differ"
             )?;
         } else {
             write!(
@@ -105,12 +106,14 @@ impl fmt::Display for Difference {
         if *version == here {
             write!(
                 f,
-                ". It was recorded by this version, {version}; if this same binary recorded it, please report a bug"
+                ". It was recorded by this version, {version}; if this same binary recorded it, \
+                 please report a bug"
             )
         } else {
             write!(
                 f,
-                ". It was recorded by version {version}, but this is {here}; replay it with the version that recorded it"
+                ". It was recorded by version {version}, but this is {here}; replay it with the \
+                 version that recorded it"
             )
         }
     }
@@ -125,7 +128,8 @@ impl<'a> Replay<'a> {
         Self::with_layers(file, Vec::new())
     }
 
-    /// Starts a replay of a node that had layers. They must be in the same state as when that node started.
+    /// Starts a replay of a node that had layers. They must be in the same state as when that node
+    /// started.
     ///
     /// # Errors
     /// Same as [`Replay::new`].
@@ -185,7 +189,8 @@ impl<'a> Replay<'a> {
     /// Plays the next input, or returns `None` at the end.
     ///
     /// # Errors
-    /// Fails if the recording is corrupt or the node's decisions differ from it. All earlier steps are valid.
+    /// Fails if the recording is corrupt or the node's decisions differ from it. All earlier steps
+    /// are valid.
     pub fn step(&mut self) -> Result<Option<Step>, ReplayError> {
         if let Some(outputs) = self.start.take() {
             return Ok(Some(Step {

@@ -28,6 +28,7 @@ fn key(byte: u8) -> Key {
 }
 
 /// One of each kind, with values that are not the defaults.
+#[expect(clippy::too_many_lines, reason = "a table of samples")]
 fn inputs() -> Vec<Input> {
     let there = addr("10.0.0.2:7946");
     let stream = StreamId(300);
@@ -515,9 +516,9 @@ fn other_files_are_told_apart() {
     );
 }
 
-/// The fixture comes from the first release that could record. An encrypting agent is joined by a peer, sends an event,
-/// a query and a key request, sees the peer die, and leaves. It received no entropy, so its nonces came from the seed
-/// alone.
+/// The fixture comes from the first release that could record. An encrypting agent is joined by a
+/// peer, sends an event, a query and a key request, sees the peer die, and leaves. It received no
+/// entropy, so its nonces came from the seed alone.
 #[test]
 fn a_recording_of_the_first_version_opens_whole_and_is_played() {
     let file = include_bytes!("../../tests/data/encrypted-first-format.thanerec");
@@ -543,7 +544,8 @@ fn a_recording_of_the_first_version_opens_whole_and_is_played() {
                     |output: &&Output| matches!(output, Output::Send { .. } | Output::Write { .. });
                 sealed += step.outputs.iter().filter(is_sealed).count();
             }
-            // A later release may decide differently, but identical decisions must produce identical bytes.
+            // A later release may decide differently, but identical decisions must produce
+            // identical bytes.
             Ok(None) | Err(ReplayError::Difference(_)) => break,
             Err(error) => panic!("{error}"),
         }
@@ -696,8 +698,9 @@ fn a_story_is_derived_from_the_inputs_of_a_first_version_recording() {
     assert_eq!(commands.count(), 1);
 }
 
-/// The fixture comes from the first release that recorded outcomes. An agent sees a member join, sends an event, sees
-/// the member die, and leaves. The story must be the same regardless of what this release would decide.
+/// The fixture comes from the first release that recorded outcomes. An agent sees a member join,
+/// sends an event, sees the member die, and leaves. The story must be the same regardless of what
+/// this release would decide.
 #[test]
 fn the_first_recording_with_outcomes_yields_a_complete_story() {
     let path = concat!(

@@ -324,8 +324,8 @@ impl Value for Keyring {
     }
 }
 
-/// Encodes a struct as its fields in order. A new field is a compile error here until it is added to the list, and the
-/// format then needs a new version number in `MAGIC`.
+/// Encodes a struct as its fields in order. A new field is a compile error here until it is added
+/// to the list, and the format then needs a new version number in `MAGIC`.
 macro_rules! fields {
     ($($name:ident { $($field:ident),* })*) => {$(
         impl Value for $name {
@@ -351,9 +351,10 @@ fields! {
     Restored { marks, alive, failed, lost, seen }
 }
 
-/// Encodes an enum as the number of its variant, followed by that variant's fields. A number must never change, and a
-/// new variant is a compile error until it has one. The string is the error for an unknown number. An `else` row names
-/// the function that encodes the remaining variants, optionally followed by their shared number and its decoder.
+/// Encodes an enum as the number of its variant, followed by that variant's fields. A number must
+/// never change, and a new variant is a compile error until it has one. The string is the error for
+/// an unknown number. An `else` row names the function that encodes the remaining variants,
+/// optionally followed by their shared number and its decoder.
 macro_rules! variants {
     ($($name:ident, $unknown:literal {
         $($number:literal $variant:ident $({ $($field:ident),+ })? $(($item:ident))?),+

@@ -21,8 +21,8 @@ const BEGINNINGS: [&[u8]; 12] = [
 /// Maximum amount of garbage that a failed write leaves in a file without complete lines, in bytes.
 const GARBAGE_BYTES_MAX: usize = 16;
 
-/// Whether a file is a snapshot. It may be truncated, have damaged lines, or be all zeros after a power loss,
-/// but at least half of its lines must be valid. An empty file is a new snapshot.
+/// Whether a file is a snapshot. It may be truncated, have damaged lines, or be all zeros after a
+/// power loss, but at least half of its lines must be valid. An empty file is a new snapshot.
 /// ```
 /// use thane_core::snapshot::is_snapshot;
 ///
@@ -67,7 +67,8 @@ fn is_ours(line: &[u8]) -> bool {
         })
 }
 
-/// Returns whether a file without a complete line could be the start of a snapshot, followed by garbage.
+/// Returns whether a file without a complete line could be the start of a snapshot, followed by
+/// garbage.
 fn is_beginning(file: &[u8]) -> bool {
     let last = file
         .rsplit(|byte| *byte == b'\n')

@@ -1,12 +1,13 @@
 //! Deduplication of user events across restarts.
 //!
-//! Serf persists only the latest Lamport time. But the events in a burst arrive in any order, and two nodes may use the
-//! same time, so a node that stops mid-burst would lose the events that arrive later.
+//! Serf persists only the latest Lamport time. But the events in a burst arrive in any order, and
+//! two nodes may use the same time, so a node that stops mid-burst would lose the events that
+//! arrive later.
 
 use std::collections::BTreeSet;
 
-/// Maximum number of delivered events recorded individually. Older events are covered by the time up to which all were
-/// delivered.
+/// Maximum number of delivered events recorded individually. Older events are covered by the time
+/// up to which all were delivered.
 const SEEN_MAX: usize = 1024;
 
 /// A delivered user event, as stored in the snapshot.
@@ -14,7 +15,8 @@ const SEEN_MAX: usize = 1024;
 pub struct SeenEvent {
     /// The event's Lamport time.
     pub ltime: u64,
-    /// A digest of the event's name and payload: 64-bit FNV-1a over the name, a byte `ff`, and the payload.
+    /// A digest of the event's name and payload: 64-bit FNV-1a over the name, a byte `ff`, and the
+    /// payload.
     pub digest: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The signature of an announcement.
 //!
-//! It follows the six version bytes and the capabilities, which are padded to eight bytes. Serf and earlier releases
-//! ignore it. They forward it in gossip, but drop it in state exchanges.
+//! It follows the six version bytes and the capabilities, which are padded to eight bytes. Serf and
+//! earlier releases ignore it. They forward it in gossip, but drop it in state exchanges.
 
 use thane_wire::gossip::{Alive, ip_bytes, ip_from_bytes};
 use thane_wire::wire::Writer;
@@ -48,7 +48,8 @@ impl Proof {
         })
     }
 
-    /// Returns whether the key in this proof has signed the announcement. The admission needs its own check.
+    /// Returns whether the key in this proof has signed the announcement. The admission needs its
+    /// own check.
     pub(crate) fn signs(&self, alive: &Alive<'_>) -> bool {
         is_signed(
             &self.admission.key,
@@ -80,7 +81,8 @@ fn padded(versions: &[u8]) -> [u8; VERSIONS_BYTES] {
     std::array::from_fn(|at| versions.get(at).copied().unwrap_or_default())
 }
 
-/// The signed bytes. They do not depend on details that a member may change when it forwards the announcement.
+/// The signed bytes. They do not depend on details that a member may change when it forwards the
+/// announcement.
 fn statement(alive: &Alive<'_>) -> Vec<u8> {
     let (ip, len) = ip_from_bytes(alive.addr)
         .map(|ip| ip_bytes(ip.to_canonical()))

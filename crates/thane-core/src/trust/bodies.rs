@@ -1,5 +1,6 @@
-//! The bodies of the records for access control. Later releases may append fields, which this release ignores. A new
-//! restriction on tokens must not be ignored, so it needs a new kind of record rather than a new field.
+//! The bodies of the records for access control. Later releases may append fields, which this
+//! release ignores. A new restriction on tokens must not be ignored, so it needs a new kind of
+//! record rather than a new field.
 
 use bytes::Bytes;
 use thane_wire::wire::{Most, Reader, Wire, wire};
@@ -40,8 +41,9 @@ wire! {
     struct RevocationBody { name }
 }
 
-/// Returns the time from which no version of a token that this record replaces is valid, or `u64::MAX` if there is no
-/// such time. Where that is not the token's own expiry time, the signer appends it to the body.
+/// Returns the time from which no version of a token that this record replaces is valid, or
+/// `u64::MAX` if there is no such time. Where that is not the token's own expiry time, the signer
+/// appends it to the body.
 pub fn last_expiry(record: &Record) -> u64 {
     let reader = &mut Reader::of(record.body());
     let expires = match record.kind() {

@@ -1,17 +1,22 @@
 //! Checkpoints: the operator's statements of which old records still matter.
 //!
-//! Members drop the records that a checkpoint covers, and reject them from then on. No member's clock is involved.
+//! Members drop the records that a checkpoint covers, and reject them from then on. No member's
+//! clock is involved.
 //!
-//! The checkpoint about *expiry* has only a *horizon*. It covers the tokens that had expired by then, and their revocations,
-//! so it cannot harm a token that its signer has not seen.
+//! The checkpoint about *expiry* has only a *horizon*. It covers the tokens that had expired by
+//! then, and their revocations, so it cannot harm a token that its signer has not seen.
 //!
-//! All other checkpoints also have a list of subjects, and a record at or before the horizon is valid only if its subject is
-//! listed. This release signs such a checkpoint only to retire join tokens, but applies those of earlier releases too.
+//! All other checkpoints also have a list of subjects, and a record at or before the horizon is
+//! valid only if its subject is listed. This release signs such a checkpoint only to retire join
+//! tokens, but applies those of earlier releases too.
 //!
-//! * The list names subjects, not versions, so a later version or a revocation that the signer had not seen still counts.
-//! * All stored checkpoints apply. One replaces another only if it admits nothing that the other has forgotten, so a
-//!   checkpoint that was signed from an outdated replica cannot bring a record back.
-//! * Each checkpoint covers one *part* of the records, and does not depend on the checkpoints of other parts.
+//! * The list names subjects, not versions, so a later version or a revocation that the signer had
+//!   not seen still counts.
+//! * All stored checkpoints apply. One replaces another only if it admits nothing that the other
+//!   has forgotten, so a checkpoint that was signed from an outdated replica cannot bring a record
+//!   back.
+//! * Each checkpoint covers one *part* of the records, and does not depend on the checkpoints of
+//!   other parts.
 
 mod plan;
 
@@ -52,8 +57,8 @@ struct Body {
     keys: Vec<PublicKey>,
     /// Sorted entries: the subjects that stay, each with its serial.
     kept: Bytes,
-    /// Sorted entries: the members that the remaining join tokens admit, by name, prefix or member hash. A revocation of
-    /// such a member stays, unless it is older than the entry's serial.
+    /// Sorted entries: the members that the remaining join tokens admit, by name, prefix or member
+    /// hash. A revocation of such a member stays, unless it is older than the entry's serial.
     admitted: Bytes,
 }
 
@@ -105,8 +110,9 @@ impl Checkpoint {
         self.part == EXPIRY_PART
     }
 
-    /// Returns whether it applies to the records of this signer. Once its own key is no longer trusted, it applies only
-    /// to the keys that it names. It still keeps their revoked tokens out, but a stolen key cannot block a new key.
+    /// Returns whether it applies to the records of this signer. Once its own key is no longer
+    /// trusted, it applies only to the keys that it names. It still keeps their revoked tokens out,
+    /// but a stolen key cannot block a new key.
     pub fn binds(&self, signer: &PublicKey, trusted: &BTreeSet<PublicKey>) -> bool {
         trusted.contains(self.record.signer()) || self.body.keys.contains(signer)
     }
@@ -156,8 +162,8 @@ impl Body {
         }
     }
 
-    /// Returns whether a member might be valid without its revocation. This needs no list of revocations, so it also
-    /// protects those that the signer had not seen.
+    /// Returns whether a member might be valid without its revocation. This needs no list of
+    /// revocations, so it also protects those that the signer had not seen.
     fn may_admit(&self, revocation: &Record) -> bool {
         let name = str::from_utf8(revocation.body())
             .ok()
@@ -175,8 +181,8 @@ impl Body {
     }
 }
 
-/// Returns whether a record is old enough to be forgotten. A revocation from a clock that was never set is not, because
-/// it may be recent, and what it revokes may be after the horizon.
+/// Returns whether a record is old enough to be forgotten. A revocation from a clock that was never
+/// set is not, because it may be recent, and what it revokes may be after the horizon.
 fn is_behind(record: &Record, horizon: u64) -> bool {
     record.serial() <= horizon && !(record.is_revocation() && record.serial() < CLOCK_SERIAL_MIN)
 }
@@ -191,7 +197,8 @@ fn part_of(record: &Record) -> Option<u8> {
     }
 }
 
-/// A token and the record that revokes or closes it have the same subject, so they stay or go together.
+/// A token and the record that revokes or closes it have the same subject, so they stay or go
+/// together.
 fn subject(record: &Record) -> Hash {
     hash(record.id())
 }

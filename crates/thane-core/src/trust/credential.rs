@@ -47,7 +47,8 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Returns whether the token has signed this name and key. It says nothing about whether the token is trusted.
+    /// Returns whether the token has signed this name and key. It says nothing about whether the
+    /// token is trusted.
     pub(crate) fn is_signed_for(&self, name: &str) -> bool {
         is_signed(
             &self.token,
@@ -130,7 +131,8 @@ impl JoinToken {
         ))
     }
 
-    /// Decodes a token and verifies its signature. Whether its operator key is trusted is a separate question.
+    /// Decodes a token and verifies its signature. Whether its operator key is trusted is a
+    /// separate question.
     ///
     /// # Errors
     /// If the bytes are damaged, or were written by a later release.
@@ -167,7 +169,8 @@ impl JoinToken {
     pub fn admit(&self, name: &str, member_seed: [u8; 32]) -> Result<Identity, Error> {
         if !self.grant().covers(name) {
             return Err(Error::invalid(format!(
-                "the join token is for {:?}, but this member's name is {name:?}; change the name, or use another token",
+                "the join token is for {:?}, but this member's name is {name:?}; change the name, \
+                 or use another token",
                 self.grant().names()
             )));
         }
@@ -216,7 +219,8 @@ impl Identity {
         wire::encode(&(VERSION, stored))
     }
 
-    /// Decodes an identity and verifies its signatures. Whether its operator key is trusted is a separate question.
+    /// Decodes an identity and verifies its signatures. Whether its operator key is trusted is a
+    /// separate question.
     ///
     /// # Errors
     /// If the bytes are damaged, or were written by a later release.
@@ -300,7 +304,8 @@ fn decode_versioned<T: Wire>(bytes: &[u8], what: &'static str) -> Result<T, Erro
     match reader.u32("version").map_err(malformed)? {
         VERSION => T::read(reader, what).map_err(malformed),
         other => Err(Error::invalid(format!(
-            "the {what} has format {other}, and this version of Thane reads format {VERSION}; upgrade Thane"
+            "the {what} has format {other}, and this version of Thane reads format {VERSION}; \
+             upgrade Thane"
         ))),
     }
 }

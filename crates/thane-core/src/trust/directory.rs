@@ -76,8 +76,9 @@ impl Directory {
         }
     }
 
-    /// Returns whether the messages of a member whose admission has a valid signature still count. A closed token must
-    /// list its former members, because a thief can still use it to create any number of new identities.
+    /// Returns whether the messages of a member whose admission has a valid signature still count.
+    /// A closed token must list its former members, because a thief can still use it to create any
+    /// number of new identities.
     pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
         let Admission { key, token, .. } = admission;
         match self.role(name, admission) {
@@ -124,8 +125,8 @@ impl Directory {
             .is_some_and(|parts| parts.contains_key(&None) || parts.len() > u8::MAX.into())
     }
 
-    /// Adds the record that a member has presented, unless its token is known. A known record wins, because the
-    /// operator may have signed it again with a new key.
+    /// Adds the record that a member has presented, unless its token is known. A known record wins,
+    /// because the operator may have signed it again with a new key.
     pub(crate) fn offer(&mut self, token: &TokenRecord) -> Result<(), Refusal> {
         if self.tokens.contains_key(&token.id) {
             Ok(())

@@ -1,4 +1,5 @@
-//! The operator's records about members: which names a join token admits in which role, and which members are banned.
+//! The operator's records about members: which names a join token admits in which role, and which
+//! members are banned.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -146,9 +147,9 @@ impl Grant {
         )))
     }
 
-    /// Creates a grant for every name that is not a voter's, with the role [`Role::Locks`]. A name is a voter's on each
-    /// member that knows a join token for it with the role [`Role::Voter`], so voters can be added after the grant is
-    /// signed. Earlier releases admit every name.
+    /// Creates a grant for every name that is not a voter's, with the role [`Role::Locks`]. A name
+    /// is a voter's on each member that knows a join token for it with the role [`Role::Voter`], so
+    /// voters can be added after the grant is signed. Earlier releases admit every name.
     pub fn for_non_voters() -> Self {
         Self {
             names: "*".to_owned(),
@@ -167,12 +168,14 @@ impl Grant {
         }
     }
 
-    /// Whether the machines are discarded after use, as in an autoscaling group, so that agents may forget them.
+    /// Whether the machines are discarded after use, as in an autoscaling group, so that agents may
+    /// forget them.
     pub fn is_short_lived(&self) -> bool {
         self.is_short_lived
     }
 
-    /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a later release.
+    /// Decodes the body of a `join-token` record. Returns `None` for another kind, or a role from a
+    /// later release.
     pub fn of(record: &Record) -> Option<Self> {
         let Self {
             names,
@@ -199,12 +202,14 @@ impl Grant {
         self.role
     }
 
-    /// Whether the [voters' names are excluded](Self::for_non_voters) from the names that the grant covers.
+    /// Whether the [voters' names are excluded](Self::for_non_voters) from the names that the grant
+    /// covers.
     pub fn excludes_voters(&self) -> bool {
         self.excludes_voters
     }
 
-    /// Returns whether the token admits a member with this name, unless the name is [a voter's](Self::excludes_voters).
+    /// Returns whether the token admits a member with this name, unless the name is [a
+    /// voter's](Self::excludes_voters).
     pub fn covers(&self, name: &str) -> bool {
         let is_name = (1..=NAME_BYTES_MAX).contains(&name.len());
         is_name
@@ -215,8 +220,9 @@ impl Grant {
     }
 }
 
-/// Signs the record that bans a member key permanently. The name must be the member's, or empty if it is unknown: a
-/// [checkpoint](crate::operator::checkpoint) forgets the record once no join token admits that name.
+/// Signs the record that bans a member key permanently. The name must be the member's, or empty if
+/// it is unknown: a [checkpoint](crate::operator::checkpoint) forgets the record once no join token
+/// admits that name.
 ///
 /// # Errors
 /// If the name is too long for a record.
@@ -229,7 +235,8 @@ pub fn revoke_member(
     operator.sign(kind::REVOKED_MEMBER, key, serial, name.as_bytes())
 }
 
-/// Signs the record that closes a join token to all members except the listed members, each given by its name and key.
+/// Signs the record that closes a join token to all members except the listed members, each given
+/// by its name and key.
 ///
 /// # Errors
 /// If there are too many members for one record, which holds about 8,000.
@@ -242,7 +249,8 @@ pub fn close_token<'a>(
     close_token_keeping_messages(operator, token, members, [], serial)
 }
 
-/// Like [`close_token`], but also lists former members. They cannot return, but their signed messages stay valid.
+/// Like [`close_token`], but also lists former members. They cannot return, but their signed
+/// messages stay valid.
 ///
 /// # Errors
 /// If the two lists together are too long for one record.
@@ -261,8 +269,9 @@ pub fn close_token_keeping_messages<'a>(
     )
 }
 
-/// Like [`close_token_keeping_messages`], for any number of members. A list that is too long for one record is divided
-/// into 256 parts, each of which takes effect by itself. Earlier releases ignore parts, and leave the token open.
+/// Like [`close_token_keeping_messages`], for any number of members. A list that is too long for
+/// one record is divided into 256 parts, each of which takes effect by itself. Earlier releases
+/// ignore parts, and leave the token open.
 ///
 /// # Errors
 /// If there are millions of members.

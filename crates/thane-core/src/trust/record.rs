@@ -1,7 +1,8 @@
 //! The format of a record, and its signature.
 //!
-//! A record is the msgpack values `version, kind, id, serial, body, signer`, followed by 64 raw bytes: the Ed25519
-//! signature of a label and everything before it. Every byte is signed, so a record has exactly one encoding.
+//! A record is the msgpack values `version, kind, id, serial, body, signer`, followed by 64 raw
+//! bytes: the Ed25519 signature of a label and everything before it. Every byte is signed, so a
+//! record has exactly one encoding.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,8 +24,8 @@ const SIGNATURE_BYTES: usize = 64;
 
 /// The kinds of records that this release writes.
 ///
-/// A kind whose name starts with `revoked-` or `closed-` is a [revocation](Record::is_revocation), even if this release
-/// does not know it.
+/// A kind whose name starts with `revoked-` or `closed-` is a [revocation](Record::is_revocation),
+/// even if this release does not know it.
 pub mod kind {
     /// An access policy. Its ID is the policy's name.
     pub const POLICY: &str = "policy";
@@ -36,8 +37,9 @@ pub mod kind {
     pub const JOIN_TOKEN: &str = "join-token";
     /// The revocation of a member. Its ID is the member's public key.
     pub const REVOKED_MEMBER: &str = "revoked-member";
-    /// Closes the join token with the same ID to all members that the record does not list. If one more byte follows the
-    /// ID, the record covers only the members whose hash starts with that byte.
+    /// Closes the join token with the same ID to all members that the record does not list. If one
+    /// more byte follows the ID, the record covers only the members whose hash starts with that
+    /// byte.
     pub const CLOSED_TOKEN: &str = "closed-token";
     /// A [checkpoint](crate::operator::checkpoint). Its ID starts with its part.
     pub const CHECKPOINT: &str = "checkpoint";
@@ -80,13 +82,14 @@ impl Statement {
 }
 
 impl Record {
-    /// Whether the serial leaves ample room for later versions. A serial derived from a clock always does, but the
-    /// holder of a stolen key could sign a much larger serial.
+    /// Whether the serial leaves ample room for later versions. A serial derived from a clock
+    /// always does, but the holder of a stolen key could sign a much larger serial.
     pub fn has_plausible_serial(&self) -> bool {
         self.serial() < 1 << 62
     }
 
-    /// Decodes a record. It copies the bytes, so that a record never keeps a larger message in memory.
+    /// Decodes a record. It copies the bytes, so that a record never keeps a larger message in
+    /// memory.
     ///
     /// # Errors
     /// If the record is malformed, too large, or of a later version.
@@ -145,8 +148,8 @@ impl Record {
         &self.0.statement.signer
     }
 
-    /// Returns whether the record withdraws something. Such a record stays in effect even if its key is no longer
-    /// trusted.
+    /// Returns whether the record withdraws something. Such a record stays in effect even if its
+    /// key is no longer trusted.
     pub fn is_revocation(&self) -> bool {
         self.kind().starts_with("revoked-") || self.kind().starts_with("closed-")
     }
@@ -173,8 +176,8 @@ impl Record {
         self.0.fingerprint
     }
 
-    /// Records with the same slot replace each other. A revocation has the slot of its token, so that a member that has
-    /// the revocation can neither accept the token nor pass it on.
+    /// Records with the same slot replace each other. A revocation has the slot of its token, so
+    /// that a member that has the revocation can neither accept the token nor pass it on.
     pub(crate) fn slot(&self) -> Bytes {
         let kind = if self.kind() == kind::REVOKED_TOKEN {
             kind::TOKEN
@@ -257,8 +260,8 @@ impl SigningKey {
     /// Creates a record.
     ///
     /// # Errors
-    /// If the record would exceed a [limit](crate::operator::limits), or `kind` has characters other than `a-z`, `0-9`
-    /// and `-`.
+    /// If the record would exceed a [limit](crate::operator::limits), or `kind` has characters
+    /// other than `a-z`, `0-9` and `-`.
     pub fn sign(&self, kind: &str, id: &[u8], serial: u64, body: &[u8]) -> Result<Record, Error> {
         let id = Bytes::copy_from_slice(id);
         let body = Bytes::copy_from_slice(body);

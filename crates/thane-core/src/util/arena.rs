@@ -1,8 +1,8 @@
 //! Byte records in one buffer.
 //!
-//! A million separate allocations waste tens of megabytes on headers, and the allocator rarely returns their memory once
-//! they are freed. One large buffer has neither problem. Gaps are closed a little with every change, so no call takes
-//! long.
+//! A million separate allocations waste tens of megabytes on headers, and the allocator rarely
+//! returns their memory once they are freed. One large buffer has neither problem. Gaps are closed
+//! a little with every change, so no call takes long.
 
 /// Identifies a record until the record is removed.
 pub(crate) type RecordId = u32;
@@ -23,7 +23,8 @@ const VACANT: u32 = u32::MAX - RECORDS_MAX;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arena {
     bytes: Vec<u8>,
-    /// The offset of each record's header, by ID. Unused IDs form a list: each holds [`VACANT`] plus the next unused ID.
+    /// The offset of each record's header, by ID. Unused IDs form a list: each holds [`VACANT`]
+    /// plus the next unused ID.
     offsets: Vec<u32>,
     /// The first unused ID, which may be the one after the last offset.
     vacant: RecordId,
@@ -32,7 +33,8 @@ pub(crate) struct Arena {
     compaction: Option<Compaction>,
 }
 
-/// A pass that moves records toward the start of the buffer. The bytes between the two offsets are unused.
+/// A pass that moves records toward the start of the buffer. The bytes between the two offsets are
+/// unused.
 #[derive(Debug, Clone, Copy, Default)]
 struct Compaction {
     write_at: usize,
@@ -107,7 +109,8 @@ impl Arena {
         self.compact(PACE * size);
     }
 
-    /// Continues or starts a pass over about `budget` bytes. At the end of a pass, the buffer shrinks.
+    /// Continues or starts a pass over about `budget` bytes. At the end of a pass, the buffer
+    /// shrinks.
     fn compact(&mut self, budget: usize) {
         let is_due = self.bytes.len() - self.live > self.bytes.len() / GAPS_DIVISOR;
         let Some(mut pass) = self.compaction.take().or(is_due.then(Compaction::default)) else {

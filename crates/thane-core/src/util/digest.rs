@@ -1,7 +1,8 @@
-//! Hashing for digests. It must be identical in all releases, or members with equal state would never get equal
-//! digests.
+//! Hashing for digests. It must be identical in all releases, or members with equal state would
+//! never get equal digests.
 
-/// Mixes every input bit into every output bit, using the finalizer of `SplitMix64`. Must not change between releases.
+/// Mixes every input bit into every output bit, using the finalizer of `SplitMix64`. Must not
+/// change between releases.
 pub(crate) fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,4 +1,5 @@
-//! Pseudorandom values that are identical on every machine. Tests pin message encodings by hashing many of them.
+//! Pseudorandom values that are identical on every machine. Tests pin message encodings by hashing
+//! many of them.
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The number of times a broadcast is sent in a cluster of `n` members. (memberlist: `util.go`, retransmitLimit.)
+/// The number of times a broadcast is sent in a cluster of `n` members. (memberlist: `util.go`,
+/// retransmitLimit.)
 pub(crate) fn retransmit_limit(mult: u32, n: usize) -> u32 {
     mult * ceil_log10_of_next(n)
 }
@@ -12,15 +13,17 @@ pub(crate) fn backoff(previous: Duration, min: Duration, max: Duration) -> Durat
     (previous * 2).clamp(min, max)
 }
 
-/// The minimum suspicion timeout in a cluster of `n` members. (memberlist: `util.go`, suspicionTimeout.)
+/// The minimum suspicion timeout in a cluster of `n` members. (memberlist: `util.go`,
+/// suspicionTimeout.)
 pub(crate) fn suspicion_timeout(mult: u32, n: usize, interval: Duration) -> Duration {
     let scale_thousandths = (1000.0 * (n.max(1) as f64).log10().max(1.0)).floor() as u128;
     let nanos = u128::from(mult) * scale_thousandths * interval.as_nanos() / 1000;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The total suspicion timeout once `confirmations` of the expected `k` have arrived. (Lifeguard, section 4,
-/// "LHA-Suspicion"; memberlist: `suspicion.go`, remainingSuspicionTime, without subtracting the elapsed time.)
+/// The total suspicion timeout once `confirmations` of the expected `k` have arrived. (Lifeguard,
+/// section 4, "LHA-Suspicion"; memberlist: `suspicion.go`, remainingSuspicionTime, without
+/// subtracting the elapsed time.)
 pub(crate) fn suspicion_total(
     confirmations: u32,
     k: u32,
@@ -52,8 +55,9 @@ pub(crate) fn query_timeout(gossip_interval: Duration, mult: u32, n: usize) -> D
     gossip_interval * mult * ceil_log10_of_next(n).max(1)
 }
 
-/// The probability that a member retries a failed member now, chosen so that the cluster as a whole retries each one
-/// about once per interval. May exceed 1. (Serf: `serf.go`, reconnect, which also uses single precision.)
+/// The probability that a member retries a failed member now, chosen so that the cluster as a whole
+/// retries each one about once per interval. May exceed 1. (Serf: `serf.go`, reconnect, which also
+/// uses single precision.)
 pub(crate) fn reconnect_chance(members: usize, failed: usize, left: usize) -> f32 {
     let others = members.saturating_sub(failed + left).max(1);
     failed as f32 / others as f32
@@ -215,7 +219,8 @@ mod tests {
         }
     }
 
-    /// memberlist: `suspicion_test.go`, with k 3, min 2 s, max 30 s; the table there subtracts the elapsed time.
+    /// memberlist: `suspicion_test.go`, with k 3, min 2 s, max 30 s; the table there subtracts the
+    /// elapsed time.
     #[test]
     fn confirmations_shorten_a_suspicion() {
         let cases = [(0, 30_000), (1, 16_000), (2, 7_810), (3, 2_000), (4, 2_000)];

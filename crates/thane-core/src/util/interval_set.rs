@@ -1,4 +1,5 @@
-//! Sets of sequence numbers stored as ranges, such as the numbers received from one publisher or writer.
+//! Sets of sequence numbers stored as ranges, such as the numbers received from one publisher or
+//! writer.
 
 use std::ops::Range;
 

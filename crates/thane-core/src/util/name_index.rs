@@ -1,17 +1,18 @@
 //! An open-addressed hash table from member names to member IDs.
 //!
-//! A node looks up a name for every message, so a lookup should touch as little memory as possible. Each four-byte slot
-//! holds a member ID and eleven bits of the name's hash, which rule out nearly all other names without reading them.
-//! Linear probing usually keeps a lookup within one cache line. The names themselves are stored with the members.
+//! A node looks up a name for every message, so a lookup should touch as little memory as possible.
+//! Each four-byte slot holds a member ID and eleven bits of the name's hash, which rule out nearly
+//! all other names without reading them. Linear probing usually keeps a lookup within one cache
+//! line. The names themselves are stored with the members.
 //!
-//! The hash is keyed by the node's seed, so an attacker who does not know the seed cannot choose colliding names. Slot
-//! order is never exposed, so the key does not affect behavior.
+//! The hash is keyed by the node's seed, so an attacker who does not know the seed cannot choose
+//! colliding names. Slot order is never exposed, so the key does not affect behavior.
 
 use crate::util::member_id::MemberId;
 use crate::util::rng::Seed;
 
-/// Number of bits in a slot for the member ID, which is stored plus one so that zero means empty. Large enough for
-/// [`crate::util::member_id::MEMBERS_MAX`].
+/// Number of bits in a slot for the member ID, which is stored plus one so that zero means empty.
+/// Large enough for [`crate::util::member_id::MEMBERS_MAX`].
 const ID_BITS: u32 = 21;
 const ID_MASK: u32 = (1 << ID_BITS) - 1;
 /// Minimum number of slots in a non-empty index.
@@ -33,7 +34,8 @@ impl NameIndex {
     pub(crate) fn new(seed: Seed) -> Self {
         let (words, _) = seed.0.as_chunks::<8>();
         let [a, b, c, d] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(words[at]));
-        // An odd multiplier loses no bits, and the constants keep a mostly zero seed from producing a weak key.
+        // An odd multiplier loses no bits, and the constants keep a mostly zero seed from producing
+        // a weak key.
         let key = [
             a ^ c.rotate_left(32) ^ 0x9e37_79b9_7f4a_7c15,
             (b ^ d ^ 0xa076_1d64_78bd_642f) | 1,
@@ -138,7 +140,8 @@ impl NameIndex {
             );
             hole = (hole + 1) & mask;
         }
-        // Backward-shift deletion: move later entries into the hole, unless the hole is before their home slot.
+        // Backward-shift deletion: move later entries into the hole, unless the hole is before
+        // their home slot.
         let mut at = hole;
         loop {
             at = (at + 1) & mask;

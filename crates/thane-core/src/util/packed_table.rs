@@ -1,8 +1,8 @@
 //! A sorted table for history that can never be forgotten, at a few bytes for each row.
 //!
-//! Rows are stored in blocks, and each key is encoded as its distance from the previous key. The blocks that changed last
-//! stay decoded, so a row that changes often costs no encoding. Each block has a digest, which lets two tables find their
-//! differences without reading most rows.
+//! Rows are stored in blocks, and each key is encoded as its distance from the previous key. The
+//! blocks that changed last stay decoded, so a row that changes often costs no encoding. Each block
+//! has a digest, which lets two tables find their differences without reading most rows.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -235,7 +235,8 @@ impl<R: Row> PackedTable<R> {
             .range(self.block_start(*keys.start())..=*keys.end())
     }
 
-    /// Replaces the rows of a key. Returns the starts of the blocks that were changed, added or removed.
+    /// Replaces the rows of a key. Returns the starts of the blocks that were changed, added or
+    /// removed.
     pub(crate) fn set(&mut self, key: u64, rows: &[R]) -> Vec<u64> {
         if self.get(key).eq(rows.iter().copied()) {
             return Vec::new();
@@ -286,7 +287,8 @@ impl<R: Row> PackedTable<R> {
         changed
     }
 
-    /// Moves the rows from `middle` on to a new block, unless that would leave none behind. Returns the new start.
+    /// Moves the rows from `middle` on to a new block, unless that would leave none behind. Returns
+    /// the new start.
     fn split_block(&mut self, start: u64, middle: u64) -> Option<u64> {
         let block = self
             .blocks
@@ -314,7 +316,8 @@ impl<R: Row> PackedTable<R> {
             .fold(digest_of(edge_rows), u64::wrapping_add)
     }
 
-    /// Divides a range into 2 to [`FANOUT`] ranges with similar numbers of rows. Returns `None` if it has only a few rows.
+    /// Divides a range into 2 to [`FANOUT`] ranges with similar numbers of rows. Returns `None` if
+    /// it has only a few rows.
     pub(crate) fn split(&self, keys: RangeInclusive<u64>) -> Option<Vec<RangeInclusive<u64>>> {
         let (first, last) = keys.clone().into_inner();
         let mut candidates: Vec<_> = self
@@ -342,7 +345,8 @@ impl<R: Row> PackedTable<R> {
         )
     }
 
-    /// Returns about `count` rows from the start of a range, and the last key that they account for.
+    /// Returns about `count` rows from the start of a range, and the last key that they account
+    /// for.
     pub(crate) fn page(&self, keys: RangeInclusive<u64>, count: usize) -> (PackedRows<R>, u64) {
         let last = self
             .range(keys.clone())

@@ -1,9 +1,10 @@
-//! Regular expressions as Serf users know them: the syntax and semantics of Go's `regexp` package (RE2), executed by
-//! the `regex` crate.
+//! Regular expressions as Serf users know them: the syntax and semantics of Go's `regexp` package
+//! (RE2), executed by the `regex` crate.
 //!
-//! The two dialects mostly agree, but where they differ, a query would reach different members than its sender
-//! intended. An expression is therefore parsed by Go's rules (`translate`) and rewritten in an equivalent subset of the
-//! crate's syntax. Both engines match in linear time for any expression.
+//! The two dialects mostly agree, but where they differ, a query would reach different members than
+//! its sender intended. An expression is therefore parsed by Go's rules (`translate`) and rewritten
+//! in an equivalent subset of the crate's syntax. Both engines match in linear time for any
+//! expression.
 
 mod class;
 mod cursor;
@@ -22,13 +23,15 @@ use translate::{Capture, NESTING_MAX, translate};
 
 /// Maximum length of an expression, in bytes. Expressions in queries are much shorter.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
-/// Maximum memory for a compiled expression, in bytes. Nested repetitions could otherwise use any amount.
+/// Maximum memory for a compiled expression, in bytes. Nested repetitions could otherwise use any
+/// amount.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
 /// Maximum memory for a compiled expression in the [`PatternCache`], in bytes.
 const CACHED_BYTES_MAX: usize = 64 << 10;
 /// Maximum memory for the lazy DFA's cache, in bytes.
 const SEARCH_BYTES_MAX: usize = 128 << 10;
-/// The nesting limit to set in the crate. Each group can add four levels: repetition, sequence, alternation and group.
+/// The nesting limit to set in the crate. Each group can add four levels: repetition, sequence,
+/// alternation and group.
 const CRATE_NESTING_MAX: u32 = 4 * NESTING_MAX as u32 + 8;
 /// Maximum number of expressions in a [`PatternCache`].
 const CACHE_ENTRIES_MAX: usize = 64;
@@ -54,8 +57,8 @@ impl Pattern {
     /// Compiles an expression that may match anywhere in a string.
     ///
     /// # Errors
-    /// Fails if the expression is not valid in Go, is longer than 8 KiB, nests more than 40 groups, or compiles to more
-    /// than 1 MiB. A syntax error gives the position and a suggested fix.
+    /// Fails if the expression is not valid in Go, is longer than 8 KiB, nests more than 40 groups,
+    /// or compiles to more than 1 MiB. A syntax error gives the position and a suggested fix.
     pub fn new(expression: &str) -> Result<Self, PatternError> {
         Self::compile(expression, COMPILED_BYTES_MAX)
     }
@@ -68,8 +71,9 @@ impl Pattern {
         Self::compile_with(expression, COMPILED_BYTES_MAX, Capture::Yes)
     }
 
-    /// Returns the first match, followed by the text of each group if the pattern is [capturing](Pattern::capturing). A group that took
-    /// no part in the match is empty. Without a match, the list is empty.
+    /// Returns the first match, followed by the text of each group if the pattern is
+    /// [capturing](Pattern::capturing). A group that took no part in the match is empty. Without a
+    /// match, the list is empty.
     pub fn groups<'t>(&self, text: &'t str) -> Vec<&'t str> {
         let Some(groups) = self.regex.captures(text) else {
             return Vec::new();
@@ -80,9 +84,9 @@ impl Pattern {
             .collect()
     }
 
-    /// Compiles an expression anchored the way Serf anchors `members-filtered` expressions: by prepending `^` and
-    /// appending `$` as text. A top-level alternation is therefore anchored only at its outer ends. (Serf: `ipc.go`,
-    /// handleMembersFiltered.)
+    /// Compiles an expression anchored the way Serf anchors `members-filtered` expressions: by
+    /// prepending `^` and appending `$` as text. A top-level alternation is therefore anchored only
+    /// at its outer ends. (Serf: `ipc.go`, handleMembersFiltered.)
     ///
     /// # Errors
     /// Same as [`Pattern::new`].
@@ -93,8 +97,8 @@ impl Pattern {
         })
     }
 
-    /// Returns whether the expression matches anywhere in the text. As in Go, each byte of invalid UTF-8 counts as one
-    /// U+FFFD.
+    /// Returns whether the expression matches anywhere in the text. As in Go, each byte of invalid
+    /// UTF-8 counts as one U+FFFD.
     pub fn is_match(&self, text: &[u8]) -> bool {
         self.regex.is_match(&repair(text))
     }
@@ -121,7 +125,8 @@ impl Pattern {
         match compiled {
             Ok(regex) => Ok(Self { regex }),
             Err(regex::Error::CompiledTooBig(_)) => Err(PatternError::whole(
-                "the expression needs too much memory; use smaller repetition counts, or repeat smaller parts",
+                "the expression needs too much memory; use smaller repetition counts, or repeat \
+                 smaller parts",
             )),
             Err(_) => Err(PatternError::whole(
                 "the expression is nested too deeply; use fewer groups",
@@ -130,7 +135,8 @@ impl Pattern {
     }
 }
 
-/// Replaces each byte of invalid UTF-8 with U+FFFD. (`String::from_utf8_lossy` may replace several bytes with one.)
+/// Replaces each byte of invalid UTF-8 with U+FFFD. (`String::from_utf8_lossy` may replace several
+/// bytes with one.)
 fn repair(text: &[u8]) -> Cow<'_, str> {
     if let Ok(text) = std::str::from_utf8(text) {
         return Cow::Borrowed(text);
@@ -164,7 +170,8 @@ impl PatternError {
         }
     }
 
-    /// Creates an error for a span of `source`. `before` and `after` are the remaining input at its start and end.
+    /// Creates an error for a span of `source`. `before` and `after` are the remaining input at its
+    /// start and end.
     fn between(source: &str, before: &str, after: &str, what: &'static str) -> Self {
         let start = source.len() - before.len();
         let spot = &source[start..source.len() - after.len()];
@@ -175,8 +182,8 @@ impl PatternError {
         }
     }
 
-    /// Returns the position of the offending character, counted from 1, or `None` if the expression as a whole is too
-    /// large.
+    /// Returns the position of the offending character, counted from 1, or `None` if the expression
+    /// as a whole is too large.
     pub fn character(&self) -> Option<usize> {
         self.character
     }

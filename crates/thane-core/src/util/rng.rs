@@ -5,8 +5,9 @@ use std::time::Duration;
 use rand_chacha::ChaCha12Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
-/// The seed of a node's random number generator. A production driver fills it from the operating system, since it also
-/// feeds the nonces of encrypted packets. A simulation derives it from a number.
+/// The seed of a node's random number generator. A production driver fills it from the operating
+/// system, since it also feeds the nonces of encrypted packets. A simulation derives it from a
+/// number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Seed(pub [u8; 32]);
 
@@ -24,7 +25,8 @@ impl std::fmt::Debug for Seed {
     }
 }
 
-/// The generator's contribution to a nonce. It is not safe on its own, because another run may draw the same bytes.
+/// The generator's contribution to a nonce. It is not safe on its own, because another run may draw
+/// the same bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Drawn(pub(crate) [u8; 12]);
 
@@ -47,7 +49,8 @@ impl Rng {
 
     /// Uniform in `0..n`; 0 for an empty range.
     pub(crate) fn below(&mut self, n: usize) -> usize {
-        // A 64-bit draw spread over any realistic range is uniform to within 2^-40; no rejection loop is needed.
+        // A 64-bit draw spread over any realistic range is uniform to within 2^-40; no rejection
+        // loop is needed.
         ((u128::from(self.u64()) * n as u128) >> 64) as usize
     }
 

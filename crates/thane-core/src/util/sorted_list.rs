@@ -9,11 +9,13 @@ const CHUNK_MAX: usize = 256;
 /// The distance between the elements that [`SortedList::tagged`] samples.
 const STRIDE: usize = 16;
 
-/// Each method finds its position with `is_before`, which must be true for a prefix of the list and false for the rest.
+/// Each method finds its position with `is_before`, which must be true for a prefix of the list and
+/// false for the rest.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SortedList<T> {
-    /// A slot of [`CHUNK_MAX`] elements for each chunk, in any order. The last slot may be shorter. Unlike thousands of
-    /// small buffers, one large buffer is returned to the operating system when it shrinks.
+    /// A slot of [`CHUNK_MAX`] elements for each chunk, in any order. The last slot may be shorter.
+    /// Unlike thousands of small buffers, one large buffer is returned to the operating system when
+    /// it shrinks.
     slots: Vec<T>,
     /// The used part of each slot, in the order of the list. No chunk is empty.
     chunks: Vec<Range<usize>>,
@@ -85,8 +87,8 @@ impl<T: Copy> SortedList<T> {
         element
     }
 
-    /// Returns the index of a chunk and an index into the slots, unless the list is empty. The end of the list is in the
-    /// last chunk.
+    /// Returns the index of a chunk and an index into the slots, unless the list is empty. The end
+    /// of the list is in the last chunk.
     fn position(&self, is_before: impl Fn(T) -> bool) -> Option<(usize, usize)> {
         // Lists are often built in order.
         if is_before(*self.bounds.last()?) {
@@ -158,7 +160,8 @@ impl<T: Copy> SortedList<(u32, T)> {
     pub(crate) fn tagged(&self, tag: u32) -> impl Iterator<Item = T> {
         let index = self.bounds.partition_point(|(other, _)| *other < tag);
         let Range { start, end } = self.chunks.get(index).cloned().unwrap_or_default();
-        // A chunk is rarely cached. A binary search would wait for one cache line after another, whereas these loads overlap.
+        // A chunk is rarely cached. A binary search would wait for one cache line after another,
+        // whereas these loads overlap.
         let strides = self.slots[start..end].chunks_exact(STRIDE);
         let skipped = STRIDE * strides.filter(|stride| stride[STRIDE - 1].0 < tag).count();
         let rest = Iter {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 /// An instant on the driver's monotonic clock, in nanoseconds since an epoch chosen by the driver.
 ///
-/// The core never reads a clock; every input carries the current time. Tests start at [`Time::ZERO`], so that their
-/// traces are the same on every run.
+/// The core never reads a clock; every input carries the current time. Tests start at
+/// [`Time::ZERO`], so that their traces are the same on every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Time(u64);
 

@@ -19,7 +19,8 @@ pub(crate) fn read_signed(bytes: &mut &[u8]) -> Option<i64> {
     Some((value >> 1) as i64 ^ -((value & 1) as i64))
 }
 
-/// Removes an integer from the front of `bytes`. Returns `None` if it is truncated or has more than 64 bits.
+/// Removes an integer from the front of `bytes`. Returns `None` if it is truncated or has more than
+/// 64 bits.
 pub(crate) fn read(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {

@@ -1,10 +1,11 @@
-//! The latency filter, which takes the median of a peer's recent round trips so that a single slow ack does not move
-//! the coordinate.
+//! The latency filter, which takes the median of a peer's recent round trips so that a single slow
+//! ack does not move the coordinate.
 
 /// Maximum number of round trips that a filter can keep. Serf keeps 3.
 pub const LATENCY_SAMPLES_MAX: usize = 5;
 
-/// The recent round trips to one peer. Keep one filter per peer, and drop it when the peer is removed or moves.
+/// The recent round trips to one peer. Keep one filter per peer, and drop it when the peer is
+/// removed or moves.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LatencyFilter {
     /// In seconds, oldest first.
@@ -13,8 +14,8 @@ pub struct LatencyFilter {
 }
 
 impl LatencyFilter {
-    /// Adds a round trip in seconds, keeps the last `size` samples, and returns their median (the upper median for an
-    /// even count). (Serf: `client.go`, latencyFilter.)
+    /// Adds a round trip in seconds, keeps the last `size` samples, and returns their median (the
+    /// upper median for an even count). (Serf: `client.go`, latencyFilter.)
     pub(super) fn push(&mut self, sample: f64, size: usize) -> f64 {
         debug_assert!(
             (1..=LATENCY_SAMPLES_MAX).contains(&size),

@@ -1,7 +1,7 @@
 //! The geometry of coordinates: distances, and forces that move a point.
 //!
-//! The order of operations is part of the protocol. Given the same inputs, the results match Serf's on amd64 bit for
-//! bit, so nothing here may be rearranged or fused.
+//! The order of operations is part of the protocol. Given the same inputs, the results match Serf's
+//! on amd64 bit for bit, so nothing here may be rearranged or fused.
 
 use std::time::Duration;
 
@@ -29,15 +29,15 @@ pub fn is_valid(coordinate: &Coordinate) -> bool {
         .all(|component| component.is_finite())
 }
 
-/// Returns the distance in seconds from position and height alone, without the adjustments, or `None` if the dimensions
-/// differ.
+/// Returns the distance in seconds from position and height alone, without the adjustments, or
+/// `None` if the dimensions differ.
 pub fn raw_distance(a: &Coordinate, b: &Coordinate) -> Option<f64> {
     is_compatible(a, b).then(|| raw(a, b))
 }
 
-/// Returns the estimated round-trip time between two members in nanoseconds, truncated toward zero, or `None` if the
-/// dimensions differ. The adjustments are ignored if they would make it negative. (Serf: `coordinate.go`,
-/// `DistanceTo`.)
+/// Returns the estimated round-trip time between two members in nanoseconds, truncated toward zero,
+/// or `None` if the dimensions differ. The adjustments are ignored if they would make it negative.
+/// (Serf: `coordinate.go`, `DistanceTo`.)
 ///
 /// Coordinates with a negative height, which a client rejects, can have a negative distance.
 pub fn distance_nanos(a: &Coordinate, b: &Coordinate) -> Option<i64> {
@@ -78,8 +78,9 @@ pub(super) fn seconds(nanos: i64) -> f64 {
     whole as f64 + rest as f64 / NANOS_PER_SECOND as f64
 }
 
-/// Moves `point` away from `from` by `force` seconds, or toward it if the force is negative. Coincident points separate
-/// in a random direction, which draws one number in `[0, 1)` per dimension.
+/// Moves `point` away from `from` by `force` seconds, or toward it if the force is negative.
+/// Coincident points separate in a random direction, which draws one number in `[0, 1)` per
+/// dimension.
 pub(super) fn apply_force(
     point: &mut Coordinate,
     force: f64,

@@ -25,7 +25,8 @@ fn a_node_with_nothing_to_gossip_is_not_woken_for_it() {
         wakes <= 15,
         "{wakes} wake-ups in ten seconds; ten are expected, for probes"
     );
-    // Rounds are still counted, for Serf's metric, up to the last input, which was at most a second ago.
+    // Rounds are still counted, for Serf's metric, up to the last input, which was at most a second
+    // ago.
     let counted = node.counters().gossip_rounds - rounds;
     assert!(
         (45..=55).contains(&counted),
@@ -93,8 +94,8 @@ fn a_join_between_two_clusters_is_gossiped_to_both() {
     );
 }
 
-/// A node that only exchanges state: every 3,000 s, starting after more than 600 s, with an unscheduled exchange after
-/// 100 to 200 s. It has learned of all these members in one batch.
+/// A node that only exchanges state: every 3,000 s, starting after more than 600 s, with an
+/// unscheduled exchange after 100 to 200 s. It has learned of all these members in one batch.
 fn one_that_knows(others: u8) -> Bench {
     let new = |seed| {
         let config = Config {
@@ -208,6 +209,7 @@ fn extra_exchanges_are_limited() {
         bench.push(false, &[record(number)]);
         begun += exchanges(&mut bench);
     }
-    // The 6,000 s include one scheduled exchange. It allows eight more, and so does the upcoming exchange.
+    // The 6,000 s include one scheduled exchange. It allows eight more, and so does the upcoming
+    // exchange.
     assert!((9..=17).contains(&begun), "{begun}");
 }

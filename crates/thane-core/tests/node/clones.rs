@@ -1,4 +1,5 @@
-//! A virtual machine that is resumed twice from one memory image, giving two runs with a shared history.
+//! A virtual machine that is resumed twice from one memory image, giving two runs with a shared
+//! history.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,8 @@ use super::support::{Bench, addr_of, alive, codec_of, ms, ping, quiet};
 /// The number of steps before and after the image was taken.
 const BEFORE: u32 = 40;
 const AFTER: u32 = 200;
-/// The nonce's offset in an encrypted packet and in a stream. It follows the version, which in a stream follows the
-/// frame's type and length.
+/// The nonce's offset in an encrypted packet and in a stream. It follows the version, which in a
+/// stream follows the frame's type and length.
 const PACKET_NONCE: usize = 1;
 const STREAM_NONCE: usize = 6;
 
@@ -170,8 +171,8 @@ fn clones_send_queries_with_different_ids() {
     assert_ne!(ask(Some(1)), ask(Some(2)));
 }
 
-/// A node sends `events` events, is rolled back to before the first, and sends `name`. Returns the events that each of
-/// the three nodes then delivers.
+/// A node sends `events` events, is rolled back to before the first, and sends `name`. Returns the
+/// events that each of the three nodes then delivers.
 fn send_after_going_back(events: u64, name: &str) -> [Vec<String>; 3] {
     let config = |at: u8| Config {
         gossip_interval: ms(200),

@@ -1,4 +1,5 @@
-//! Coalescing of concurrent user events: when several members send the same name simultaneously, no event is lost.
+//! Coalescing of concurrent user events: when several members send the same name simultaneously, no
+//! event is lost.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use thane_core::{CoalesceConfig, CoalescedEvent, Coalescer, Periods};
 use super::net::Net;
 use super::support::ms;
 
-/// Returns the payloads that a handler on the first member receives after the members send events at the given times.
+/// Returns the payloads that a handler on the first member receives after the members send events
+/// at the given times.
 fn handled(sent: &[(u64, usize, &str)]) -> Vec<String> {
     let mut net = Net::joined(7);
     net.run(ms(5_000));

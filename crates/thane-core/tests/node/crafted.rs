@@ -1,5 +1,5 @@
-//! Crafted and malformed packets and streams: compares this node with a real Go node, and checks that dropped input
-//! changes nothing.
+//! Crafted and malformed packets and streams: compares this node with a real Go node, and checks
+//! that dropped input changes nothing.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +79,8 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
             *(if nothing { &mut same } else { &mut otherwise }) += 1;
             continue;
         }
-        // See `the_two_forms_of_our_own_address_are_no_conflict`. A node that claims our name elsewhere is pinged
-        // first.
+        // See `the_two_forms_of_our_own_address_are_no_conflict`. A node that claims our name
+        // elsewhere is pinged first.
         if ["alive-self-mapped", "alive-self-addr"].contains(&id) {
             otherwise += 1;
             continue;
@@ -119,7 +119,8 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
         let got: Vec<(String, String)> = bench
             .take_messages()
             .into_iter()
-            // A response piggybacks a statement about this node, which the recorded node had already sent.
+            // A response piggybacks a statement about this node, which the recorded node had
+            // already sent.
             .filter(|(_, message)| message[0] != 4)
             .map(|(to, message)| (to.to_string(), hex(&message)))
             .collect();
@@ -130,15 +131,16 @@ fn packets_have_the_effects_that_they_had_on_a_real_node() {
     eprintln!("compat: effects of crafted packets | cases={cases} same={same} listed={otherwise}");
 }
 
-/// Input that a Go node accepts but Thane drops: padding that is valid only in its last byte, and 300 levels of
-/// nesting.
+/// Input that a Go node accepts but Thane drops: padding that is valid only in its last byte, and
+/// 300 levels of nesting.
 const TAKEN_BY_A_REAL_NODE: [&str; 3] = [
     "neg-enc-v0-pad0",
     "neg-enc-v0-pad-garbage",
     "neg-nested-compound-300",
 ];
 
-/// Statements that a Go node accepts but Thane rejects: unknown versions, unusable addresses, or no name.
+/// Statements that a Go node accepts but Thane rejects: unknown versions, unusable addresses, or no
+/// name.
 fn decided_otherwise(id: &str) -> bool {
     id.starts_with("alive-vsn-len") && !["6", "7"].iter().any(|len| id.ends_with(len))
         || [
@@ -208,8 +210,8 @@ fn packets_that_must_be_dropped_change_nothing() {
     assert!(dropped > 60, "{dropped}");
 }
 
-/// Sends streams of every verdict, whole and byte by byte. The reply has the right kind, and only valid exchanges
-/// change the state.
+/// Sends streams of every verdict, whole and byte by byte. The reply has the right kind, and only
+/// valid exchanges change the state.
 #[test]
 fn streams_get_the_expected_reply() {
     for row in rows(STREAMS) {
@@ -256,8 +258,8 @@ fn streams_get_the_expected_reply() {
     }
 }
 
-/// `tcp-neg-vsn-incompat`, `tcp-neg-vsn-dead-incompat` and others: the reply is sent, and incompatible members are
-/// skipped.
+/// `tcp-neg-vsn-incompat`, `tcp-neg-vsn-dead-incompat` and others: the reply is sent, and
+/// incompatible members are skipped.
 #[test]
 fn an_exchange_skips_only_the_incompatible_members() {
     use thane_wire::gossip::NodeStateKind::{Alive, Dead};

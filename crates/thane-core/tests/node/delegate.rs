@@ -1,5 +1,5 @@
-//! The application's delegate: admission of members, conflict notifications, and how long departed members are
-//! remembered.
+//! The application's delegate: admission of members, conflict notifications, and how long departed
+//! members are remembered.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::support::{
     Bench, VERSIONS, addr_of, alive, alive_with, dead, encode_record, ms, quiet, suspect, user,
 };
 
-/// Records its calls, rejects members whose names begin with `x`, and forgets members after the configured time.
+/// Records its calls, rejects members whose names begin with `x`, and forgets members after the
+/// configured time.
 #[derive(Debug, Default)]
 struct Scribe {
     asked: Mutex<Vec<String>>,
@@ -196,7 +197,8 @@ fn the_delegate_sees_the_announced_values() {
     assert_eq!(bench.node.members().count(), 2);
 }
 
-/// The peer receives the reason. No member is merged, not even a member that would be admitted on its own.
+/// The peer receives the reason. No member is merged, not even a member that would be admitted on
+/// its own.
 #[test]
 fn a_join_that_is_vetoed_by_the_other_side_fails_with_its_reason() {
     let scribe = Scribe::new();

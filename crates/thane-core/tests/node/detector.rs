@@ -1,5 +1,5 @@
-//! The detector's options, each enabled and disabled. Every option must have the effect that its name implies, and no
-//! other.
+//! The detector's options, each enabled and disabled. Every option must have the effect that its
+//! name implies, and no other.
 
 use thane_core::{Config, Detector, State};
 use thane_wire::gossip::Message;
@@ -84,7 +84,8 @@ fn only_lha_suspicion_waits_for_confirmations_and_passes_them_on() {
             },
             &[VERSIONS; 9],
         );
-        // Ten members and mult 4: the shortest suspicion is four intervals, the longest six times that.
+        // Ten members and mult 4: the shortest suspicion is four intervals, the longest six times
+        // that.
         let interval = bench.node.config().probe_interval;
         let ends = |bench: &Bench| bench.node.suspicion_ends("b").unwrap().since(bench.now);
         bench.tell(&suspect("b", 1, "x"));

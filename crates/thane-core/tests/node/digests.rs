@@ -1,4 +1,5 @@
-//! State exchanges that begin with a digest: their messages, their results, and which peers get the full state instead.
+//! State exchanges that begin with a digest: their messages, their results, and which peers get the
+//! full state instead.
 
 use std::sync::Arc;
 
@@ -108,7 +109,8 @@ fn only_the_differences_are_sent() {
     );
 }
 
-/// A node that joins without replay declines earlier events, but contributes the events that it sent while alone.
+/// A node that joins without replay declines earlier events, but contributes the events that it
+/// sent while alone.
 #[test]
 fn old_events_are_relayed_by_members_that_declined_them() {
     let mut net = Net::new((0..3).map(silent));

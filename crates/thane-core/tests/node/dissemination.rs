@@ -1,4 +1,5 @@
-//! Gossip: its recipients, its frequency, the contents of a packet, and the frequency of full state exchanges.
+//! Gossip: its recipients, its frequency, the contents of a packet, and the frequency of full state
+//! exchanges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -79,7 +80,8 @@ fn dead_members_receive_gossip_for_a_while_and_left_members_never_do() {
     }
 }
 
-/// An update is sent immediately, and to more members a moment later. Its remaining transmissions wait for the rounds.
+/// An update is sent immediately, and to more members a moment later. Its remaining transmissions
+/// wait for the rounds.
 #[test]
 fn updates_are_sent_in_waves_within_the_retransmit_limit() {
     let mut bench = Bench::new(Config {
@@ -281,8 +283,8 @@ fn users_messages_are_not_starved_by_a_restless_cluster() {
 
 // ---- sizes ----
 
-/// Packets of every kind stay within the configured size under every setting (the checksum is not counted, as in
-/// memberlist), and have no more parts than every release can read.
+/// Packets of every kind stay within the configured size under every setting (the checksum is not
+/// counted, as in memberlist), and have no more parts than every release can read.
 #[test]
 fn no_packet_is_too_large_or_has_too_many_parts() {
     let keyring = Keyring::new([Key::new(&[1; 32]).unwrap()]);
@@ -380,7 +382,8 @@ fn checksums_are_sent_to_peers_that_support_them() {
 
 // ---- full state ----
 
-/// memberlist: `state.go`, pushPullTrigger; one exchange per interval up to 32 members, then less often.
+/// memberlist: `state.go`, pushPullTrigger; one exchange per interval up to 32 members, then less
+/// often.
 #[test]
 fn exchanges_become_rarer_as_the_cluster_grows() {
     for (members, wanted) in [(2, 20), (32, 20), (33, 10), (64, 10), (65, 6)] {
@@ -620,8 +623,8 @@ fn queued_statements_match_the_received_ones() {
     assert_eq!(bench.take_gossip()[0], dead("b", 3, "d"));
 }
 
-/// Differs from Serf: between two depth checks, a flood of messages fills a queue to at most twice its limit, instead
-/// of exhausting memory.
+/// Differs from Serf: between two depth checks, a flood of messages fills a queue to at most twice
+/// its limit, instead of exhausting memory.
 #[test]
 fn a_flood_of_messages_stays_bounded_between_depth_checks() {
     let mut bench = Bench::new(Config {

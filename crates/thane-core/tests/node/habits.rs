@@ -1,4 +1,5 @@
-//! memberlist behavior that no recording shows: defaults, start times, peer selection, and the contents of messages.
+//! memberlist behavior that no recording shows: defaults, start times, peer selection, and the
+//! contents of messages.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -180,7 +181,8 @@ fn nodes_that_start_together_do_not_act_together() {
     }
 }
 
-/// An ack is accepted from any sender that knows the sequence number, so the number must be unpredictable.
+/// An ack is accepted from any sender that knows the sequence number, so the number must be
+/// unpredictable.
 #[test]
 fn the_numbers_of_pings_begin_anywhere() {
     let first = |seed| {
@@ -236,7 +238,8 @@ fn dead_and_left_members_are_neither_probed_nor_used_as_relays() {
     assert!(!asked.is_empty() && asked.is_subset(&living), "{asked:?}");
 }
 
-/// memberlist: `util_test.go`, `TestKRandomNodes`: if two of eight members are eligible, exactly those two are chosen.
+/// memberlist: `util_test.go`, `TestKRandomNodes`: if two of eight members are eligible, exactly
+/// those two are chosen.
 #[test]
 fn all_eligible_members_are_chosen_if_there_are_few() {
     for seed in 0..20 {
@@ -325,7 +328,8 @@ fn pings_and_acks_have_a_checksum_for_peers_that_support_it() {
     }
 }
 
-/// Differs from memberlist, which queues the refutation under its address, alongside its earlier announcement.
+/// Differs from memberlist, which queues the refutation under its address, alongside its earlier
+/// announcement.
 #[test]
 fn only_the_newest_local_announcement_is_queued() {
     let mut bench = Bench::new(Config {
@@ -350,7 +354,8 @@ fn only_the_newest_local_announcement_is_queued() {
     assert_eq!(Alive::decode(&message[1..]).unwrap().incarnation, 3);
 }
 
-/// An announcement that some members cannot read is not forwarded: it must have at least six version bytes, or none.
+/// An announcement that some members cannot read is not forwarded: it must have at least six
+/// version bytes, or none.
 #[test]
 fn an_announcement_with_a_few_version_bytes_is_refused_even_of_a_known_member() {
     for length in 0..=8 {
@@ -451,8 +456,8 @@ fn a_user_message_over_a_stream_is_taken_like_one_in_a_packet_and_an_empty_one_i
 
 // ---- memberlist's open issues ----
 
-/// ML-311: a member restarts at incarnation 1, while peers that it never contacts consider it dead at a higher
-/// incarnation.
+/// ML-311: a member restarts at incarnation 1, while peers that it never contacts consider it dead
+/// at a higher incarnation.
 #[test]
 fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
     let mut net = Net::joined(3);
@@ -470,7 +475,8 @@ fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
     net.nodes[2].now = net.now;
     net.nodes[2].node.handle_timeout(net.now);
     net.down.clear();
-    // It has not joined any member, so n1 receives just one announcement, as gossip would deliver it.
+    // It has not joined any member, so n1 receives just one announcement, as gossip would deliver
+    // it.
     net.nodes[1].tell(&alive("n2", 1, addr_of(3)));
     assert_eq!(net.nodes[1].node.member("n2").unwrap().state, State::Dead);
     assert!(
@@ -482,7 +488,8 @@ fn ml_311_a_member_restarted_without_state_is_notified_and_refutes() {
     assert!(net.run_until(ms(20_000), |net| net.all_see(3)));
 }
 
-/// ML-312: a peer's stale view of a member that this node has forgotten does not bring the member back.
+/// ML-312: a peer's stale view of a member that this node has forgotten does not bring the member
+/// back.
 #[test]
 fn ml_312_stale_gossip_does_not_revive_a_dead_member() {
     let config = Config {

@@ -1,4 +1,5 @@
-//! A driver that cannot send packets: which activities wait, which continue, and which catch up later.
+//! A driver that cannot send packets: which activities wait, which continue, and which catch up
+//! later.
 
 use std::net::SocketAddr;
 
@@ -131,8 +132,8 @@ fn thanes_rules_draw_no_conclusions_while_sends_are_held() {
     );
 }
 
-/// A stopped process often finds its socket full first. Both mechanisms then see the same lost time, which must be
-/// credited only once.
+/// A stopped process often finds its socket full first. Both mechanisms then see the same lost
+/// time, which must be credited only once.
 #[test]
 fn a_pause_while_sends_are_held_is_credited_once() {
     for held_first in [true, false] {
@@ -158,8 +159,8 @@ fn a_pause_while_sends_are_held_is_credited_once() {
     }
 }
 
-/// memberlist opens the stream while its packets are stuck, and abandons it if it cannot be served. Thane postpones the
-/// exchange.
+/// memberlist opens the stream while its packets are stuck, and abandons it if it cannot be served.
+/// Thane postpones the exchange.
 #[test]
 fn state_exchanges_continue_under_the_plain_rules_and_are_deferred_under_thanes() {
     for (detector, dials) in [(Detector::lifeguard(), [3, 0]), (Detector::thane(), [0, 1])] {

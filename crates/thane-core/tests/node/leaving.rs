@@ -65,8 +65,8 @@ fn packets(bench: &mut Bench, span: Duration) -> Vec<Vec<Vec<u8>>> {
         .collect()
 }
 
-/// Keeps the packets that announce a death or a leave to other members. The dead `b` itself only learns that this node
-/// considers it dead.
+/// Keeps the packets that announce a death or a leave to other members. The dead `b` itself only
+/// learns that this node considers it dead.
 fn telling(packets: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Vec<u8>>> {
     let tells = |messages: &Vec<Vec<u8>>| messages.iter().any(|message| message[0] == 5);
     packets
@@ -206,7 +206,8 @@ fn a_leave_learned_in_an_exchange_is_a_leave_and_passed_on_as_one() {
     );
 }
 
-/// An intent with the same Lamport time but without the prune flag would keep other members from erasing the member.
+/// An intent with the same Lamport time but without the prune flag would keep other members from
+/// erasing the member.
 #[test]
 fn an_order_to_erase_a_member_is_not_overtaken_by_an_intent_without_it() {
     let erase = |name, ltime| {

@@ -1,4 +1,5 @@
-//! A member that returns under the same name at another address, and two machines that share a name.
+//! A member that returns under the same name at another address, and two machines that share a
+//! name.
 
 use std::net::SocketAddr;
 
@@ -8,7 +9,8 @@ use thane_wire::gossip::NodeStateKind;
 use super::net::{Net, lan};
 use super::support::{Bench, VERSIONS, addr_of, alive, dead, encode_record, ms, quiet, short};
 
-/// Starts a node with the name of node `of` at a new address, and joins it to node 0. Returns its index.
+/// Starts a node with the name of node `of` at a new address, and joins it to node 0. Returns its
+/// index.
 fn recreate(net: &mut Net, of: usize) -> usize {
     let at = net.nodes.len();
     let name = format!("n{of}");
@@ -140,7 +142,8 @@ fn the_original_holder_keeps_a_name_that_two_live_machines_claim() {
     }
 }
 
-/// A machine that was paused while its name was taken over stops cleanly, without disturbing the new holder.
+/// A machine that was paused while its name was taken over stops cleanly, without disturbing the
+/// new holder.
 #[test]
 fn a_paused_holder_learns_that_its_name_is_taken() {
     for count in [3, 5, 12] {
@@ -171,8 +174,8 @@ fn a_paused_holder_learns_that_its_name_is_taken() {
     }
 }
 
-/// The newcomer cannot reach the old holder, but all other members can. The name changes hands once, and then one of
-/// the two stops.
+/// The newcomer cannot reach the old holder, but all other members can. The name changes hands
+/// once, and then one of the two stops.
 #[test]
 fn a_name_does_not_move_back_and_forth() {
     for count in [4, 8] {
@@ -203,8 +206,8 @@ fn a_name_does_not_move_back_and_forth() {
     }
 }
 
-/// A node that advertises a different address than in its previous run, and is reachable at both, does not mistake
-/// itself for a rival.
+/// A node that advertises a different address than in its previous run, and is reachable at both,
+/// does not mistake itself for a rival.
 #[test]
 fn an_old_address_of_our_own_is_no_rival() {
     let mut bench = Bench::new(quiet("self", addr_of(1)));
@@ -223,8 +226,8 @@ fn an_old_address_of_our_own_is_no_rival() {
     assert!(bench.node.local().incarnation > 4);
 }
 
-/// A leave message and a new address in the same packet or list free the name, even if the member is dead. Sent
-/// separately, they do not.
+/// A leave message and a new address in the same packet or list free the name, even if the member
+/// is dead. Sent separately, they do not.
 #[test]
 fn a_leave_message_and_a_new_address_must_arrive_together() {
     let old = addr_of(2);

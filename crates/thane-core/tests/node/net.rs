@@ -9,7 +9,8 @@ use thane_core::{Config, Replay, Status, StreamFailure, StreamId, Time};
 
 use super::support::{Bench, addr_of, ms};
 
-/// Nodes by index; node `i` has the address [`addr_of`]`(i + 1)` unless its configuration says otherwise.
+/// Nodes by index; node `i` has the address [`addr_of`]`(i + 1)` unless its configuration says
+/// otherwise.
 pub(crate) struct Net {
     pub(crate) nodes: Vec<Bench>,
     /// Stopped nodes, which get no packets, streams or timeouts.
@@ -200,7 +201,8 @@ impl Net {
                 .node
                 .handle_stream_connected(self.now, stream);
         } else {
-            // A machine without a running node refuses the connection; a partitioned machine does not respond.
+            // A machine without a running node refuses the connection; a partitioned machine does
+            // not respond.
             let failure = if self.apart(from, to) {
                 StreamFailure::TimedOut("no answer".into())
             } else {

@@ -1,4 +1,5 @@
-//! Members with addresses on several networks: which address is used, and how members without networks behave.
+//! Members with addresses on several networks: which address is used, and how members without
+//! networks behave.
 
 use std::net::SocketAddr;
 
@@ -176,7 +177,8 @@ fn a_relay_reaches_the_target_over_the_network_that_it_shares_with_it() {
     let (ip, len) = ip_bytes(addr_of(2).ip());
     for (target, node, expected) in [
         (&ip[..len], "b", on_site(2)),
-        // If the requester gives an address that the relay does not know, the relay uses it as given.
+        // If the requester gives an address that the relay does not know, the relay uses it as
+        // given.
         (&[127, 0, 0, 77][..], "b", addr_of(77)),
         (&[127, 0, 0, 77][..], "nobody", addr_of(77)),
     ] {
@@ -342,7 +344,8 @@ fn unusable_networks_are_rejected_together() {
     assert_eq!(wrong.unwrap_err()[0].value, "17");
 }
 
-/// A sender that omits its address from a ping is on several networks, and only the ping's own path is known to work.
+/// A sender that omits its address from a ping is on several networks, and only the ping's own path
+/// is known to work.
 #[test]
 fn a_ping_that_names_no_address_is_answered_where_it_came_from() {
     let mut bench = Bench::new(Config {
@@ -386,7 +389,8 @@ fn a_member_is_meant_by_the_networks_that_it_announces() {
     }
 }
 
-/// Two sites that both call their network `site`. Each member can reach the other only at its advertised address.
+/// Two sites that both call their network `site`. Each member can reach the other only at its
+/// advertised address.
 fn two_sites() -> Net {
     let site = |at: usize| Config {
         networks: networks(&[("site", on_site(at as u8 + 1))]),

@@ -1,4 +1,5 @@
-//! Probes: which members are contacted, what an ack or its absence means, and the effect on the node's health score.
+//! Probes: which members are contacted, what an ack or its absence means, and the effect on the
+//! node's health score.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,7 +23,8 @@ pub(crate) fn prober() -> Config {
     }
 }
 
-/// A prober that knows members `b`, `c`, ... with these version bytes, and has nothing left to gossip.
+/// A prober that knows members `b`, `c`, ... with these version bytes, and has nothing left to
+/// gossip.
 pub(crate) fn knowing(config: Config, versions: &[[u8; 6]]) -> Bench {
     let mut bench = Bench::new(config);
     for (at, versions) in versions.iter().enumerate() {
@@ -293,7 +295,8 @@ fn a_late_answer_through_a_relay_is_as_good_as_a_direct_one() {
     assert_eq!(bench.node.counters().probes_answered, 1);
 }
 
-/// memberlist: `state_test.go`, the tests of `ProbeNode_Awareness`, and of its protocol without nacks.
+/// memberlist: `state_test.go`, the tests of `ProbeNode_Awareness`, and of its protocol without
+/// nacks.
 #[test]
 fn health_follows_from_nacks() {
     const OLD: [u8; 6] = [1, 3, 2, 2, 5, 5];
@@ -739,8 +742,8 @@ fn a_relay_that_lives_saves_a_member_that_we_cannot_reach() {
 
 // ---- suspicion ----
 
-/// memberlist: `state_test.go`, `ProbeNode_Suspect_Dogpile`: mult 5, max mult 2, interval 100 ms, so that three
-/// confirmations are expected.
+/// memberlist: `state_test.go`, `ProbeNode_Suspect_Dogpile`: mult 5, max mult 2, interval 100 ms,
+/// so that three confirmations are expected.
 #[test]
 fn a_dogpile_of_accusers_shortens_the_wait() {
     let cases = [
@@ -784,7 +787,8 @@ fn a_dogpile_of_accusers_shortens_the_wait() {
     }
 }
 
-/// memberlist: `suspicion_test.go`, `TestSuspicion_Timer_Immediate`, and a confirmation after the end.
+/// memberlist: `suspicion_test.go`, `TestSuspicion_Timer_Immediate`, and a confirmation after the
+/// end.
 #[test]
 fn a_confirmation_that_comes_late_enough_ends_the_suspicion_at_once_and_only_once() {
     let config = Config {
@@ -794,7 +798,8 @@ fn a_confirmation_that_comes_late_enough_ends_the_suspicion_at_once_and_only_onc
     };
     let mut bench = knowing(config, &[VERSIONS; 5]);
     bench.tell(&suspect("b", 1, "a"));
-    // With mult 4 and 30 s, the shortest suspicion is 120 s and the longest 720 s; with one confirmation it is 341 s.
+    // With mult 4 and 30 s, the shortest suspicion is 120 s and the longest 720 s; with one
+    // confirmation it is 341 s.
     bench.run(ms(400_000));
     assert_eq!(bench.node.member("b").unwrap().state, State::Suspect);
     bench.tell(&suspect("b", 1, "d"));

@@ -291,7 +291,7 @@ impl Run {
             }
             Step::Garbage(bytes) => {
                 self.node
-                    .handle_packet(now, addr_of(9), Bytes::copy_from_slice(bytes))
+                    .handle_packet(now, addr_of(9), Bytes::copy_from_slice(bytes));
             }
             Step::Stream {
                 request,
@@ -318,7 +318,7 @@ impl Run {
             }
             Step::SendFailed(peer) => {
                 self.node
-                    .handle_send_failed(now, addr_of(*peer), "unreachable")
+                    .handle_send_failed(now, addr_of(*peer), "unreachable");
             }
         }
         self.collect();

@@ -1,4 +1,5 @@
-//! Queries, checked against recorded conversations of a real Serf node: receiving, responding, relaying and sending.
+//! Queries, checked against recorded conversations of a real Serf node: receiving, responding,
+//! relaying and sending.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -167,7 +168,8 @@ impl Play {
         }
     }
 
-    /// Replaces this node's query ID in a queued message with the recorded ID, and remembers the actual ID.
+    /// Replaces this node's query ID in a queued message with the recorded ID, and remembers the
+    /// actual ID.
     fn in_recorded_number(&mut self, message: &[u8]) -> Vec<u8> {
         match (&mut self.asked, SerfMessage::decode(message)) {
             (Some(asked), Ok(SerfMessage::Query(query))) if query.source_node == "self" => {
@@ -282,8 +284,8 @@ fn largest_payload() -> usize {
     largest
 }
 
-/// The recorded Serf, the newest release, encodes a port and a timeout as signed numbers; 0.10.1 and Thane encode them
-/// unsigned. The wire tests cover both forms of every message.
+/// The recorded Serf, the newest release, encodes a port and a timeout as signed numbers; 0.10.1
+/// and Thane encode them unsigned. The wire tests cover both forms of every message.
 fn in_our_widths(step: &Value) -> Value {
     let step = step.to_string();
     let step = step.replace("a4506f7274d16d5f", "a4506f7274cd6d5f");
@@ -294,8 +296,8 @@ fn in_our_widths(step: &Value) -> Value {
 /// Adjusts the expectation for the steps in which Thane deliberately differs.
 fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> bool {
     match (scenario, at) {
-        // The direct response was sent, so the query counts as answered. Serf reports a failure because a copy did not
-        // fit.
+        // The direct response was sent, so the query counts as answered. Serf reports a failure
+        // because a copy did not fit.
         ("query_relay", 8) => wanted["result"] = json!("ok"),
         ("query_relay", 9) => {
             wanted["result"] = in_serfs_words(RespondError::AlreadySent);
@@ -374,8 +376,8 @@ fn an_answer_is_passed_on_unchanged_to_a_member() {
     assert_eq!(play.step(step)["to_originator"], step["to_originator"]);
 }
 
-/// Serf: `query.go`, shouldProcessQuery, uses the configured tags, although below protocol 3 only the role is
-/// announced.
+/// Serf: `query.go`, shouldProcessQuery, uses the configured tags, although below protocol 3 only
+/// the role is announced.
 #[test]
 fn queries_are_filtered_by_the_configured_tags() {
     let tags =

@@ -1,5 +1,5 @@
-//! Returning members: a restarted member is not stuck as failed (ML-311), and no member is revived by stale gossip
-//! (ML-312).
+//! Returning members: a restarted member is not stuck as failed (ML-311), and no member is revived
+//! by stale gossip (ML-312).
 
 use std::time::Duration;
 
@@ -42,9 +42,9 @@ fn kill(net: &mut Net, at: usize) {
     );
 }
 
-/// Three members remember `n2` as failed at a high incarnation. It restarts at incarnation 1 and joins through a
-/// newcomer that does not know it. No member sends it the accusation, and its own announcement looks stale to the
-/// others.
+/// Three members remember `n2` as failed at a high incarnation. It restarts at incarnation 1 and
+/// joins through a newcomer that does not know it. No member sends it the accusation, and its own
+/// announcement looks stale to the others.
 fn restarted_behind_their_backs(pause: Duration) {
     let mut net = Net::joined_with((0..4).map(by_gossip_alone));
     for round in 0..5 {
@@ -89,7 +89,8 @@ fn ml_311_nor_when_the_detector_has_forgotten_it() {
     restarted_behind_their_backs(ms(600_000));
 }
 
-/// A member that was paused throughout still considers the departed member alive, and gossips that when it resumes.
+/// A member that was paused throughout still considers the departed member alive, and gossips that
+/// when it resumes.
 #[test]
 fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
     for (leaves, asleep) in [
@@ -142,8 +143,8 @@ fn ml_312_a_member_that_is_gone_does_not_come_back_by_hearsay() {
     }
 }
 
-/// The same, message by message: neither gossip nor an exchange revives a dead or forgotten member at its old
-/// incarnation.
+/// The same, message by message: neither gossip nor an exchange revives a dead or forgotten member
+/// at its old incarnation.
 #[test]
 fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -151,7 +152,8 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     bench.tell(&dead("b", 5, "c"));
     for forgotten in [false, true] {
         if forgotten {
-            // The probe ring wraps around, and drops members that have been dead for longer than they are gossiped to.
+            // The probe ring wraps around, and drops members that have been dead for longer than
+            // they are gossiped to.
             bench.run(ms(4 * 3_600_000));
             assert_eq!(bench.node.member("b").unwrap().state, State::Forgotten);
         }
@@ -178,8 +180,8 @@ fn ml_312_only_a_higher_incarnation_brings_a_member_back() {
     assert_eq!(bench.take_events(), ["join:b"]);
 }
 
-/// A member that only other nodes can reach, and that this node has forgotten, would otherwise never learn that it is
-/// considered failed.
+/// A member that only other nodes can reach, and that this node has forgotten, would otherwise
+/// never learn that it is considered failed.
 #[test]
 fn a_forgotten_member_that_peers_consider_alive_is_accused_by_gossip() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -203,8 +205,8 @@ fn a_forgotten_member_that_peers_consider_alive_is_accused_by_gossip() {
     assert!(bench.take_gossip().iter().any(accuses));
 }
 
-/// A member is upgraded so quickly that no peer notices. Its new run starts at the incarnation that its peers already
-/// have.
+/// A member is upgraded so quickly that no peer notices. Its new run starts at the incarnation that
+/// its peers already have.
 #[test]
 fn an_announcement_with_the_capabilities_of_a_previous_run_is_refuted() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -15,8 +15,8 @@ fn listener() -> Config {
     quiet("a", addr_of(1))
 }
 
-/// Pings `b`, refuses the connection that follows, and waits until the refusal counts. Returns the ping's sequence
-/// number.
+/// Pings `b`, refuses the connection that follows, and waits until the refusal counts. Returns the
+/// ping's sequence number.
 fn refused_once(bench: &mut Bench) -> u32 {
     let seq = loop {
         let (target, seq) = next_ping(bench);
@@ -45,8 +45,8 @@ fn refuse(bench: &mut Bench) {
     bench.collect();
 }
 
-/// Refuses connections to `b` until it is declared failed, for at most `span_ms`. Returns the number of refusals,
-/// including the first.
+/// Refuses connections to `b` until it is declared failed, for at most `span_ms`. Returns the
+/// number of refusals, including the first.
 fn refusals_until_failed(bench: &mut Bench, span_ms: u64) -> Option<u32> {
     for _ in 0..span_ms {
         bench.run(ms(1));
@@ -123,7 +123,8 @@ fn a_refusal_asks_others_then_accuses_and_tells_witnesses_directly() {
 
 #[test]
 fn it_takes_more_refusals_the_fewer_others_accuse() {
-    // The number of other members, the accusers among them, and the refusals after which `b` is declared failed.
+    // The number of other members, the accusers among them, and the refusals after which `b` is
+    // declared failed.
     let cases = [
         (0, 0, 3),
         (1, 0, 6),
@@ -191,13 +192,13 @@ fn a_sign_of_life_cancels_earlier_refusals() {
     let signs: [(&str, Sign); 6] = [
         ("nothing", |_, _| {}),
         ("the probe's ping is answered", |bench, seq| {
-            bench.tell_from(addr_of(77), &ack(seq))
+            bench.tell_from(addr_of(77), &ack(seq));
         }),
         ("a packet comes from its address", |bench, _| {
-            bench.tell_from(addr_of(2), &ping("a", 5))
+            bench.tell_from(addr_of(2), &ping("a", 5));
         }),
         ("it announces itself", |bench, _| {
-            bench.tell(&alive("b", 2, addr_of(2)))
+            bench.tell(&alive("b", 2, addr_of(2)));
         }),
         ("a relay reaches it", |bench, _| {
             let relayed = asked(bench).first().expect("relays are asked").1;
@@ -313,7 +314,8 @@ fn pinged(bench: &mut Bench, at: SocketAddr) -> Option<u32> {
         })
 }
 
-/// Any TCP response other than the matching ack is no evidence about the member, or about this node's streams.
+/// Any TCP response other than the matching ack is no evidence about the member, or about this
+/// node's streams.
 #[test]
 fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
     for (answer, failed) in [(0_u32, 0), (1, 1)] {
@@ -359,7 +361,8 @@ fn a_pending_connection_ends_with_its_check() {
     assert_eq!((bench.dials.len(), look_connections(&bench)), (1, 1));
     bench.tell_from(addr_of(2), &ping("a", 5));
     assert_eq!(look_connections(&bench), 0);
-    // An open connection waits for its response as long as other streams do, since a paused member may still respond.
+    // An open connection waits for its response as long as other streams do, since a paused member
+    // may still respond.
     bench.tell_from(addr_of(4), &suspect("c", 1, "d"));
     bench.dials.clear();
     bench.run(ms(26));
@@ -469,7 +472,8 @@ fn many_simultaneous_refusals_are_blamed_on_the_network() {
     let names: Vec<String> = (2..11)
         .map(|n| char::from(b'b' + n - 2).to_string())
         .collect();
-    // How many of nine members refuse, and whether they are declared failed before their suspicions could expire.
+    // How many of nine members refuse, and whether they are declared failed before their suspicions
+    // could expire.
     for (refusing, failed) in [(3, true), (6, false)] {
         let mut bench = knowing(prober(), &[VERSIONS; 9]);
         for name in &names[..refusing] {
@@ -585,8 +589,8 @@ fn a_restart_within_a_moment_fails_nobody() {
     }
 }
 
-/// A death is gossiped only a limited number of times. A member that missed it and accuses the dead member is informed,
-/// if the accusation comes directly from it.
+/// A death is gossiped only a limited number of times. A member that missed it and accuses the dead
+/// member is informed, if the accusation comes directly from it.
 #[test]
 fn a_peer_that_accuses_a_dead_member_receives_the_death_notice() {
     let cases = [

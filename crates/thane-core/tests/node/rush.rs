@@ -73,7 +73,8 @@ fn excess_user_events_are_deferred_and_the_oldest_are_sent_first() {
             .collect::<Vec<_>>()
     );
     assert_eq!(bench.node.stats().event_queue, 0);
-    // The clock may advance by half of the members' event buffer, and after that only at a limited rate.
+    // The clock may advance by half of the members' event buffer, and after that only at a limited
+    // rate.
     let mut taken = 64;
     for _ in 0..50 {
         let (more, retry_after) = fill(&mut bench, taken);

@@ -11,14 +11,16 @@ fn asked(net: &mut Net, at: usize) -> bool {
     std::mem::take(&mut net.nodes[at].seed_lookups) > 0
 }
 
-/// Advances time until node `at` requests a seed lookup. Returns the time taken, if it is within `limit_ms`.
+/// Advances time until node `at` requests a seed lookup. Returns the time taken, if it is within
+/// `limit_ms`.
 fn next_lookup(net: &mut Net, at: usize, limit_ms: u64) -> Option<u64> {
     let start = net.now;
     net.run_until(ms(limit_ms), |net| net.nodes[at].seed_lookups > 0);
     asked(net, at).then(|| net.now.since(start).as_millis() as u64)
 }
 
-/// Advances time, and resolves the seeds to these nodes whenever node `at` asks. Returns the number of lookups.
+/// Advances time, and resolves the seeds to these nodes whenever node `at` asks. Returns the number
+/// of lookups.
 fn count_lookups(net: &mut Net, at: usize, with: &[usize], seconds: u64) -> usize {
     let mut lookups = 0;
     for _ in 0..seconds {
@@ -38,7 +40,8 @@ fn answer(net: &mut Net, at: usize, with: &[usize]) {
     net.pump();
 }
 
-/// The other members died at their known addresses, and the names resolve to the cluster's new addresses.
+/// The other members died at their known addresses, and the names resolve to the cluster's new
+/// addresses.
 #[test]
 fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     let mut net = Net::new((0..4).map(lan));
@@ -126,7 +129,8 @@ fn the_first_join_through_seeds_brings_no_history() {
     assert_eq!(net.nodes[1].events.iter().find(user), None);
 }
 
-/// If one address does not respond, the join lasts until the timeout, while the cluster keeps running.
+/// If one address does not respond, the join lasts until the timeout, while the cluster keeps
+/// running.
 #[test]
 fn events_during_a_slow_join_are_not_history() {
     let mut net = Net::new((0..4).map(lan));
@@ -182,8 +186,8 @@ fn without_names_and_after_a_leave_nothing_is_looked_up() {
     assert_eq!(next_lookup(&mut net, 1, 300_000), None);
 }
 
-/// Clients that can see each other lose all seeds simultaneously. The names resolve to a seed that has returned at a
-/// new address.
+/// Clients that can see each other lose all seeds simultaneously. The names resolve to a seed that
+/// has returned at a new address.
 #[test]
 fn connected_members_look_for_their_lost_seeds() {
     let mut net = Net::new((0..4).map(lan));
@@ -229,7 +233,8 @@ fn connected_members_look_for_their_lost_seeds() {
     assert!(count_lookups(&mut net, 1, &[3], 300) <= 7);
 }
 
-/// The backoff grows while other members remain. Once they are gone too, the names are the only way back.
+/// The backoff grows while other members remain. Once they are gone too, the names are the only way
+/// back.
 #[test]
 fn a_node_that_is_left_alone_skips_the_backoff() {
     let mut net = Net::new((0..3).map(lan));
@@ -307,7 +312,8 @@ fn members_of_a_large_cluster_take_turns() {
     );
 }
 
-/// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor continue too early.
+/// An application that waits for [`thane_core::Node::has_joined`] must neither wait forever nor
+/// continue too early.
 #[test]
 fn a_node_with_new_seeds_has_not_joined_yet() {
     let mut net = Net::new([lan(0)]);

@@ -1,5 +1,5 @@
-//! Rules of the Serf layer that no recording covers: defaults, versions, a fresh node's output, and a few rules that
-//! Serf breaks.
+//! Rules of the Serf layer that no recording covers: defaults, versions, a fresh node's output, and
+//! a few rules that Serf breaks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,7 +80,8 @@ fn a_node_speaks_protocols_2_to_5_and_announces_them_as_serf_does() {
     }
 }
 
-/// Serf: `serf.go`, `Query`: queries require protocol 4; an older node still forwards other members' queries.
+/// Serf: `serf.go`, `Query`: queries require protocol 4; an older node still forwards other
+/// members' queries.
 #[test]
 fn a_node_below_protocol_4_asks_nothing_and_takes_part_in_queries() {
     let mut bench = Bench::new(Config {
@@ -123,8 +124,8 @@ fn query_message(query: &Query<'_>) -> Vec<u8> {
     message
 }
 
-/// Serf: `serf.go`, `Create` and `Stats`: the first event is the node's own join, the clocks are at 1, and everything
-/// else is empty.
+/// Serf: `serf.go`, `Create` and `Stats`: the first event is the node's own join, the clocks are at
+/// 1, and everything else is empty.
 #[test]
 fn a_fresh_node_reports_its_own_join_first_and_starts_its_clocks_at_one() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -150,8 +151,8 @@ fn a_fresh_node_reports_its_own_join_first_and_starts_its_clocks_at_one() {
     assert_eq!((stats.encrypted, stats.coordinate_resets), (false, Some(0)));
 }
 
-/// Serf: `serf.go`, `UserEvent`, reads and advances its clock in two steps, so one of two identical concurrent events
-/// can be lost.
+/// Serf: `serf.go`, `UserEvent`, reads and advances its clock in two steps, so one of two identical
+/// concurrent events can be lost.
 #[test]
 fn two_equal_events_in_a_row_are_two() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -175,8 +176,8 @@ fn two_equal_events_in_a_row_are_two() {
     );
 }
 
-/// Serf: `serf.go`, `Query`: two concurrent queries can share a Lamport time, which is the only key for collecting
-/// their responses. Its IDs have 31 bits.
+/// Serf: `serf.go`, `Query`: two concurrent queries can share a Lamport time, which is the only key
+/// for collecting their responses. Its IDs have 31 bits.
 #[test]
 fn concurrent_queries_have_distinct_lamport_times_and_ids() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -246,8 +247,8 @@ fn a_query_carries_a_filter_of_names_and_one_for_each_tag() {
     }
 }
 
-/// Differs from Serf, where many intents fill every packet, so an event that needs more than the remaining space is
-/// never sent.
+/// Differs from Serf, where many intents fill every packet, so an event that needs more than the
+/// remaining space is never sent.
 #[test]
 fn many_intents_do_not_keep_a_large_event_waiting() {
     let mut bench = Bench::new(Config {
@@ -308,8 +309,8 @@ fn a_member_with_new_versions_is_an_update() {
     assert!(bench.take_events().is_empty(), "nothing has changed");
 }
 
-/// Differs from Serf: a peer that missed a member's return lists it as left. A Serf node that accepts this marks the
-/// member as leaving, so its next crash looks like a leave.
+/// Differs from Serf: a peer that missed a member's return lists it as left. A Serf node that
+/// accepts this marks the member as leaving, so its next crash looks like a leave.
 #[test]
 fn a_stale_list_of_those_who_left_does_not_touch_a_member_that_lives() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -351,7 +352,8 @@ fn a_stale_list_of_those_who_left_does_not_touch_a_member_that_lives() {
     );
 }
 
-/// Serf: `serf_test.go`, the names of statuses; `internal_query.go`, the prefix of internal queries.
+/// Serf: `serf_test.go`, the names of statuses; `internal_query.go`, the prefix of internal
+/// queries.
 #[test]
 fn statuses_have_serfs_names() {
     let all = [Status::Alive, Status::Leaving, Status::Left, Status::Failed];
@@ -361,7 +363,8 @@ fn statuses_have_serfs_names() {
     );
 }
 
-/// Serf: `internal_query.go`: internal queries are hidden from the application, and a ping gets only an ack.
+/// Serf: `internal_query.go`: internal queries are hidden from the application, and a ping gets
+/// only an ack.
 #[test]
 fn internal_queries_are_not_delivered() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -426,7 +429,8 @@ fn tags_take_512_bytes_and_not_one_more() {
     );
 }
 
-/// Fields added by newer versions survive forwarding, because the received bytes are forwarded unchanged.
+/// Fields added by newer versions survive forwarding, because the received bytes are forwarded
+/// unchanged.
 #[test]
 fn a_gossiped_message_is_passed_on_with_all_that_it_carries() {
     // A user event named `e` at time 5, with one extra key and two trailing bytes.
@@ -463,8 +467,8 @@ fn an_intent_without_a_name_is_dropped() {
     }
 }
 
-/// Serf's own test for a message storm: two leaves by one member, with an unnoticed return in between, each circulate
-/// only once.
+/// Serf's own test for a message storm: two leaves by one member, with an unnoticed return in
+/// between, each circulate only once.
 #[test]
 fn two_leaves_with_an_unnoticed_return_in_between_do_not_circulate() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -537,7 +541,8 @@ fn replies_after_the_end_of_a_query_are_ignored() {
     assert_eq!(bench.node.counters().query_responses_late, 2);
 }
 
-/// Serf: `query.go`, relayResponse, may choose the querying node as a relay, which then only gets a duplicate.
+/// Serf: `query.go`, relayResponse, may choose the querying node as a relay, which then only gets a
+/// duplicate.
 #[test]
 fn a_response_is_never_relayed_through_the_querying_node() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));
@@ -635,7 +640,8 @@ fn look_first(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse
     }
 }
 
-/// Checks that the command ends without a second query, and that its report for `b` contains `words`.
+/// Checks that the command ends without a second query, and that its report for `b` contains
+/// `words`.
 #[track_caller]
 fn check_refused(bench: &mut Bench, result: &str, words: &str) {
     bench.run(ms(10_000));
@@ -668,7 +674,8 @@ fn ring<'a>(keys: &[&'a str], primary_key: &'a str, message: &'a str) -> KeyResp
     }
 }
 
-/// Differs from Serf, where every member except `b` removes the key and can no longer decrypt messages from `b`.
+/// Differs from Serf, where every member except `b` removes the key and can no longer decrypt
+/// messages from `b`.
 #[test]
 fn a_key_that_a_live_member_encrypts_with_is_not_removed() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
@@ -699,7 +706,8 @@ fn with_a_silent_member_no_key_is_removed_or_used() {
     }
 }
 
-/// A member with a truncated key list may not have the key either. For a removal, the truncated list is sufficient.
+/// A member with a truncated key list may not have the key either. For a removal, the truncated
+/// list is sufficient.
 #[test]
 fn a_key_missing_from_a_truncated_list_cannot_become_primary() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
@@ -747,8 +755,8 @@ fn a_key_that_no_member_encrypts_with_is_removed() {
     check_goes_on(&mut bench);
 }
 
-/// A response can carry any name that its sender chooses. Responses from real members are accepted regardless of what
-/// came before.
+/// A response can carry any name that its sender chooses. Responses from real members are accepted
+/// regardless of what came before.
 #[test]
 fn responses_from_unknown_names_are_limited() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -1,4 +1,5 @@
-//! Settings at their limits. Settings can be external input, since a recording's header contains them.
+//! Settings at their limits. Settings can be external input, since a recording's header contains
+//! them.
 
 use std::time::Duration;
 
@@ -39,7 +40,8 @@ fn numbers_that_no_cluster_needs_are_refused() {
     );
 }
 
-/// All durations and factors are at their maximum, except that the probe and gossip intervals may be short.
+/// All durations and factors are at their maximum, except that the probe and gossip intervals may
+/// be short.
 fn largest(interval: Duration) -> Config {
     Config {
         tcp_timeout: SPAN_MAX,

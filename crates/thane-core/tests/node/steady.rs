@@ -1,4 +1,5 @@
-//! Members that respond only intermittently: which nodes complain, whose complaints count, and how the members return.
+//! Members that respond only intermittently: which nodes complain, whose complaints count, and how
+//! the members return.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,8 +35,8 @@ fn view(bench: &Bench, name: &str) -> (Option<Status>, State) {
     (Some(member.status), member.state)
 }
 
-/// Acknowledges each ping after `late`. A ping to `b` is acknowledged only if `answers` returns true for its number.
-/// Returns the complaints that were gossiped meanwhile.
+/// Acknowledges each ping after `late`. A ping to `b` is acknowledged only if `answers` returns
+/// true for its number. Returns the complaints that were gossiped meanwhile.
 fn run(
     bench: &mut Bench,
     span: Duration,
@@ -173,7 +174,8 @@ fn two_lost_local_pings_confirm_eight_complaints() {
     }
 }
 
-/// It is alive and objects, so the other members take it back, as they do with any live member that was force-left.
+/// It is alive and objects, so the other members take it back, as they do with any live member that
+/// was force-left.
 #[test]
 fn an_unsteady_member_that_is_force_left_comes_back() {
     let mut bench = among(12, Detector::steady());
@@ -245,8 +247,8 @@ fn many_unsteady_members_are_blamed_on_the_network() {
     );
 }
 
-/// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a late ack is not a
-/// loss.
+/// Four of five pings lost, plus a sign of life, cause a complaint. Total silence does not, and a
+/// late ack is not a loss.
 #[test]
 fn only_a_live_member_that_loses_most_pings_draws_complaints() {
     type Answers = fn(usize) -> bool;
@@ -277,8 +279,8 @@ fn only_a_live_member_that_loses_most_pings_draws_complaints() {
     }
 }
 
-/// A member that cannot receive accuses all others. A node that receives such an accusation from a suspect knows that
-/// the suspect is alive.
+/// A member that cannot receive accuses all others. A node that receives such an accusation from a
+/// suspect knows that the suspect is alive.
 #[test]
 fn a_member_that_sends_but_receives_nothing_draws_complaints() {
     for (from, complains) in [(addr_of(2), true), (addr_of(3), false)] {
@@ -333,8 +335,8 @@ fn a_responsive_suspect_gets_more_time_if_its_accusers_are_unreliable() {
     }
 }
 
-/// A member that has already failed is not reported again. If it returns and five members complain about it, it stays
-/// failed.
+/// A member that has already failed is not reported again. If it returns and five members complain
+/// about it, it stays failed.
 #[test]
 fn a_dead_member_is_judged_when_it_comes_back() {
     for (complainers, back) in [(5, false), (4, true)] {

@@ -1,4 +1,5 @@
-//! A departed member's address is reused by a member of another cluster. Neither cluster encrypts its packets.
+//! A departed member's address is reused by a member of another cluster. Neither cluster encrypts
+//! its packets.
 
 use thane_core::snapshot::{Peer, Restored};
 use thane_core::{Config, Node, Seed, Status, Tags};
@@ -6,7 +7,8 @@ use thane_core::{Config, Node, Seed, Status, Tags};
 use super::net::{Net, lan};
 use super::support::{Bench, ms};
 
-/// `n0` to `n2` are one cluster and `n3`, `n4` another. `n2` dies, and after `gap_ms` a newcomer of the other cluster has its address.
+/// `n0` to `n2` are one cluster and `n3`, `n4` another. `n2` dies, and after `gap_ms` a newcomer of
+/// the other cluster has its address.
 fn with_heir(gap_ms: u64) -> Net {
     let mut net = Net::new((0..5).map(lan));
     for (at, seed) in [(1, 0), (2, 0), (4, 3)] {

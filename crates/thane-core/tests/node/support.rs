@@ -55,8 +55,9 @@ pub(crate) fn text(value: &Value) -> &str {
         .unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
-/// A configuration with no background activity: probes are rare (their interval also sets how long suspicions last),
-/// there is no gossip or state exchange, and packets are neither encrypted nor compressed.
+/// A configuration with no background activity: probes are rare (their interval also sets how long
+/// suspicions last), there is no gossip or state exchange, and packets are neither encrypted nor
+/// compressed.
 pub(crate) fn quiet(name: &str, at: SocketAddr) -> Config {
     Config {
         probe_interval: ms(3_600_000),
@@ -250,7 +251,7 @@ impl Bench {
                 Output::Send { to, packet } => self.sent.push((to, packet)),
                 Output::Dial { stream, to, .. } => self.dials.push((stream, to)),
                 Output::Write { stream, bytes } => {
-                    self.written.entry(stream).or_default().extend(bytes)
+                    self.written.entry(stream).or_default().extend(bytes);
                 }
                 Output::Close { stream } => {
                     self.closed.insert(stream);
@@ -262,7 +263,7 @@ impl Bench {
                 Output::Stop(reason) => self.stops.push(reason),
                 Output::LookUpSeeds => self.seed_lookups += 1,
                 Output::Told { what, .. } => {
-                    self.told.push(String::from_utf8(what.to_vec()).unwrap())
+                    self.told.push(String::from_utf8(what.to_vec()).unwrap());
                 }
                 Output::Keep {
                     layer,
@@ -283,8 +284,8 @@ impl Bench {
         self.done.clear();
     }
 
-    /// Responds, as the member at this address, to the ping that checks whether another holder of the node's name is
-    /// alive.
+    /// Responds, as the member at this address, to the ping that checks whether another holder of
+    /// the node's name is alive.
     pub(crate) fn answer_inquiry(&mut self, at: SocketAddr) {
         let pings: Vec<u32> = self
             .take_messages()
@@ -329,7 +330,8 @@ impl Bench {
         self.collect();
     }
 
-    /// The messages of all packets sent since the last call, with their recipients. Coordinates are stripped from acks.
+    /// The messages of all packets sent since the last call, with their recipients. Coordinates are
+    /// stripped from acks.
     pub(crate) fn take_messages(&mut self) -> Vec<(SocketAddr, Bytes)> {
         let mut messages = Vec::new();
         for (to, packet) in std::mem::take(&mut self.sent) {
@@ -368,7 +370,8 @@ impl Bench {
         }
     }
 
-    /// Feeds the node a complete inbound stream. Returns the node's response, if the node closed the stream.
+    /// Feeds the node a complete inbound stream. Returns the node's response, if the node closed
+    /// the stream.
     pub(crate) fn stream(&mut self, request: &[u8]) -> Option<Vec<u8>> {
         let id = self
             .node

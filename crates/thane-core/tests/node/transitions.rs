@@ -1,9 +1,10 @@
 //! The detector's state machine, checked against the recorded behavior of memberlist.
 //!
-//! Each row holds some setup packets and, after the queue is emptied, one message, followed by the resulting table,
-//! queued gossip, events and health score of a real Go node. That node ran without Serf, so its version bytes end in
-//! zeros; the test replaces them with Serf's, in both messages and expectations. The Thane node speaks Serf protocol 2,
-//! whose metadata is the bare role, so that it can announce the same bytes.
+//! Each row holds some setup packets and, after the queue is emptied, one message, followed by the
+//! resulting table, queued gossip, events and health score of a real Go node. That node ran without
+//! Serf, so its version bytes end in zeros; the test replaces them with Serf's, in both messages
+//! and expectations. The Thane node speaks Serf protocol 2, whose metadata is the bare role, so
+//! that it can announce the same bytes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,10 +33,11 @@ fn deliberate(id: &str) -> Option<Instead> {
     Some(match id {
         // Thane also reports changed versions.
         "alive5/alive-inc6-newvsn" | "suspect5/alive-inc6-newvsn" => Events(&["update:node-b"]),
-        // Thane rejects members with unknown versions, which would make every later state exchange fail.
+        // Thane rejects members with unknown versions, which would make every later state exchange
+        // fail.
         "unknown/alive-inc6-novsn"
-        // In memberlist, an older or equal announcement from another address revives a departed member. Thane requires
-        // a newer announcement, and requests it.
+        // In memberlist, an older or equal announcement from another address revives a departed
+        // member. Thane requires a newer announcement, and requests it.
         | "left5/alive-inc4-newaddr"
         | "left5/alive-inc4-newport"
         | "left5/alive-inc5-newaddr"
@@ -84,7 +86,8 @@ impl Delegate for Installed {
     }
 }
 
-/// The delegate for a row that tests delegates. With a delegate, announcements without versions are ignored.
+/// The delegate for a row that tests delegates. With a delegate, announcements without versions are
+/// ignored.
 fn installed(row: &Value) -> Option<Arc<Installed>> {
     let wanted = &row["node_config"];
     let installed = Installed {
@@ -156,7 +159,8 @@ fn after(bench: &mut Bench) -> Value {
     let events: Vec<String> = bench
         .take_events()
         .into_iter()
-        // memberlist has one event for both failing and leaving, and no events for suspicion or refutation.
+        // memberlist has one event for both failing and leaving, and no events for suspicion or
+        // refutation.
         .filter(|event| !event.starts_with("suspect:") && !event.starts_with("refute:"))
         .map(|event| {
             event
@@ -315,8 +319,8 @@ fn versions_that_do_not_fit_are_not_admitted() {
     }
 }
 
-/// The eight rows above in which the address changed. The accusation is sent to the member's new address, and its
-/// refutation is then accepted as new.
+/// The eight rows above in which the address changed. The accusation is sent to the member's new
+/// address, and its refutation is then accepted as new.
 #[test]
 fn a_member_that_comes_back_elsewhere_with_an_old_number_is_asked_to_refute() {
     let mut bench = Bench::new(quiet("node-a", addr_of(1)));

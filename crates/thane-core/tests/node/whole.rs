@@ -1,4 +1,5 @@
-//! Complete nodes in a cluster: joining, leaving, failing, returning, and two clusters that must not mix.
+//! Complete nodes in a cluster: joining, leaving, failing, returning, and two clusters that must
+//! not mix.
 
 use std::net::SocketAddr;
 
@@ -663,7 +664,8 @@ fn refutations_count_up_to_the_last_number_and_never_start_again() {
 fn a_node_that_was_paused_doubts_itself_and_accuses_nobody() {
     let mut net = Net::joined(3);
     net.run(ms(10_000));
-    // Node 0 learns that node 1 is suspected, and is paused through the rest of the suspicion and the refutation.
+    // Node 0 learns that node 1 is suspected, and is paused through the rest of the suspicion and
+    // the refutation.
     let incarnation = net.nodes[0].node.member("n1").unwrap().incarnation;
     net.down.insert(0);
     net.nodes[0].tell(&suspect("n1", incarnation, "n0"));
@@ -719,7 +721,8 @@ fn claimed(config: Config) -> (Bench, u64, u32) {
     (bench, query.ltime, query.id)
 }
 
-/// Recorded votes of real nodes. Differs from Serf, which gives up its name if it receives no votes.
+/// Recorded votes of real nodes. Differs from Serf, which gives up its name if it receives no
+/// votes.
 #[test]
 fn every_recorded_vote_ends_the_same_way() {
     let all: serde_json::Value =
@@ -1015,7 +1018,8 @@ fn too_many_streams_are_refused_and_room_comes_back() {
     );
 }
 
-/// memberlist: `net_test.go`, `TestTCPPushPull`: the reply shows the table as it was before the merge.
+/// memberlist: `net_test.go`, `TestTCPPushPull`: the reply shows the table as it was before the
+/// merge.
 #[test]
 fn the_reply_to_an_exchange_shows_what_was_known_before_it() {
     let mut bench = Bench::new(quiet("a", addr_of(1)));

@@ -49,7 +49,8 @@ impl AccessSettings {
             .collect::<Option<Vec<_>>>()
         else {
             bail!(
-                "Invalid operator_records: a record is damaged; copy the file from 'thane init' again"
+                "Invalid operator_records: a record is damaged; copy the file from 'thane init' \
+                 again"
             );
         };
         let required = [
@@ -144,7 +145,8 @@ impl AccessControl {
                 .ok_or_else(|| anyhow!("Error: acl requires operator_public_keys"))
         });
         if let Some(access) = node.access() {
-            // After the operator key has been replaced, the cluster has these records with a new signature.
+            // After the operator key has been replaced, the cluster has these records with a new
+            // signature.
             let known = access.snapshot();
             let trusted: Vec<_> = settings
                 .records
@@ -168,7 +170,8 @@ impl AccessControl {
         })
     }
 
-    /// Applies new settings and reopens the audit log. Returns a message for each setting that keeps its old value.
+    /// Applies new settings and reopens the audit log. Returns a message for each setting that
+    /// keeps its old value.
     pub(super) async fn reload(
         &mut self,
         settings: &AccessSettings,
@@ -179,8 +182,8 @@ impl AccessControl {
             Ok(audit_log) => self.audit_log = audit_log,
             Err(reason) => warnings.push(format!("{reason}. The audit log is unchanged")),
         }
-        // The listeners were allowed to start only because a token protects them. Keep the old token, so that a missing
-        // configuration file cannot open them to everyone.
+        // The listeners were allowed to start only because a token protects them. Keep the old
+        // token, so that a missing configuration file cannot open them to everyone.
         let current = self.authorizer.settings();
         if root_token.is_none() && current.root_token.is_some() {
             warnings.push(

@@ -1,4 +1,5 @@
-//! Parsing of the addresses in the agent's flags. (Serf: `config.go`, `AddrParts`, and `command.go`, `setupAgent`.)
+//! Parsing of the addresses in the agent's flags. (Serf: `config.go`, `AddrParts`, and
+//! `command.go`, `setupAgent`.)
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,7 +12,8 @@ use crate::interface as interfaces;
 /// Serf's default port, for both `-bind` and `-advertise`.
 pub(super) const DEFAULT_PORT: u16 = 7946;
 
-/// Parses and resolves a bind or advertise address. The port defaults to Serf's, and the host to all addresses.
+/// Parses and resolves a bind or advertise address. The port defaults to Serf's, and the host to
+/// all addresses.
 ///
 /// # Errors
 /// If the address is invalid or does not resolve. Uses Go's message where there is one.
@@ -30,7 +32,8 @@ async fn resolve(text: &str) -> anyhow::Result<SocketAddr> {
         .ok_or_else(|| anyhow!("lookup {host}: no such host"))
 }
 
-/// Like [`resolve`], but the host may also name a network or an interface on which this machine has an address.
+/// Like [`resolve`], but the host may also name a network or an interface on which this machine has
+/// an address.
 ///
 /// # Errors
 /// Like [`resolve`], and also if the machine has no such address.
@@ -45,8 +48,8 @@ pub(super) async fn resolve_own(text: &str) -> anyhow::Result<SocketAddr> {
     }
 }
 
-/// Returns the form in which to pass an address to the node. A network or an interface is kept, so that the node can select
-/// again when the machine's address changes.
+/// Returns the form in which to pass an address to the node. A network or an interface is kept, so
+/// that the node can select again when the machine's address changes.
 pub(super) fn for_node(text: &str, resolved: SocketAddr) -> String {
     match hostport::split(text) {
         Ok((host, _port)) if matches!(thane::machine_ip(host), Ok(Some(_))) => {
@@ -56,8 +59,9 @@ pub(super) fn for_node(text: &str, resolved: SocketAddr) -> String {
     }
 }
 
-/// Returns the bind address for the named interface, and whether the interface determined it. A wildcard `bind` selects
-/// the interface's first address that is not link-local. Any other `bind` must be one of the interface's addresses.
+/// Returns the bind address for the named interface, and whether the interface determined it. A
+/// wildcard `bind` selects the interface's first address that is not link-local. Any other `bind`
+/// must be one of the interface's addresses.
 ///
 /// # Errors
 /// Serf's message, if the interface has no suitable address.
@@ -69,7 +73,8 @@ pub(super) fn on_interface(
         addresses_of(interface).map_err(|reason| anyhow!("Invalid network interface: {reason}"))?;
     if own.is_empty() {
         bail!(
-            "Interface '{interface}' has no addresses; assign one, or choose a different interface with -iface"
+            "Interface '{interface}' has no addresses; assign one, or choose a different interface \
+             with -iface"
         );
     }
     choose(interface, &own, bind)
@@ -103,7 +108,8 @@ fn choose(interface: &str, own: &[IpAddr], bind: SocketAddr) -> anyhow::Result<(
             Ok((bind, false))
         } else {
             Err(anyhow!(
-                "Interface '{interface}' has no '{}' address; -bind must be one of its addresses: {}",
+                "Interface '{interface}' has no '{}' address; -bind must be one of its addresses: \
+                 {}",
                 bind.ip(),
                 listed(own)
             ))
@@ -116,7 +122,8 @@ fn choose(interface: &str, own: &[IpAddr], bind: SocketAddr) -> anyhow::Result<(
     let usable = own.iter().find(|ip| !is_link_local(ip));
     let ip = usable.ok_or_else(|| {
         anyhow!(
-            "Failed to find usable address for interface '{interface}'; it has only link-local addresses: {}",
+            "Failed to find usable address for interface '{interface}'; it has only link-local \
+             addresses: {}",
             listed(own)
         )
     })?;
@@ -146,7 +153,8 @@ mod tests {
             (
                 "127.1",
                 Err(
-                    "lookup 127.1: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros, such as 10.0.0.1",
+                    "lookup 127.1: no such host; an IPv4 address has four numbers from 0 to 255 \
+                     without leading zeros, such as 10.0.0.1",
                 ),
             ),
             ("127.0.0.1:x", Err("lookup tcp/x: unknown port")),
@@ -180,12 +188,14 @@ mod tests {
         );
         assert_eq!(
             chosen("127.0.0.1:1").unwrap_err().to_string(),
-            "Interface 'v0' has no '127.0.0.1' address; -bind must be one of its addresses: 169.254.0.9, 10.0.0.5, fe80::1"
+            "Interface 'v0' has no '127.0.0.1' address; -bind must be one of its addresses: \
+             169.254.0.9, 10.0.0.5, fe80::1"
         );
         let none = choose("v0", &own[..1], "0.0.0.0:1".parse().unwrap());
         assert_eq!(
             none.unwrap_err().to_string(),
-            "Failed to find usable address for interface 'v0'; it has only link-local addresses: 169.254.0.9"
+            "Failed to find usable address for interface 'v0'; it has only link-local addresses: \
+             169.254.0.9"
         );
     }
 }

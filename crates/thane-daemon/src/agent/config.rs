@@ -1,8 +1,8 @@
 //! The agent's configuration, from flags and files.
 //!
-//! [`keys::KEYS`] defines each key, with its flag, type, merge rule, default and help text. Each source (the defaults,
-//! a file, the flags) becomes a [`Layer`]. [`read`] merges the layers: defaults, then files in the given order, then
-//! flags. [`super::settings`] interprets the result.
+//! [`keys::KEYS`] defines each key, with its flag, type, merge rule, default and help text. Each
+//! source (the defaults, a file, the flags) becomes a [`Layer`]. [`read`] merges the layers:
+//! defaults, then files in the given order, then flags. [`super::settings`] interprets the result.
 
 pub(super) mod consul;
 mod decode;
@@ -51,17 +51,22 @@ const COMMON_FLAGS: [&str; 10] = [
 pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = set
         .section("Configuration files")
-        .list(FILES_FLAG, "Configuration file, read as JSON or TOML according to its extension. A directory is read like -config-dir.")
+        .list(
+            FILES_FLAG,
+            "Configuration file, read as JSON or TOML according to its extension. A directory is \
+             read like -config-dir.",
+        )
         .list_into(
             "config-dir",
             FILES_FLAG,
-            "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in order of name.",
+            "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in \
+             order of name.",
         )
         .bool(
             dev::FLAG,
             false,
-            "Start from settings for development: loopback only, HTTP and the web UI on port 8500, DNS on port 8600, this \
-             agent as the only voter, and a temporary data directory.",
+            "Start from settings for development: loopback only, HTTP and the web UI on port 8500, \
+             DNS on port 8600, this agent as the only voter, and a temporary data directory.",
         );
     let mut flags: Vec<_> = KEYS
         .iter()
@@ -82,7 +87,8 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     set.featured("Common flags", &COMMON_FLAGS)
 }
 
-/// Reads the settings and the service and check definitions from the flags and the files that they name.
+/// Reads the settings and the service and check definitions from the flags and the files that they
+/// name.
 ///
 /// # Errors
 /// The first problem, formatted for display.
@@ -111,7 +117,8 @@ pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
     Ok((config, definitions))
 }
 
-/// Like [`read`], but without flags, and for files that are already in memory, given by name and contents.
+/// Like [`read`], but without flags, and for files that are already in memory, given by name and
+/// contents.
 ///
 /// # Errors
 /// The first problem, formatted for display.
@@ -184,7 +191,8 @@ fn pairs(given: &Parsed, flag: &str) -> anyhow::Result<BTreeMap<String, String>>
                 .flag
                 .map_or(secret.to_owned(), |flag| format!("-{}", flag.name));
             bail!(
-                "Error: -{flag} {name}=... sets a tag, which is visible to all members; write {own_flag}"
+                "Error: -{flag} {name}=... sets a tag, which is visible to all members; write \
+                 {own_flag}"
             );
         }
     }
@@ -221,7 +229,8 @@ pub(super) fn text_list(file: &[u8]) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Parses the single JSON value in a file. Errors do not quote the line, because it may contain a secret key.
+/// Parses the single JSON value in a file. Errors do not quote the line, because it may contain a
+/// secret key.
 fn only_value(file: &[u8]) -> anyhow::Result<Value> {
     let text = &*text::decode(file)?;
     match json::only_value(text.as_bytes()) {

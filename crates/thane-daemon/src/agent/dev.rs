@@ -1,4 +1,5 @@
-//! `thane agent -dev`: one agent on loopback with every feature on, for trying things out and for tests.
+//! `thane agent -dev`: one agent on loopback with every feature on, for trying things out and for
+//! tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -19,7 +20,8 @@ pub(super) const DEFAULTS: [(&str, &str); 3] = [
     ("dns_addr", "127.0.0.1:8600"),
 ];
 
-/// The default data directory. It is the same at every reload, and other users cannot predict its name.
+/// The default data directory. It is the same at every reload, and other users cannot predict its
+/// name.
 pub(super) static DATA_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
     let random = getrandom::u32().unwrap_or_default();
     env::temp_dir().join(format!("thane-dev-{}-{random:08x}", process::id()))

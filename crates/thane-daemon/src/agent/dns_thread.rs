@@ -1,6 +1,7 @@
 //! The DNS server on its own thread.
 //!
-//! Every new connection of an application may begin with a lookup, so queries must not wait while the main thread builds a large response.
+//! Every new connection of an application may begin with a lookup, so queries must not wait while
+//! the main thread builds a large response.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -30,8 +31,8 @@ impl DnsThread {
         authorizer: Authorizer,
     ) -> anyhow::Result<Self> {
         let (report, started) = oneshot::channel();
-        // If the caller has stopped waiting, the undelivered result is dropped. It contains the server's handle, so the
-        // server stops.
+        // If the caller has stopped waiting, the undelivered result is dropped. It contains the
+        // server's handle, so the server stops.
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
                 let start = async {

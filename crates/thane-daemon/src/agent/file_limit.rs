@@ -3,7 +3,8 @@
 use thane_http::Limits;
 use tracing::warn;
 
-/// File descriptors that HTTP clients must leave for gossip streams, checks, DNS, the RPC, handlers and the data directory.
+/// File descriptors that HTTP clients must leave for gossip streams, checks, DNS, the RPC, handlers
+/// and the data directory.
 const RESERVE: usize = 4096;
 
 /// The maximum number of files that this process may open.
@@ -16,10 +17,12 @@ impl FileLimit {
         Limits::default().connections + RESERVE
     }
 
-    /// Raises the soft limit as far as the agent needs and the hard limit allows. It never lowers the limit.
+    /// Raises the soft limit as far as the agent needs and the hard limit allows. It never lowers
+    /// the limit.
     ///
-    /// It does not simply use the hard limit, which can be a billion. Handlers and checks inherit the limit, and a
-    /// program that closes every possible descriptor would then take minutes to start.
+    /// It does not simply use the hard limit, which can be a billion. Handlers and checks inherit
+    /// the limit, and a program that closes every possible descriptor would then take minutes to
+    /// start.
     #[cfg(unix)]
     pub(super) fn raise() -> Self {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -58,7 +61,8 @@ impl FileLimit {
         }
         warn!(
             target: "agent",
-            "the open file limit of {} allows only {connections} HTTP connections; raise the hard limit to {} (ulimit -Hn, LimitNOFILE)",
+            "the open file limit of {} allows only {connections} HTTP connections; raise the hard \
+             limit to {} (ulimit -Hn, LimitNOFILE)",
             self.0,
             Self::sufficient()
         );

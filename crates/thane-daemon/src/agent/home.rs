@@ -1,10 +1,12 @@
-//! Expansion of a leading `~`, which the shell does not expand after `-flag=` or in configuration files.
+//! Expansion of a leading `~`, which the shell does not expand after `-flag=` or in configuration
+//! files.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 
-/// Expands a leading `~` to the home directory, unless the working directory has an entry with that name.
+/// Expands a leading `~` to the home directory, unless the working directory has an entry with that
+/// name.
 ///
 /// # Errors
 /// If the home directory is unknown, or the path refers to another user's home directory.

@@ -112,8 +112,8 @@ impl IdentitySettings {
         }
     }
 
-    /// Fails if the join token is not for voters, but the settings give this name to a voter. The other members would
-    /// refuse the agent.
+    /// Fails if the join token is not for voters, but the settings give this name to a voter. The
+    /// other members would refuse the agent.
     pub(super) fn ensure_not_a_voters_name(
         &self,
         name: &str,
@@ -137,8 +137,9 @@ impl IdentitySettings {
             && voters.any(|voter| voter.eq_ignore_ascii_case(name))
         {
             bail!(
-                "this agent is named {name:?}, like a voter, but its join token is for other members; use that voter's \
-                 file from 'thane init', or choose another name with -node"
+                "this agent is named {name:?}, like a voter, but its join token is for other \
+                 members; use that voter's file from 'thane init', or choose another name with \
+                 -node"
             );
         }
         Ok(())
@@ -165,14 +166,18 @@ impl IdentitySettings {
                 .as_ref()
                 .is_none_or(|token| record.id()[..] == token.id())
         });
-        match (record.map(|record| OperatorPublicKey(*record.signer())), token.map(|token| token.signer())) {
+        match (
+            record.map(|record| OperatorPublicKey(*record.signer())),
+            token.map(|token| token.signer()),
+        ) {
             (Some(key), _) if !keys.contains(&key) => errors.push(format!(
-                "Error: this agent's identity depends on the operator key {key}, which is not in operator_public_keys. \
-                 {RESIGN_FIRST}"
+                "Error: this agent's identity depends on the operator key {key}, which is not in \
+                 operator_public_keys. {RESIGN_FIRST}"
             )),
             (None, Some(key)) if !keys.contains(&key) => warnings.push(format!(
-                "Warning: the join token was created with the operator key {key}, which is not in operator_public_keys; \
-                 it is refused unless 'thane operator resign' has signed it again"
+                "Warning: the join token was created with the operator key {key}, which is not in \
+                 operator_public_keys; it is refused unless 'thane operator resign' has signed it \
+                 again"
             )),
             _ => {}
         }
@@ -201,16 +206,18 @@ impl IdentitySettings {
             .map_err(|error| unusable(error.to_string()))
     }
 
-    /// Fails if switching a node that was started with `running` to this mode would admit strangers or shut members out.
+    /// Fails if switching a node that was started with `running` to this mode would admit strangers
+    /// or shut members out.
     pub(super) async fn check_reload(&self, node: &Node, running: &Settings) -> anyhow::Result<()> {
         let Some(identities) = node.identities().filter(|it| it.mode() != self.mode) else {
             return Ok(());
         };
         if self.mode == Mode::Optional && !running.is_encrypted() {
             bail!(
-                "Error: this agent runs without a gossip key, so identity = \"optional\" would let any host join the \
-                 cluster, and read and change its data. Nothing was changed. First restart every agent with a gossip \
-                 key. To open the cluster regardless, restart the agent"
+                "Error: this agent runs without a gossip key, so identity = \"optional\" would let \
+                 any host join the cluster, and read and change its data. Nothing was changed. \
+                 First restart every agent with a gossip key. To open the cluster regardless, \
+                 restart the agent"
             );
         }
         if self.mode != Mode::Required {
@@ -244,7 +251,8 @@ impl IdentitySettings {
             let names = some_of(&shut_out, NAMED_MAX);
             (
                 format!("shut out these members, which have no valid identity: {names}"),
-                "Restart each with a join token, or run 'thane force-leave -prune' for any that is permanently gone",
+                "Restart each with a join token, or run 'thane force-leave -prune' for any that is \
+                 permanently gone",
             )
         } else if !demoted.is_empty() {
             let names = some_of(&demoted, NAMED_MAX);
@@ -256,13 +264,13 @@ impl IdentitySettings {
             return Ok(());
         };
         bail!(
-            "Error: identity = \"required\" would {effect}. Nothing was changed. {remedy}. To require identities \
-             regardless, restart the agent"
+            "Error: identity = \"required\" would {effect}. Nothing was changed. {remedy}. To \
+             require identities regardless, restart the agent"
         )
     }
 
-    /// Switches a running node to this mode. Returns the setting's name if the change requires a restart. Turning
-    /// identities on or off requires one.
+    /// Switches a running node to this mode. Returns the setting's name if the change requires a
+    /// restart. Turning identities on or off requires one.
     pub(super) async fn reload(&self, node: &Node) -> Option<&'static str> {
         let identities = node.identities();
         if identities

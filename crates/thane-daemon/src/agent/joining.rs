@@ -20,7 +20,8 @@ use crate::operations::agent::Agent;
 const EARLY_INTERVAL: Duration = Duration::from_secs(2);
 const EARLY_ATTEMPTS_MAX: usize = 30;
 
-/// Makes one attempt to join. Returns the number of members that responded, and all addresses that were tried.
+/// Makes one attempt to join. Returns the number of members that responded, and all addresses that
+/// were tried.
 ///
 /// # Errors
 /// If no member responded.
@@ -29,8 +30,8 @@ pub(super) async fn join(
     seeds: &Seeds,
     replay: bool,
 ) -> Result<(usize, Vec<String>), Error> {
-    // Join the addresses from each source as soon as they are available, so a command that hangs does not keep the
-    // agent out of its cluster.
+    // Join the addresses from each source as soon as they are available, so a command that hangs
+    // does not keep the agent out of its cluster.
     let attempts = seeds.sources().map(|source| async move {
         let addresses = source.await;
         if addresses.is_empty() {
@@ -52,8 +53,9 @@ pub(super) async fn join(
     Ok((contacted, addresses.concat()))
 }
 
-/// Joins the members given by `-retry-join`, and then keeps their addresses and `start_seeds` for rejoining later.
-/// (Serf forgets its seeds after the join.) Returns only if the maximum number of attempts is reached.
+/// Joins the members given by `-retry-join`, and then keeps their addresses and `start_seeds` for
+/// rejoining later. (Serf forgets its seeds after the join.) Returns only if the maximum number of
+/// attempts is reached.
 pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds: Vec<String>) {
     let found = Notify::new();
     let early = async {
@@ -66,10 +68,12 @@ pub(super) async fn stay_joined(agent: &Agent, settings: &Settings, start_seeds:
     }
 }
 
-/// Makes additional, unlogged attempts while a new agent is alone, and notifies `found` once it is not.
+/// Makes additional, unlogged attempts while a new agent is alone, and notifies `found` once it is
+/// not.
 ///
-/// When a whole cluster restarts at new addresses, the seeds' names are missing or outdated for a few seconds. An attempt
-/// at an outdated address hangs until it times out, so these attempts overlap.
+/// When a whole cluster restarts at new addresses, the seeds' names are missing or outdated for a
+/// few seconds. An attempt at an outdated address hangs until it times out, so these attempts
+/// overlap.
 async fn join_early(agent: &Agent, settings: &Settings, found: &Notify) {
     // The node of a cell searches its seeds from the start.
     if settings.retry_join.fixed.is_empty() || settings.has_cell() {
@@ -145,7 +149,8 @@ async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> bool 
                 warn!(target: "agent", "Join failed: {reason}, retrying in {interval}");
             }
         }
-        // Once a seed has responded there is no reason to wait, unless the next attempt counts toward `-retry-max`.
+        // Once a seed has responded there is no reason to wait, unless the next attempt counts
+        // toward `-retry-max`.
         tokio::select! {
             () = sleep(settings.retry_interval) => {}
             () = found.notified(), if settings.retry_max == 0 => {}

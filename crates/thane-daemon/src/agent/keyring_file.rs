@@ -1,5 +1,5 @@
-//! Validates the keyring file before the node reads it, so that problems are reported with Serf's messages.
-//! An agent with `encrypt_key` gets a keyring file in its data directory.
+//! Validates the keyring file before the node reads it, so that problems are reported with Serf's
+//! messages. An agent with `encrypt_key` gets a keyring file in its data directory.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -16,12 +16,13 @@ use crate::base64_key;
 
 /// Maximum file size. A key is at most 44 characters long.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// The keyring in the data directory, and the file that records which `encrypt_key` it started from.
+/// The keyring in the data directory, and the file that records which `encrypt_key` it started
+/// from.
 const SAVED: &str = "gossip.keyring";
 const SAVED_ORIGIN: &str = "gossip.keyring.origin";
 
-/// Returns the keyring file in which an agent with the `configured` key keeps its rotations. The file starts over when
-/// that key changes, so that the configuration still takes effect.
+/// Returns the keyring file in which an agent with the `configured` key keeps its rotations. The
+/// file starts over when that key changes, so that the configuration still takes effect.
 pub(super) fn in_data_dir(directory: &Path, configured: &Key) -> io::Result<PathBuf> {
     let path = directory.join(SAVED);
     let origin = directory.join(SAVED_ORIGIN);
@@ -30,8 +31,8 @@ pub(super) fn in_data_dir(directory: &Path, configured: &Key) -> io::Result<Path
         if parse(&fs::read(&path)?).is_ok_and(|ring| ring.keys().first() != Some(configured)) {
             warn!(
                 target: "agent",
-                "encrypt_key has been rotated, so the agent uses the keys in {}; set encrypt_key to the current key, \
-                 which the agent needs if it loses that file",
+                "encrypt_key has been rotated, so the agent uses the keys in {}; set encrypt_key \
+                 to the current key, which the agent needs if it loses that file",
                 path.display()
             );
         }
@@ -121,15 +122,18 @@ mod tests {
             ),
             (
                 "{}",
-                "Failed to decode keyring file: json: cannot unmarshal object into Go value of type []string; ",
+                "Failed to decode keyring file: json: cannot unmarshal object into Go value of \
+                 type []string; ",
             ),
             (
                 "[5]",
-                "Failed to decode keyring file: json: cannot unmarshal number into Go value of type string; ",
+                "Failed to decode keyring file: json: cannot unmarshal number into Go value of \
+                 type string; ",
             ),
             (
                 "[\"%%\"]",
-                "Failed to decode key from keyring: illegal base64 data at input byte 0; check key 1: ",
+                "Failed to decode key from keyring: illegal base64 data at input byte 0; check key \
+                 1: ",
             ),
             (
                 "[\"YWJj\"]",

@@ -30,7 +30,8 @@ pub(super) struct HttpListener {
     pub(super) socket_file: Option<SocketFile>,
 }
 
-/// Whether HTTP may be served beyond loopback, because it requires a token or the network is trusted.
+/// Whether HTTP may be served beyond loopback, because it requires a token or the network is
+/// trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     Loopback,
@@ -63,8 +64,9 @@ pub(super) fn split(key: &str, value: &str) -> anyhow::Result<Vec<String>> {
 }
 
 impl HttpAddress {
-    /// Parses `http_addr`. A certificate applies to the addresses that start with `https://`. If no address starts that
-    /// way, the certificate applies to every address that does not start with `http://`.
+    /// Parses `http_addr`. A certificate applies to the addresses that start with `https://`. If no
+    /// address starts that way, the certificate applies to every address that does not start with
+    /// `http://`.
     ///
     /// # Errors
     /// If there are too many addresses, or one needs a certificate that is missing.
@@ -90,7 +92,8 @@ impl HttpAddress {
         Ok(addresses.iter().map(parse).collect())
     }
 
-    /// Whether other hosts can reach this address. Host names are not resolved, and count as unreachable.
+    /// Whether other hosts can reach this address. Host names are not resolved, and count as
+    /// unreachable.
     pub(super) fn is_exposed(&self) -> bool {
         let parts = hostport::split(&self.address)
             .ok()
@@ -131,8 +134,9 @@ impl HttpAddress {
         let ip = listener.local_addr()?.ip();
         if reach == Reach::Loopback && !is_loopback(ip) {
             bail!(
-                "this address is reachable from other hosts, so it requires a token; set rpc_auth, or listen on 127.0.0.1. \
-                 If you trust every host that can reach it, set -http-trusted-network"
+                "this address is reachable from other hosts, so it requires a token; set rpc_auth, \
+                 or listen on 127.0.0.1. If you trust every host that can reach it, set \
+                 -http-trusted-network"
             );
         }
         Ok(HttpListener {
@@ -169,7 +173,8 @@ pub(super) fn host_and_port<'a>(flag: &str, address: &'a str) -> anyhow::Result<
     parts.map_err(|problem| anyhow!("{problem}; write -{flag}=HOST:PORT"))
 }
 
-/// Like [`host_and_port`], but replaces a network or an interface with this machine's address on it.
+/// Like [`host_and_port`], but replaces a network or an interface with this machine's address on
+/// it.
 fn own_host_and_port(flag: &str, address: &str) -> anyhow::Result<(String, u16)> {
     let (host, port) = host_and_port(flag, address)?;
     Ok((

@@ -1,8 +1,8 @@
 //! Keeps a change of `operator_public_keys` from invalidating identities or undoing revocations.
 //!
-//! An identity holds its join token's record as it was first signed. After `thane operator resign`, the current record
-//! is in the database, which a running agent has locked. The agent therefore keeps a copy for `thane validate`,
-//! and likewise a list of the keys that revocations depend on.
+//! An identity holds its join token's record as it was first signed. After `thane operator resign`,
+//! the current record is in the database, which a running agent has locked. The agent therefore
+//! keeps a copy for `thane validate`, and likewise a list of the keys that revocations depend on.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,15 @@ use tracing::warn;
 
 /// Maximum number of members or records that a message names.
 pub(super) const NAMED_MAX: usize = 10;
-/// The file in the data directory that lists the signers of revocations, one to a line, after [`SIGNERS_HEAD`].
+/// The file in the data directory that lists the signers of revocations, one to a line, after
+/// [`SIGNERS_HEAD`].
 const SIGNERS_FILE: &str = "revocation-signers";
 const SIGNERS_HEAD: &str = "version 1\n";
-pub(super) const RESIGN_FIRST: &str = "Keep both keys in operator_public_keys, run 'thane operator resign' with the new key, and then remove the old key";
+pub(super) const RESIGN_FIRST: &str = "Keep both keys in operator_public_keys, run 'thane operator resign' with the new key, and \
+     then remove the old key";
 
-/// Explains why a running agent must not switch to these keys, if that would invalidate identities or stop revocations
-/// from reaching the members that have missed them.
+/// Explains why a running agent must not switch to these keys, if that would invalidate identities
+/// or stop revocations from reaching the members that have missed them.
 pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option<String> {
     // Removing all keys takes effect only after a restart.
     let known = node.access().filter(|_| !keys.is_empty())?.snapshot();
@@ -64,8 +66,8 @@ pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option
         "invalidate the identities of these members"
     };
     Some(format!(
-        "Error: removing the operator key {key} would {effect}: {}. Nothing was changed. {RESIGN_FIRST}. To remove it \
-         regardless, restart the agent",
+        "Error: removing the operator key {key} would {effect}: {}. Nothing was changed. \
+         {RESIGN_FIRST}. To remove it regardless, restart the agent",
         some_of(&names, NAMED_MAX)
     ))
 }
@@ -75,7 +77,8 @@ fn withdraws(record: &Record) -> bool {
     record.is_revocation() || Checkpoint::of(record).is_some()
 }
 
-/// Returns an error for each key that [`keep_signers`] has listed in this data directory, and that is not among `keys`.
+/// Returns an error for each key that [`keep_signers`] has listed in this data directory, and that
+/// is not among `keys`.
 pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> Vec<String> {
     let bytes =
         contents(&directory.join(SIGNERS_FILE), RECORD_BYTES_MAX as u64).unwrap_or_default();
@@ -88,13 +91,15 @@ pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> V
     let missing = signers.filter(|key: &OperatorPublicKey| !keys.is_empty() && !keys.contains(key));
     let explain = |key: OperatorPublicKey| {
         format!(
-            "Error: revocations depend on the operator key {key}, which is not in operator_public_keys. {RESIGN_FIRST}"
+            "Error: revocations depend on the operator key {key}, which is not in \
+             operator_public_keys. {RESIGN_FIRST}"
         )
     };
     missing.map(explain).collect()
 }
 
-/// Keeps a list of the trusted keys that have signed revocations in the data directory, until the task is dropped.
+/// Keeps a list of the trusted keys that have signed revocations in the data directory, until the
+/// task is dropped.
 pub(super) async fn keep_signers(node: Node, directory: PathBuf) {
     keep_file(node, directory.join(SIGNERS_FILE), |known| {
         let has_signed = |key: &&OperatorPublicKey| {
@@ -118,7 +123,8 @@ pub(super) fn read_token_record(path: &Path) -> Option<Record> {
     Record::decode(&contents(path, RECORD_BYTES_MAX as u64).ok()?).ok()
 }
 
-/// Keeps a copy of the current record of this member's join token in a file, until the task is dropped.
+/// Keeps a copy of the current record of this member's join token in a file, until the task is
+/// dropped.
 pub(super) async fn keep_token_record(node: Node, path: PathBuf) {
     let Some(token) = node
         .identities()
@@ -147,7 +153,7 @@ async fn keep_file(node: Node, path: PathBuf, render: impl Fn(&Snapshot) -> Opti
             let file = path.clone();
             match spawn_blocking(move || thane::files::replace(&file, &bytes)).await {
                 Ok(Err(error)) => {
-                    warn!(target: "agent", "cannot write {}: {error}", path.display())
+                    warn!(target: "agent", "cannot write {}: {error}", path.display());
                 }
                 _ => written = current,
             }

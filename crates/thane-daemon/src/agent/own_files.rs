@@ -18,10 +18,12 @@ pub(super) struct OwnFiles {
 }
 
 impl OwnFiles {
-    /// Reads the paths from the configuration. `configurations` lists the files and directories that it came from.
+    /// Reads the paths from the configuration. `configurations` lists the files and directories
+    /// that it came from.
     ///
     /// # Errors
-    /// If a path is unusable, or is given for two purposes, so that one file would overwrite the other.
+    /// If a path is unusable, or is given for two purposes, so that one file would overwrite the
+    /// other.
     pub(super) fn read(
         config: &Layer,
         configurations: &[String],
@@ -73,7 +75,8 @@ impl OwnFiles {
         }
         if let Some(directory) = files.tags.as_deref().and_then(missing_directory) {
             warnings.push(format!(
-                "Warning: directory '{}' does not exist, so tags cannot be saved; create it, or change -tags-file",
+                "Warning: directory '{}' does not exist, so tags cannot be saved; create it, or \
+                 change -tags-file",
                 directory.display()
             ));
         }
@@ -164,7 +167,8 @@ mod tests {
             found.warnings,
             [
                 "Warning: -snapshot=/dev/null has no effect; omit the flag",
-                "Warning: directory '$HOME' does not exist, so tags cannot be saved; create it, or change -tags-file",
+                "Warning: directory '$HOME' does not exist, so tags cannot be saved; create it, or \
+                 change -tags-file",
             ]
         );
     }

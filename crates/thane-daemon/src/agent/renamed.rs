@@ -1,4 +1,5 @@
-//! A data directory that is used under a new member name, as in a machine image that many hosts start from.
+//! A data directory that is used under a new member name, as in a machine image that many hosts
+//! start from.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +7,8 @@ use std::path::Path;
 use thane_wire::snapshot::{Line, lines};
 use tracing::{info, warn};
 
-/// Deletes a snapshot that a member with a different name wrote, so that a copy of a machine does not join the
-/// original's cluster without being told to.
+/// Deletes a snapshot that a member with a different name wrote, so that a copy of a machine does
+/// not join the original's cluster without being told to.
 pub(super) fn forget_members(snapshot: &Path, own_name: &str) {
     let file = fs::read(snapshot).unwrap_or_default();
     let mut has_members = false;

@@ -26,13 +26,15 @@ pub const EXEC: &str = "exec=";
 
 /// Maximum run time of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum time to wait for more output after a command has exited. A process that it left behind may keep the pipes open.
+/// Maximum time to wait for more output after a command has exited. A process that it left behind
+/// may keep the pipes open.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum size of a command's standard output.
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of bytes of a command's standard error to log.
 const ERROR_BYTES_MAX: u64 = 1024;
-/// Maximum number of addresses to use from one command. A join contacts all of them, although one is enough.
+/// Maximum number of addresses to use from one command. A join contacts all of them, although one
+/// is enough.
 const ADDRESSES_MAX: usize = 64;
 
 /// The entries of `start_join` or `retry_join`.
@@ -88,7 +90,8 @@ impl Seeds {
         !self.commands.is_empty()
     }
 
-    /// Returns one future for the fixed addresses, and one for each command. A command that fails is logged, and yields nothing.
+    /// Returns one future for the fixed addresses, and one for each command. A command that fails
+    /// is logged, and yields nothing.
     pub(super) fn sources(&self) -> impl Iterator<Item = impl Future<Output = Vec<String>>> {
         let commands = self
             .commands
@@ -129,12 +132,14 @@ fn provider_error(flag: &str, entry: &str) -> anyhow::Error {
             };
             let command = command.replace('\'', r"'\''");
             anyhow!(
-                "{problem}; use a command that prints the addresses:\n  -{flag}='{EXEC}{command}'{credentials}"
+                "{problem}; use a command that prints the addresses:\n  \
+                 -{flag}='{EXEC}{command}'{credentials}"
             )
         }
         Err(reason) => {
             anyhow!(
-                "{problem}, and {reason}; write -{flag}='{EXEC}COMMAND' with a command that prints the addresses"
+                "{problem}, and {reason}; write -{flag}='{EXEC}COMMAND' with a command that prints \
+                 the addresses"
             )
         }
     }

@@ -1,4 +1,5 @@
-//! Starts the service registry, and the HTTP and DNS servers through which clients discover services.
+//! Starts the service registry, and the HTTP and DNS servers through which clients discover
+//! services.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ use crate::page::Page;
 use crate::page::agent::AgentSource;
 use crate::unix_listener::SocketFile;
 
-/// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5 s.
+/// Maximum time that a DNS query waits while the catalog is loading. Most resolvers give up after 5
+/// s.
 const DNS_LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Settings of services, HTTP and DNS.
@@ -208,12 +210,14 @@ fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
     match chosen.map(KeySpace::name) {
         Some(name) if chosen != Some(served) => {
             bail!(
-                "Invalid http_kv: it contradicts kv = \"{name}\", which also applies to /v1/kv; remove http_kv"
+                "Invalid http_kv: it contradicts kv = \"{name}\", which also applies to /v1/kv; \
+                 remove http_kv"
             )
         }
         Some(name) if config.bool(opposite) => {
             bail!(
-                "Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two settings"
+                "Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two \
+                 settings"
             )
         }
         _ => Ok((chosen, keys)),
@@ -235,7 +239,8 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    /// Starts the registry and whichever servers are configured. `bound` has the HTTP sockets if they are already open.
+    /// Starts the registry and whichever servers are configured. `bound` has the HTTP sockets if
+    /// they are already open.
     ///
     /// # Errors
     /// A message for the user.
@@ -254,8 +259,8 @@ impl Serving {
             // This is the only place that sets the value, so it cannot fail.
             _ = agent.http_kv.set(serving.keys);
         }
-        // Only agents that select a key space or have a data directory (as every voter does) have anything to report in a
-        // survey.
+        // Only agents that select a key space or have a data directory (as every voter does) have
+        // anything to report in a survey.
         if agent.served_space().is_some() || settings.data_dir.is_some() {
             servers.spawn(doctor::respond_to_surveys(Arc::clone(agent)));
         }
@@ -308,8 +313,8 @@ impl Serving {
             servers.spawn(async move {
                 registry.registered_by_program().await;
                 agent.loses_services.store(true, Ordering::Relaxed);
-                warn!(target: "agent", "services registered by clients will be lost when this agent exits; set -data-dir to \
-                    persist them");
+                warn!(target: "agent", "services registered by clients will be lost when this agent exits; set \
+                     -data-dir to persist them");
             });
         }
         let dns = start_dns(serving, agent).await?;
@@ -454,9 +459,14 @@ async fn announce_api(node: thane::Node, urls: Vec<(&'static str, SocketAddr)>) 
 fn recursor(text: &str) -> anyhow::Result<SocketAddr> {
     const PORT: u16 = 53;
     let plain = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT));
-    plain.or_else(|_with_port| text.parse()).map_err(|_neither| {
-        anyhow!("Invalid recursor: '{text}' is not a valid DNS server address; write -recursor=ADDR:PORT")
-    })
+    plain
+        .or_else(|_with_port| text.parse())
+        .map_err(|_neither| {
+            anyhow!(
+                "Invalid recursor: '{text}' is not a valid DNS server address; write \
+                 -recursor=ADDR:PORT"
+            )
+        })
 }
 
 /// Updates the file-based services and checks to match the definition files.

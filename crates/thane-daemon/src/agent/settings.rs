@@ -1,7 +1,8 @@
-//! The agent's settings: flags and files, validated. (Serf: `config.go` and `command.go`, readConfig and setupAgent.)
+//! The agent's settings: flags and files, validated. (Serf: `config.go` and `command.go`,
+//! readConfig and setupAgent.)
 //!
-//! [`Settings::read`] runs at startup and on every reload. [`Settings::place`] runs only at startup, to resolve
-//! addresses and decode keys.
+//! [`Settings::read`] runs at startup and on every reload. [`Settings::place`] runs only at
+//! startup, to resolve addresses and decode keys.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -32,7 +33,8 @@ use crate::metrics::MetricsConfig;
 /// Minimum for the join retry interval and the broadcast timeout.
 const DURATION_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum length in bytes of a name that `validate_node_names` accepts. (Serf: `serf.go`, `MaxNodeNameLength`.)
+/// Maximum length in bytes of a name that `validate_node_names` accepts. (Serf: `serf.go`,
+/// `MaxNodeNameLength`.)
 const VALID_NAME_BYTES_MAX: usize = 128;
 
 /// The agent's settings.
@@ -49,8 +51,8 @@ pub(super) struct Settings {
     pub(super) bind: String,
     pub(super) interface: Option<String>,
     pub(super) advertise: Option<String>,
-    /// The name of each network, and its address if that differs from the advertised address. The node resolves these
-    /// addresses itself, because they use the port that the node listens on.
+    /// The name of each network, and its address if that differs from the advertised address. The
+    /// node resolves these addresses itself, because they use the port that the node listens on.
     pub(super) networks: Vec<(String, Option<String>)>,
     pub(super) encrypt_key: Option<String>,
     pub(super) profile: String,
@@ -82,8 +84,8 @@ pub(super) struct Settings {
     pub(super) tags_file: Option<TagsFile>,
     pub(super) rpc_addr: String,
     pub(super) rpc_auth: Option<String>,
-    /// The keys whose policies and tokens this agent accepts. If there are no keys, the agent does not replicate
-    /// policies and tokens.
+    /// The keys whose policies and tokens this agent accepts. If there are no keys, the agent does
+    /// not replicate policies and tokens.
     pub(super) operator_keys: Vec<OperatorPublicKey>,
     pub(super) access: AccessSettings,
     pub(super) identity: IdentitySettings,
@@ -155,8 +157,10 @@ pub fn flags() -> FlagSet {
     let set = FlagSet::new(
         "agent [flags]",
         "Run an agent as a member of a cluster",
-        "Runs an agent: the process that is a member of the cluster and serves the other commands. It runs until it is \
-         interrupted, and then leaves the cluster. SIGHUP or 'thane reload' reloads its configuration files.\n\n\
+        "Runs an agent: the process that is a member of the cluster and serves the other commands. \
+         It runs until it is interrupted, and then leaves the cluster. SIGHUP or 'thane reload' \
+         reloads its configuration files.\n\
+         \n\
          'thane init' writes the configuration of a secured cluster.",
     );
     config::add_flags(set)
@@ -188,8 +192,9 @@ impl Settings {
     ) -> anyhow::Result<Self> {
         if let Some(place) = config.missing_key() {
             bail!(
-                "Error: {place} is empty, so traffic would not be encrypted; check for an empty file or variable, and \
-                 pass a key from 'thane keygen', or omit the setting to run without encryption"
+                "Error: {place} is empty, so traffic would not be encrypted; check for an empty \
+                 file or variable, and pass a key from 'thane keygen', or omit the setting to run \
+                 without encryption"
             );
         }
         let handlers = config
@@ -220,7 +225,8 @@ impl Settings {
         if rejoin_after_leave && snapshot_path.is_none() && own_files.data_dir.is_none() {
             warnings.push("Warning: 'RejoinAfterLeave' enabled without snapshot file".to_owned());
         }
-        // Serf silently ignores positional arguments, although they are often flags with a missing dash.
+        // Serf silently ignores positional arguments, although they are often flags with a missing
+        // dash.
         if let Some(first) = given.args().first() {
             warnings.push(format!(
                 "Warning: ignoring '{first}' and the arguments after it: the agent takes only flags"
@@ -294,7 +300,10 @@ impl Settings {
     /// The first problem, formatted for display.
     pub(super) async fn place(&self) -> anyhow::Result<Place> {
         let bind = address::resolve_own(&self.bind).await.map_err(|reason| {
-            anyhow!("Invalid bind address: {reason}; write -bind=HOST:PORT with an address of this machine")
+            anyhow!(
+                "Invalid bind address: {reason}; write -bind=HOST:PORT with an address of this \
+                     machine"
+            )
         })?;
         let (bind, interface) = match &self.interface {
             None => (bind, None),
@@ -309,8 +318,8 @@ impl Settings {
                 let resolved = address::resolve_own(text).await;
                 Some(resolved.map_err(|reason| {
                     anyhow!(
-                        "Invalid advertise address: {reason}; write -advertise=HOST:PORT with an address that other \
-                         members can reach"
+                        "Invalid advertise address: {reason}; write -advertise=HOST:PORT with an \
+                         address that other members can reach"
                     )
                 })?)
             }
@@ -340,20 +349,21 @@ impl Settings {
             .map(|text| base64_key::decode(text.trim_matches(is_padding)));
         let key = key.transpose().map_err(|reason| {
             anyhow!(
-                "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 bytes in base64: \
-                 generate a key with 'thane keygen'"
+                "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 \
+                 bytes in base64: generate a key with 'thane keygen'"
             )
         })?;
         Ok((key, read_profile(&self.profile)?))
     }
 
-    /// Warns if the advertise address has no port. It then gets Serf's default port rather than the bind port, which is
-    /// seldom what the user meant.
+    /// Warns if the advertise address has no port. It then gets Serf's default port rather than the
+    /// bind port, which is seldom what the user meant.
     fn port_warning(&self, bind: SocketAddr, advertise: SocketAddr) -> Option<String> {
         let (_host, port) = hostport::split(self.advertise.as_deref()?).ok()?;
         (port.is_none() && bind.port() != advertise.port()).then(|| {
             format!(
-                "this agent advertises port {} but listens on {}; if that is unintended, write -advertise={}",
+                "this agent advertises port {} but listens on {}; if that is unintended, write \
+                 -advertise={}",
                 advertise.port(),
                 bind.port(),
                 SocketAddr::new(advertise.ip(), bind.port())
@@ -440,7 +450,8 @@ impl Settings {
         directories.chain(self.data_dir.as_deref()).collect()
     }
 
-    /// Whether the settings neither lead to a cluster nor protect the agent, like those that the package installs.
+    /// Whether the settings neither lead to a cluster nor protect the agent, like those that the
+    /// package installs.
     pub(super) fn is_unconfigured(&self) -> bool {
         let has_cluster =
             !(self.start_join.is_empty() && self.retry_join.is_empty() && self.order.0.is_empty());
@@ -459,7 +470,8 @@ fn owned(text: Option<&str>) -> Option<String> {
     text.map(str::to_owned)
 }
 
-/// Returns the voters and the number of groups. One string may hold several comma-separated names, as in the flag.
+/// Returns the voters and the number of groups. One string may hold several comma-separated names,
+/// as in the flag.
 fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
     let [names, older] = ["voters", "order_voters"].map(|key| {
         let names = config
@@ -477,14 +489,16 @@ fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
         && BTreeSet::from_iter(&names) != BTreeSet::from_iter(&older)
     {
         bail!(
-            "Error: voters and order_voters are two names for one setting, but differ; remove order_voters"
+            "Error: voters and order_voters are two names for one setting, but differ; remove \
+             order_voters"
         );
     }
     let groups: u32 = u32::try_from(config.int("order_groups")).unwrap_or(u32::MAX);
     Ok((if names.is_empty() { older } else { names }, groups.max(1)))
 }
 
-/// Returns the trusted operator keys. One string may hold several comma-separated keys, as in the flag.
+/// Returns the trusted operator keys. One string may hold several comma-separated keys, as in the
+/// flag.
 fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
     let given = config
         .list("operator_public_keys")
@@ -501,7 +515,8 @@ fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
     Ok(keys.into_iter().collect())
 }
 
-/// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the default.
+/// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the
+/// default.
 fn record_limit(config: &Layer) -> Option<u64> {
     let limit = u64::try_from(config.int("record_limit")).ok()?;
     (limit > 0).then(|| limit.saturating_mul(1 << 20))
@@ -514,8 +529,8 @@ fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
     let Some(cluster) = config.text("discover") else {
         return match interface {
             Some(_) => Err(anyhow!(
-                "mDNS interface specified without enabling mDNS discovery; name the cluster with -discover, or omit \
-                 -mdns-iface"
+                "mDNS interface specified without enabling mDNS discovery; name the cluster with \
+                 -discover, or omit -mdns-iface"
             )),
             None => Ok(None),
         };
@@ -526,8 +541,8 @@ fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
     }
     if disable_ipv4 && disable_ipv6 {
         bail!(
-            "Invalid mDNS configuration: both IPv4 and IPv6 are disabled; omit -mdns-disable-ipv4, -mdns-disable-ipv6 \
-             or -discover"
+            "Invalid mDNS configuration: both IPv4 and IPv6 are disabled; omit -mdns-disable-ipv4, \
+             -mdns-disable-ipv6 or -discover"
         );
     }
     // Default to the interface that the agent listens on.
@@ -549,8 +564,8 @@ fn networks(given: &[String]) -> anyhow::Result<Vec<(String, Option<String>)>> {
         };
         if !Network::is_name(name) || addr.as_deref() == Some("") {
             bail!(
-                "Invalid network: '{text}'; write -advertise-network=NAME=ADDRESS, with a name of letters, digits, '.', '-' \
-                 and '_'"
+                "Invalid network: '{text}'; write -advertise-network=NAME=ADDRESS, with a name of \
+                 letters, digits, '.', '-' and '_'"
             );
         }
         if networks.iter().any(|(other, _addr)| other == name) {
@@ -625,7 +640,8 @@ impl Tuning {
             .is_some_and(|limit| limit > USER_EVENT_BYTES_MAX)
         {
             bail!(
-                "user event size limit exceeds limit of {USER_EVENT_BYTES_MAX} bytes; lower user_event_size_limit"
+                "user event size limit exceeds limit of {USER_EVENT_BYTES_MAX} bytes; lower \
+                 user_event_size_limit"
             );
         }
         Ok(())
@@ -662,21 +678,21 @@ impl Tuning {
     }
 }
 
-/// Checks a name for `validate_node_names`: it may contain only letters, digits, dashes and dots, and its length is
-/// limited. A name that defaults to the host name is not checked. (Serf: `serf.go`, `ValidateNodeName`; its agent
-/// accepts the key but ignores it.)
+/// Checks a name for `validate_node_names`: it may contain only letters, digits, dashes and dots,
+/// and its length is limited. A name that defaults to the host name is not checked. (Serf:
+/// `serf.go`, `ValidateNodeName`; its agent accepts the key but ignores it.)
 fn validate_name(name: Option<&str>) -> anyhow::Result<()> {
     const {
         assert!(
             VALID_NAME_BYTES_MAX <= NAME_BYTES_MAX,
             "every valid name must fit into an announcement"
-        )
+        );
     }
     let Some(name) = name else { return Ok(()) };
     if name.len() > VALID_NAME_BYTES_MAX {
         bail!(
-            "Invalid node name: '{name}' has {} characters. Valid length is between 1 and {VALID_NAME_BYTES_MAX}; \
-             choose a different -node, or turn off validate_node_names",
+            "Invalid node name: '{name}' has {} characters. Valid length is between 1 and \
+             {VALID_NAME_BYTES_MAX}; choose a different -node, or turn off validate_node_names",
             name.len()
         );
     }
@@ -685,8 +701,8 @@ fn validate_name(name: Option<&str>) -> anyhow::Result<()> {
         .any(|character| !(character.is_ascii_alphanumeric() || matches!(character, '-' | '.')))
     {
         bail!(
-            "Invalid node name: '{name}' contains invalid characters: only letters, digits, '-' and '.' are valid; \
-             choose a different -node, or turn off validate_node_names"
+            "Invalid node name: '{name}' contains invalid characters: only letters, digits, '-' \
+             and '.' are valid; choose a different -node, or turn off validate_node_names"
         );
     }
     Ok(())

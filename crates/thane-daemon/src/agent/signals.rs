@@ -30,8 +30,8 @@ impl fmt::Display for Caught {
     }
 }
 
-/// Ignores SIGUSR2, as Go's runtime does; by default it would terminate the process. Rust's runtime already ignores
-/// SIGPIPE.
+/// Ignores SIGUSR2, as Go's runtime does; by default it would terminate the process. Rust's runtime
+/// already ignores SIGPIPE.
 ///
 /// # Errors
 /// If the signal handler cannot be installed.
@@ -40,8 +40,8 @@ pub(super) fn ignore_usr2() -> io::Result<()> {
     signal(SignalKind::user_defined2()).map(drop)
 }
 
-/// The signals that are deferred while the agent starts, and handled once it runs. Signals that are not deferred
-/// terminate the process.
+/// The signals that are deferred while the agent starts, and handled once it runs. Signals that are
+/// not deferred terminate the process.
 #[derive(Debug)]
 pub(super) enum Held {
     /// Only SIGHUP, so that a start that hangs can still be interrupted.
@@ -59,7 +59,8 @@ impl Held {
         Self::reload()?.release().map(Self::All)
     }
 
-    /// Starts catching the remaining signals. Signals that were deferred during startup are received first.
+    /// Starts catching the remaining signals. Signals that were deferred during startup are
+    /// received first.
     pub(super) fn release(self) -> io::Result<Signals> {
         match self {
             Self::Reload(hangup) => Ok(Signals {

@@ -34,9 +34,11 @@ use crate::rpc_server::RpcServer;
 
 /// Slack added to the time that the node itself may need to leave.
 const LEAVE_MARGIN: Duration = Duration::from_secs(2);
-/// Maximum time that the store and the catalog wait for the first attempt to join, before they serve their local copies.
+/// Maximum time that the store and the catalog wait for the first attempt to join, before they
+/// serve their local copies.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The equivalent limit for multicast DNS, where silence is the only sign that there is no other agent.
+/// The equivalent limit for multicast DNS, where silence is the only sign that there is no other
+/// agent.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The name of the snapshot in the data directory, which is used unless `-snapshot` is given.
 const SNAPSHOT_IN_DATA_DIR: &str = "members.snapshot";
@@ -55,8 +57,8 @@ pub(super) struct Running {
     pub(super) events: JoinSet<()>,
     /// The running handlers; replaced on a reload.
     pub(super) handlers: Arc<Handlers>,
-    /// The tasks that run the handlers' event queues (lanes). They finish once event delivery has stopped and the
-    /// handlers are dropped.
+    /// The tasks that run the handlers' event queues (lanes). They finish once event delivery has
+    /// stopped and the handlers are dropped.
     pub(super) lanes: JoinSet<()>,
     /// The local voter, if any. Stops when dropped.
     pub(super) order: Option<Order>,
@@ -88,8 +90,8 @@ pub(super) async fn start(
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
         set_up(settings).map_err(|reason| anyhow!("Failed to setup the Serf agent: {reason}"))?;
-    // A script may start a client at the same time as a `-dev` agent. Listen early, so that the client's first request
-    // waits instead of being refused.
+    // A script may start a client at the same time as a `-dev` agent. Listen early, so that the
+    // client's first request waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
     let bound = if settings.is_dev {
         Some(settings.serving.bind_http().await?)
@@ -258,7 +260,8 @@ async fn watch_beginning(node: Node) {
     }
 }
 
-/// Notifies systemd that the agent is listening. Joining can take a long time, and should not hold up the unit's start.
+/// Notifies systemd that the agent is listening. Joining can take a long time, and should not hold
+/// up the unit's start.
 fn notify_service_manager() {
     #[cfg(target_os = "linux")]
     if let Err(reason) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
@@ -295,7 +298,8 @@ pub(super) fn discover(
     mdns::start(config, join).map(Some).map_err(Into::into)
 }
 
-/// Reads the tags file and validates the keyring file. Returns the initial tags and the claim on the tags file.
+/// Reads the tags file and validates the keyring file. Returns the initial tags and the claim on
+/// the tags file.
 fn set_up(settings: &Settings) -> anyhow::Result<(Tags, Option<Claim>)> {
     check_conflicts(settings)?;
     let mut tags = settings.tags.clone();
@@ -319,13 +323,14 @@ fn set_up(settings: &Settings) -> anyhow::Result<(Tags, Option<Claim>)> {
 pub(super) fn check_conflicts(settings: &Settings) -> anyhow::Result<()> {
     if settings.tags_file.is_some() && !settings.tags.is_empty() {
         bail!(
-            "Tags config not allowed while using tag files; remove either -tags-file, or -tag, -role and the tags in \
-             configuration files"
+            "Tags config not allowed while using tag files; remove either -tags-file, or -tag, \
+             -role and the tags in configuration files"
         );
     }
     if settings.keyring_file.is_some() && settings.encrypt_key.is_some() {
         bail!(
-            "Encryption key not allowed while using a keyring; remove either -encrypt or -keyring-file"
+            "Encryption key not allowed while using a keyring; remove either -encrypt or \
+             -keyring-file"
         );
     }
     Ok(())
@@ -339,7 +344,8 @@ async fn start_node(
     let protocol = checked_protocol(settings.protocol)?;
     check_tags(protocol.unwrap_or(PROTOCOL_MAX), &tags, &[]).map_err(|reason| {
         anyhow!(
-            "Error creating Serf: {reason}; the limit covers all tags together, so shorten or remove some -tag values"
+            "Error creating Serf: {reason}; the limit covers all tags together, so shorten or \
+             remove some -tag values"
         )
     })?;
     settings
@@ -382,7 +388,8 @@ async fn start_node(
     }
     if let Some(folder) = settings.data_dir.clone() {
         let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
-        // Open the directory on a blocking thread, because it may need a repair after a power failure.
+        // Open the directory on a blocking thread, because it may need a repair after a power
+        // failure.
         let opened: Result<DataDir, OpenError> =
             spawn_blocking(move || DataDir::open(folder)).await?;
         builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
@@ -408,8 +415,8 @@ async fn start_node(
         let key = Key::new(bytes).map_err(|reason| {
             let found = bytes.len();
             anyhow!(
-                "Error creating Serf: Failed to create memberlist: {reason}; the -encrypt key is {found} bytes long: \
-                 generate a key with 'thane keygen'"
+                "Error creating Serf: Failed to create memberlist: {reason}; the -encrypt key is \
+                 {found} bytes long: generate a key with 'thane keygen'"
             )
         })?;
         builder = match settings
@@ -455,7 +462,8 @@ async fn start_node(
     started.map_err(|failure| anyhow!("Error creating Serf: {}", describe(&failure)))
 }
 
-/// Explains why the node failed to start, using Serf's message where there is one and naming the flag to change.
+/// Explains why the node failed to start, using Serf's message where there is one and naming the
+/// flag to change.
 fn describe(failure: &StartError) -> String {
     match failure {
         StartError::Listen {
@@ -478,15 +486,17 @@ fn describe(failure: &StartError) -> String {
                 _ => "choose another address with -bind".to_owned(),
             };
             format!(
-                "Failed to create memberlist: Could not set up network transport: failed to obtain an address: \
-                 Failed to start {protocol} listener on \"{ip}\" port {port}: listen {} {addr}: bind: {}; {remedy}",
+                "Failed to create memberlist: Could not set up network transport: failed to obtain \
+                 an address: Failed to start {protocol} listener on \"{ip}\" port {port}: listen \
+                 {} {addr}: bind: {}; {remedy}",
                 protocol.to_lowercase(),
                 hostport::error_text(error)
             )
         }
         StartError::NoAdvertiseAddress { bind, problem } => format!(
-            "Failed to create memberlist: Failed to get final advertise address: {problem}; the agent listens on \
-             {bind}, so set -advertise to an address that other members can reach, or -bind to a single address"
+            "Failed to create memberlist: Failed to get final advertise address: {problem}; the \
+             agent listens on {bind}, so set -advertise to an address that other members can \
+             reach, or -bind to a single address"
         ),
         StartError::Address {
             field: "DNS server",
@@ -502,7 +512,8 @@ fn describe(failure: &StartError) -> String {
         }
         StartError::NoJoinToken { .. } => {
             format!(
-                "{failure}; create one with 'thane identity token', and pass it with -join-token-file"
+                "{failure}; create one with 'thane identity token', and pass it with \
+                 -join-token-file"
             )
         }
         StartError::Recording { problem, .. } => format!("{problem} (-record)"),
@@ -605,8 +616,8 @@ fn rows(settings: &Settings, agent: &Agent, rpc_addr: String) -> Vec<Row> {
     rows
 }
 
-/// Returns the time limit for a leave: two broadcasts plus the time they need to propagate. Differs from Serf, which
-/// gives up after 3 s, before its own broadcasts time out.
+/// Returns the time limit for a leave: two broadcasts plus the time they need to propagate. Differs
+/// from Serf, which gives up after 3 s, before its own broadcasts time out.
 fn leave_limit(settings: &Settings, place: &Place) -> Duration {
     // Only the propagation delay is needed, so the address is irrelevant.
     let config = thane::Config::lan("", place.bind);

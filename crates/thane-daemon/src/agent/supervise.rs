@@ -1,4 +1,5 @@
-//! The agent's life cycle: start, wait for a reason to exit, and stop. (Serf: `command.go`, Run and handleSignals.)
+//! The agent's life cycle: start, wait for a reason to exit, and stop. (Serf: `command.go`, Run and
+//! handleSignals.)
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -29,9 +30,9 @@ use crate::metrics::Metrics;
 use crate::operations::agent::Leaving;
 use crate::systemd;
 
-/// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is an event too, which
-/// scripts use to remove a service from a load balancer. Without this wait, events that the snapshot marks as delivered
-/// would be lost.
+/// Maximum time for pending handlers to finish after the node has stopped. The node's own leave is
+/// an event too, which scripts use to remove a service from a load balancer. Without this wait,
+/// events that the snapshot marks as delivered would be lost.
 const LAST_EVENTS_LIMIT: Duration = Duration::from_secs(2);
 
 /// Maximum time for the writes in flight to finish before the node stops.
@@ -46,12 +47,12 @@ const QUIT_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
 const RELOAD_LIMIT: Duration = Duration::from_secs(10);
 
 /// Advice for a name conflict. Containers and cloned machines often share a host name.
-const NAME_TAKEN: &str = "Another member already has this name. Start this agent with a unique name: -node=NAME, or 'docker run \
-     --hostname=NAME' (in compose.yaml: hostname).";
+const NAME_TAKEN: &str = "Another member already has this name. Start this agent with a unique name: -node=NAME, or \
+     'docker run --hostname=NAME' (in compose.yaml: hostname).";
 
 /// Advice for a failed join.
-const UNREACHABLE: &str = "Check that an agent is running there with the same -encrypt key, and that the address is its 'Bind addr', not its \
-     'RPC addr'. Use -retry-join to keep trying.";
+const UNREACHABLE: &str = "Check that an agent is running there with the same -encrypt key, and that the address is its \
+     'Bind addr', not its 'RPC addr'. Use -retry-join to keep trying.";
 
 /// Runs an agent with these flags.
 pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
@@ -69,8 +70,8 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
     for warning in &settings.warnings {
         console.output(warning);
     }
-    // Only warn about ignored Consul security settings. Earlier releases accept files that contain them, so rejecting
-    // such a file could stop a whole cluster during an upgrade.
+    // Only warn about ignored Consul security settings. Earlier releases accept files that contain
+    // them, so rejecting such a file could stop a whole cluster during an upgrade.
     for lost in settings.config.lost_protections() {
         console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
     }
@@ -157,7 +158,8 @@ async fn read_again(flags: &Parsed) -> anyhow::Result<Settings> {
     match timeout(RELOAD_LIMIT, receiver).await {
         Ok(read) => read?,
         Err(_elapsed) => Err(anyhow!(
-            "reading the files timed out after {RELOAD_LIMIT:?}; check that their disk is responding"
+            "reading the files timed out after {RELOAD_LIMIT:?}; check that their disk is \
+             responding"
         )),
     }
 }
@@ -191,7 +193,8 @@ impl Supervisor<'_> {
     async fn run(mut self, held: Held) -> Exit {
         self.warn_of_exposure().await;
         if self.settings.is_unconfigured() && self.flags.is_set(config::FILES_FLAG) {
-            info!(target: "agent", "the configuration has no seeds, keys or tokens; to set up a secured cluster, see 'thane init -h'");
+            info!(target: "agent", "the configuration has no seeds, keys or tokens; to set up a secured cluster, see \
+                 'thane init -h'");
         }
         let end = match held.release() {
             Ok(mut signals) => match self.start_join(&mut signals).await {
@@ -214,7 +217,8 @@ impl Supervisor<'_> {
         self.stop().await;
         match end {
             End::Orderly => Exit::Success,
-            // Differs from Serf: systemd would record status 1 after its own stop request as a failure.
+            // Differs from Serf: systemd would record status 1 after its own stop request as a
+            // failure.
             End::Signaled if systemd::is_supervising() => Exit::Success,
             End::Signaled | End::Abrupt => Exit::Failure,
             End::Quit => Exit::Quit,
@@ -287,7 +291,7 @@ impl Supervisor<'_> {
                 }
                 () = &mut stay_joined => {
                     error!(target: "agent", "maximum retry join attempts made, exiting; could not join any -retry-join \
-                        address");
+                         address");
                     return End::Abrupt;
                 }
             }
@@ -304,7 +308,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Handles a node that stopped by itself. The exit code tells the service manager that this is a failure.
+    /// Handles a node that stopped by itself. The exit code tells the service manager that this is
+    /// a failure.
     fn node_stopped(&self, reason: &Stopped) -> End {
         match reason {
             Stopped::NameConflict(outcome) => {
@@ -312,7 +317,7 @@ impl Supervisor<'_> {
                 self.console.output(NAME_TAKEN);
             }
             Stopped::Failed(reason) => {
-                error!(target: "thane::serf", "the node has failed: {reason}")
+                error!(target: "thane::serf", "the node has failed: {reason}");
             }
             _ => {}
         }
@@ -348,7 +353,8 @@ impl Supervisor<'_> {
             agent, leave_limit, ..
         } = &self.running;
         self.console.output("Gracefully shutting down agent...");
-        // Start the leave even if a second signal is already pending, so that other members learn of it.
+        // Start the leave even if a second signal is already pending, so that other members learn
+        // of it.
         tokio::select! {
             biased;
             left = agent.leave_or_wait() => match left {
@@ -387,7 +393,8 @@ impl Supervisor<'_> {
         End::Quit
     }
 
-    /// Rereads flags and files, and applies the settings that can change at runtime. If reading fails, nothing changes.
+    /// Rereads flags and files, and applies the settings that can change at runtime. If reading
+    /// fails, nothing changes.
     async fn reload(&mut self) -> anyhow::Result<Reloaded> {
         self.console.output("Reloading configuration...");
         let report = |reason: &anyhow::Error| {
@@ -455,8 +462,8 @@ impl Supervisor<'_> {
         })
     }
 
-    /// Reads the certificate and its key again. Returns the setting's name if the change requires a restart. Turning
-    /// HTTPS on or off requires one.
+    /// Reads the certificate and its key again. Returns the setting's name if the change requires a
+    /// restart. Turning HTTPS on or off requires one.
     async fn replace_certificate(&self, new: &Settings) -> anyhow::Result<Option<&'static str>> {
         let (in_use, serving) = match (&self.running.serving.tls, new.serving.tls_key_file()) {
             (Some(in_use), Some(_)) => (in_use, new.serving.clone()),
@@ -476,7 +483,8 @@ impl Supervisor<'_> {
             if let Some(validity) = renewed.validity().filter(|validity| validity.end <= now) {
                 let expired = expiry::describe(validity.end, now);
                 bail!(
-                    "The HTTPS certificate in http_cert_file {expired}; the previous certificate stays in use"
+                    "The HTTPS certificate in http_cert_file {expired}; the previous certificate \
+                     stays in use"
                 );
             }
             in_use.replace(&renewed);
@@ -515,7 +523,8 @@ impl Supervisor<'_> {
             lost_protections: self.latest.config.lost_protections(),
         });
         for Exposure { kind, what, remedy } in agent.exposures().await {
-            // Plaintext is the normal way to use Serf's RPC remotely, so only `doctor` mentions that exposure.
+            // Plaintext is the normal way to use Serf's RPC remotely, so only `doctor` mentions
+            // that exposure.
             if kind != Exposure::RPC_PLAINTEXT {
                 warn!(target: "agent", "{what}. {remedy}");
             }
@@ -532,8 +541,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Replaces the trusted operator keys. Returns the setting's name if the change requires a restart. Adding the
-    /// first key or removing the last key requires one.
+    /// Replaces the trusted operator keys. Returns the setting's name if the change requires a
+    /// restart. Adding the first key or removing the last key requires one.
     async fn replace_operator_keys(
         &self,
         new: &Settings,
@@ -552,8 +561,8 @@ impl Supervisor<'_> {
                 if count > 0 {
                     let examples = snapshot.untrusted().take(10).collect::<Vec<_>>().join(", ");
                     let problem = format!(
-                        "{count} operator records are signed by a key that is no longer trusted, including {examples}; \
-                         run 'thane doctor' for advice"
+                        "{count} operator records are signed by a key that is no longer trusted, \
+                         including {examples}; run 'thane doctor' for advice"
                     );
                     warn!(target: "agent", "{problem}");
                     warnings.push(format!("Warning: {problem}"));
@@ -563,7 +572,8 @@ impl Supervisor<'_> {
         None
     }
 
-    /// Routes future events to the new handlers. Events already queued for the old handlers still run, and run first.
+    /// Routes future events to the new handlers. Events already queued for the old handlers still
+    /// run, and run first.
     fn replace_handlers(&mut self, new: &Settings) {
         let unchanged = new.handlers == self.latest.handlers;
         if unchanged && new.handler_timeout == self.latest.handler_timeout {
@@ -586,8 +596,9 @@ impl Supervisor<'_> {
         watched.watch(&HandlerSpec::keys(&new.handlers), &agent.node, &agent.hub);
     }
 
-    /// Resets the tags to the configured values, discarding changes made by clients, as in Serf. With a tags file there
-    /// are no configured tags, so the current tags are kept. (Serf clears both the tags and the file.)
+    /// Resets the tags to the configured values, discarding changes made by clients, as in Serf.
+    /// With a tags file there are no configured tags, so the current tags are kept. (Serf clears
+    /// both the tags and the file.)
     async fn replace_tags(&self, new: &Settings) -> anyhow::Result<()> {
         if self.settings.tags_file.is_some() {
             if !new.tags.is_empty() {
@@ -625,7 +636,8 @@ impl Supervisor<'_> {
         if agent.leaving() != Leaving::UnderWay
             && let unfinished @ 1.. = agent.drain.run(DRAIN_LIMIT).await
         {
-            warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: {unfinished}");
+            warn!(target: "agent", "writes that are still in flight after {DRAIN_LIMIT:?} fail as in doubt: \
+                 {unfinished}");
         }
         agent.node.shutdown().await;
         if let Some(order) = order {

@@ -1,7 +1,8 @@
 //! The file that persists tags set at runtime. (Serf: `agent.go`, loadTagsFile and writeTagsFile.)
 //!
-//! Differs from Serf, which overwrites the file before it knows whether the tags fit. Here the caller checks first, and
-//! the file is replaced atomically, so a full disk or a power failure loses nothing.
+//! Differs from Serf, which overwrites the file before it knows whether the tags fit. Here the
+//! caller checks first, and the file is replaced atomically, so a full disk or a power failure
+//! loses nothing.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,8 +48,8 @@ impl TagsFile {
         };
         let tags = decode(&text).map_err(|reason| {
             anyhow!(
-                "Failed to decode tags file: {reason}; {} must be one JSON object with string values, such as \
-                 {{\"role\": \"web\"}}",
+                "Failed to decode tags file: {reason}; {} must be one JSON object with string \
+                 values, such as {{\"role\": \"web\"}}",
                 self.0.display()
             )
         })?;
@@ -62,8 +63,8 @@ impl TagsFile {
     pub(super) fn save(&self, tags: &Tags) -> anyhow::Result<()> {
         files::replace(&self.0, encode(tags).as_bytes()).map_err(|error| {
             anyhow!(
-                "Failed to write tags file: open {}: {}; the tags are unchanged: check that the file and its directory \
-                 are writable and that the disk is not full",
+                "Failed to write tags file: open {}: {}; the tags are unchanged: check that the \
+                 file and its directory are writable and that the disk is not full",
                 self.0.display(),
                 error_text(&error)
             )
@@ -79,7 +80,8 @@ pub fn decode(text: &[u8]) -> anyhow::Result<Tags> {
     text_map(text)
 }
 
-/// Encodes tags as Go does: sorted, indented by two spaces, with HTML characters escaped and no trailing newline.
+/// Encodes tags as Go does: sorted, indented by two spaces, with HTML characters escaped and no
+/// trailing newline.
 pub fn encode(tags: &Tags) -> String {
     json(tags)
         .unwrap_or_else(|error| unreachable!("a map of strings always serializes to JSON: {error}"))
@@ -138,8 +140,8 @@ mod tests {
         assert!(mode(&real) == 0o644 && fs::symlink_metadata(&link).unwrap().is_symlink());
     }
 
-    /// A save that fails at any point leaves the old contents. Here it fails because a directory has the name of the
-    /// temporary file.
+    /// A save that fails at any point leaves the old contents. Here it fails because a directory
+    /// has the name of the temporary file.
     #[test]
     fn a_failed_save_loses_nothing() {
         let directory = TestDirectory::new("tags-fail");

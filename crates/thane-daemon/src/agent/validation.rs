@@ -1,4 +1,5 @@
-//! A dry run of the agent's startup, for `thane validate`. It uses the same validation code as a real startup.
+//! A dry run of the agent's startup, for `thane validate`. It uses the same validation code as a
+//! real startup.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -30,14 +31,16 @@ pub struct Findings {
 pub enum Scope {
     /// The whole configuration, so a missing setting is an error.
     Whole,
-    /// Only the services and checks. A flag may supply a missing setting, so that is only a warning.
+    /// Only the services and checks. A flag may supply a missing setting, so that is only a
+    /// warning.
     Definitions,
 }
 
-/// Checks files and directories as one configuration, as if each were given with `-config-dir`. No address is resolved or bound,
-/// and the data directory is not opened.
+/// Checks files and directories as one configuration, as if each were given with `-config-dir`. No
+/// address is resolved or bound, and the data directory is not opened.
 pub fn validate(paths: &[String], scope: Scope) -> Findings {
-    // The agent stops at the first invalid file, but someone who is fixing them wants to see all of them.
+    // The agent stops at the first invalid file, but someone who is fixing them wants to see all of
+    // them.
     let errors = config::file_errors(paths);
     if !errors.is_empty() {
         return Findings {
@@ -53,7 +56,8 @@ pub fn validate(paths: &[String], scope: Scope) -> Findings {
     examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)
 }
 
-/// Like [`validate`], but for a whole configuration that has not been written yet. Each file is given by name and contents.
+/// Like [`validate`], but for a whole configuration that has not been written yet. Each file is
+/// given by name and contents.
 pub fn validate_contents(files: &[(String, Vec<u8>)]) -> Findings {
     let settings = config::read_contents(files).and_then(|(config, definitions)| {
         Settings::interpret(&flags().parse(&[])?, config, definitions)
@@ -206,7 +210,7 @@ pub(super) fn restart_errors(settings: &Settings) -> Vec<String> {
     ) {
         match host_and_port(flag, address) {
             Ok((host, port)) => {
-                listeners.extend(literal(host, port).map(|address| (flag, address)))
+                listeners.extend(literal(host, port).map(|address| (flag, address)));
             }
             Err(reason) => errors.push(format!("Invalid {flag}: {reason}")),
         }
@@ -248,7 +252,8 @@ fn literal(host: &str, port: u16) -> Option<SocketAddr> {
     (port != 0).then_some(SocketAddr::new(ip, port))
 }
 
-/// Describes each listener whose port conflicts with an earlier listener in the list. All listeners use TCP.
+/// Describes each listener whose port conflicts with an earlier listener in the list. All listeners
+/// use TCP.
 fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
     listeners.iter().enumerate().filter_map(move |(index, (flag, address))| {
         let (other_flag, other) = listeners[..index].iter().find(|(_flag, other)| {
@@ -258,7 +263,8 @@ fn overlaps(listeners: &[(&str, SocketAddr)]) -> impl Iterator<Item = String> {
             shares_ip && address.port() == other.port()
         })?;
         Some(format!(
-            "Invalid {flag}: {address} overlaps with {other_flag} {other}; remove one, or change its port"
+            "Invalid {flag}: {address} overlaps with {other_flag} {other}; remove one, or change \
+             its port"
         ))
     })
 }
@@ -274,15 +280,16 @@ fn omissions(settings: &Settings) -> Vec<String> {
             .find(|http| http.is_exposed())
     {
         omissions.push(format!(
-            "http_addr {} is not a loopback address, so the agent will not start unless it has a token or trusts the network; \
-             these files set neither rpc_auth nor http_trusted_network",
+            "http_addr {} is not a loopback address, so the agent will not start unless it has a \
+             token or trusts the network; these files set neither rpc_auth nor \
+             http_trusted_network",
             http.address
         ));
     }
     if let Err(StartError::NoFolder { name }) = check_voters(settings) {
         omissions.push(format!(
-            "{name} is one of the voters, so the agent will not start unless it is given -data-dir; these files do not set \
-             data_dir"
+            "{name} is one of the voters, so the agent will not start unless it is given \
+             -data-dir; these files do not set data_dir"
         ));
     }
     let lost = settings.config.lost_protections().into_iter();

@@ -18,15 +18,17 @@ const HELD: CoalesceConfig = CoalesceConfig {
     user: Some(Periods::AGENT),
 };
 
-/// Maximum number of events delivered before yielding to the tasks that write to clients. It is smaller than a client's
-/// queue.
+/// Maximum number of events delivered before yielding to the tasks that write to clients. It is
+/// smaller than a client's queue.
 const BATCH_MAX: usize = 128;
 
-/// Logs each event immediately, and delivers it to the subscribers either immediately or coalesced. Subscribers cannot
-/// delay it. Returns once the node, named `own_name`, has stopped and all held events have been delivered.
+/// Logs each event immediately, and delivers it to the subscribers either immediately or coalesced.
+/// Subscribers cannot delay it. Returns once the node, named `own_name`, has stopped and all held
+/// events have been delivered.
 ///
-/// A coalesced event is the difference from the last delivery, so a change that is undone while events are held
-/// produces no event. A new subscriber could miss such a change, so held events are flushed whenever one subscribes.
+/// A coalesced event is the difference from the last delivery, so a change that is undone while
+/// events are held produces no event. A new subscriber could miss such a change, so held events are
+/// flushed whenever one subscribes.
 pub(crate) async fn deliver_events(
     mut events: Events,
     hub: Arc<Hub>,
@@ -42,7 +44,8 @@ pub(crate) async fn deliver_events(
         start: Instant::now(),
     };
     let mut at_once = 0;
-    // Discard any pending notification: no events are held yet, so there is nothing to flush for existing subscribers.
+    // Discard any pending notification: no events are held yet, so there is nothing to flush for
+    // existing subscribers.
     tokio::select! {
         biased;
         () = delivery.hub.begun() => {}
@@ -99,7 +102,8 @@ impl Delivery {
         }
     }
 
-    /// Switches to the new handlers after a reload. Held events predate the reload, so they go to the old handlers.
+    /// Switches to the new handlers after a reload. Held events predate the reload, so they go to
+    /// the old handlers.
     fn install_successors(&mut self) {
         if self.hub.has_successors() {
             self.coalescer.flush_members();
@@ -162,8 +166,8 @@ impl Delivery {
     }
 }
 
-/// Whether the event starts or ends a suspicion. Serf does not log suspicions, so we log them at debug level to avoid
-/// confusing scripts that count Serf's lines.
+/// Whether the event starts or ends a suspicion. Serf does not log suspicions, so we log them at
+/// debug level to avoid confusing scripts that count Serf's lines.
 fn is_suspicion(event: &Event) -> bool {
     matches!(event, Event::Suspected(_) | Event::Refuted(_))
 }

@@ -30,16 +30,17 @@ pub(crate) enum AgentEvent {
     User(UserEvent),
     /// A query. The first recipient that has a response sends it.
     Query(IncomingQuery),
-    /// A message in a topic that a handler subscribes to. It is not sent to event streams, since clients read topics
-    /// directly.
+    /// A message in a topic that a handler subscribes to. It is not sent to event streams, since
+    /// clients read topics directly.
     Message(TopicMessage),
-    /// A change to a key that a handler watches. It is not sent to event streams, since clients watch keys directly.
+    /// A change to a key that a handler watches. It is not sent to event streams, since clients
+    /// watch keys directly.
     Key(KeyChange),
 }
 
 impl AgentEvent {
-    /// Converts an event for Serf's clients. Returns `None` for Thane-specific events that have no name in Serf's
-    /// protocol. `own_name` is the accuser if this node's own probe failed.
+    /// Converts an event for Serf's clients. Returns `None` for Thane-specific events that have no
+    /// name in Serf's protocol. `own_name` is the accuser if this node's own probe failed.
     pub(crate) fn from_library(event: &Event, own_name: &str) -> Option<Self> {
         let (name, change) = match event {
             Event::Joined(change) => (EventName::MemberJoin, change),
@@ -145,7 +146,8 @@ impl AgentEvent {
         is_visible.then(|| Arc::clone(self))
     }
 
-    /// Builds the record that streams send. For a query, `query_id` is the ID that the client uses to respond.
+    /// Builds the record that streams send. For a query, `query_id` is the ID that the client uses
+    /// to respond.
     pub(crate) fn to_record(&self, query_id: u64) -> rpc::Record {
         match self {
             Self::Members { event, members, by } => rpc::Record::Members(rpc::MemberEvent {
@@ -189,16 +191,16 @@ pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<()
     })
 }
 
-/// Returns Serf's log line for an event, without the level. Scripts match these lines. (Serf: `serf.go`, handleNodeJoin
-/// and related functions.)
+/// Returns Serf's log line for an event, without the level. Scripts match these lines. (Serf:
+/// `serf.go`, handleNodeJoin and related functions.)
 pub(crate) fn log_line(event: &Event, own_name: &str) -> Option<String> {
     let line = |word: &str, change: &Change| {
         format!("{word}: {} {}", change.member.name, change.member.addr.ip())
     };
     Some(match event {
         Event::Joined(change) => line("EventMemberJoin", change),
-        // A voluntary leave is announced by the member itself. A leave caused by an intent means that a failed member
-        // was forced out.
+        // A voluntary leave is announced by the member itself. A leave caused by an intent means
+        // that a failed member was forced out.
         Event::Left(change) if matches!(change.cause, Cause::LeaveIntent { .. }) => {
             line("EventMemberLeave (forced)", change)
         }

@@ -1,4 +1,5 @@
-//! Filters that select the events for a stream or a handler. (Serf: `event_handler.go`, `EventFilter`.)
+//! Filters that select the events for a stream or a handler. (Serf: `event_handler.go`,
+//! `EventFilter`.)
 
 use thane_wire::rpc::EventName;
 
@@ -26,10 +27,9 @@ enum Kind {
 
 impl EventFilter {
     /// The valid filters, for messages.
-    pub(crate) const SYNTAX: &str = "*, member-join, member-leave, member-failed, member-update, member-reap, \
-                                     member-suspect, member-unreachable, member-reachable, user, user:NAME, query, \
-                                     query:NAME, topic:NAME, kv:KEY, kv:PREFIX*, or the last two with store, consistent \
-                                     or shared in place of kv";
+    pub(crate) const SYNTAX: &str = "*, member-join, member-leave, member-failed, member-update, member-reap, member-suspect, \
+         member-unreachable, member-reachable, user, user:NAME, query, query:NAME, topic:NAME, \
+         kv:KEY, kv:PREFIX*, or the last two with store, consistent or shared in place of kv";
 
     /// Parses one filter. Matching is case-sensitive, and whitespace is not trimmed.
     pub(crate) fn parse(text: &str) -> Option<Self> {
@@ -54,7 +54,8 @@ impl EventFilter {
         })
     }
 
-    /// Parses a comma-separated list of filters. An empty string means `*`. The error is the first invalid filter.
+    /// Parses a comma-separated list of filters. An empty string means `*`. The error is the first
+    /// invalid filter.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, &str> {
         let text = if text.is_empty() { "*" } else { text };
         text.split(',')
@@ -78,7 +79,8 @@ impl EventFilter {
         }
     }
 
-    /// Whether the filter matches member events whose order matters. A suspicion has no event that undoes it.
+    /// Whether the filter matches member events whose order matters. A suspicion has no event that
+    /// undoes it.
     pub(crate) fn wants_members(&self) -> bool {
         match &self.kind {
             Kind::All => true,
@@ -136,7 +138,8 @@ impl EventFilter {
         }
     }
 
-    /// Formats the filter as `TYPE:NAME`, the way `stats` lists handlers. The colon is always present.
+    /// Formats the filter as `TYPE:NAME`, the way `stats` lists handlers. The colon is always
+    /// present.
     pub(crate) fn listing(&self) -> String {
         match &self.kind {
             Kind::User(_) | Kind::Query(_) | Kind::Topic(_) | Kind::Keys(_)

@@ -1,4 +1,5 @@
-//! The hub that distributes the agent's events: to the streams of RPC clients, to handlers, and to metrics.
+//! The hub that distributes the agent's events: to the streams of RPC clients, to handlers, and to
+//! metrics.
 
 use std::cell::OnceCell;
 use std::fmt;
@@ -19,8 +20,8 @@ pub(crate) enum Timing {
     Immediate,
 }
 
-/// A receiver of events. It buffers events that it cannot handle immediately in a bounded queue, and counts what it
-/// drops.
+/// A receiver of events. It buffers events that it cannot handle immediately in a bounded queue,
+/// and counts what it drops.
 pub(crate) trait Subscriber: Send + Sync {
     /// Accepts an event if the subscriber wants it. Must not block.
     fn take(&self, news: &News);
@@ -49,14 +50,15 @@ impl News {
         }
     }
 
-    /// Returns the record for RPC clients, which is built once for all of them. A query's record does not yet have the
-    /// ID needed to respond.
+    /// Returns the record for RPC clients, which is built once for all of them. A query's record
+    /// does not yet have the ID needed to respond.
     pub(crate) fn record(&self) -> &Record {
         self.record.get_or_init(|| self.event.to_record(0))
     }
 }
 
-/// All subscribers. Callers limit their number: the RPC server limits its clients and the streams per client.
+/// All subscribers. Callers limit their number: the RPC server limits its clients and the streams
+/// per client.
 #[derive(Default)]
 pub(crate) struct Hub {
     subscribers: Mutex<Subscribers>,
@@ -86,7 +88,8 @@ impl fmt::Debug for Hub {
 }
 
 impl Hub {
-    /// Adds a subscriber. Adding one for coalesced events triggers delivery of the events that are currently held.
+    /// Adds a subscriber. Adding one for coalesced events triggers delivery of the events that are
+    /// currently held.
     pub(crate) fn subscribe(&self, timing: Timing, subscriber: Arc<dyn Subscriber>) {
         let mut subscribers = lock(&self.subscribers);
         if subscribers.has_ended {
@@ -99,14 +102,16 @@ impl Hub {
         }
     }
 
-    /// Removes subscribers that are gone. The next event would do this too, but there may never be one.
+    /// Removes subscribers that are gone. The next event would do this too, but there may never be
+    /// one.
     pub(crate) fn forget_gone(&self) {
         lock(&self.subscribers)
             .active
             .retain(|(_timing, subscriber)| !subscriber.is_gone());
     }
 
-    /// Replaces `former` with `successor` for coalesced events. Events that are already held still go to `former`.
+    /// Replaces `former` with `successor` for coalesced events. Events that are already held still
+    /// go to `former`.
     pub(crate) fn succeed(&self, former: Arc<dyn Subscriber>, successor: Arc<dyn Subscriber>) {
         let mut subscribers = lock(&self.subscribers);
         if !subscribers.has_ended {
@@ -128,7 +133,8 @@ impl Hub {
         !lock(&self.subscribers).successors.is_empty()
     }
 
-    /// Replaces subscribers with their successors. Call this once all held events have been delivered.
+    /// Replaces subscribers with their successors. Call this once all held events have been
+    /// delivered.
     pub(super) fn install_successors(&self) {
         let mut subscribers = lock(&self.subscribers);
         for Succession { former, successor } in std::mem::take(&mut subscribers.successors) {

@@ -38,7 +38,8 @@ impl Store {
     }
 }
 
-/// The prefixes of key filters, which are also the values of `SERF_EVENT`. `kv` follows the agent's setting.
+/// The prefixes of key filters, which are also the values of `SERF_EVENT`. `kv` follows the agent's
+/// setting.
 const FILTERS: [&str; 4] = ["kv", "store", "consistent", "shared"];
 
 /// Splits a filter such as `shared:config/*` into its prefix and its key pattern.
@@ -91,7 +92,8 @@ pub(crate) fn size(entry: &KeyEntry) -> usize {
             .sum::<usize>()
 }
 
-/// Whether a key matches a handler's pattern, which is either an exact key or a prefix followed by `*`.
+/// Whether a key matches a handler's pattern, which is either an exact key or a prefix followed by
+/// `*`.
 pub(crate) fn matches(pattern: &str, key: &str) -> bool {
     pattern
         .strip_suffix('*')

@@ -1,7 +1,8 @@
 //! Pairs each `member-unreachable` event with a `member-reachable` event.
 //!
-//! The node reports no end of the mark if the member fails. If the member then returns quickly, coalescing hides both the
-//! failure and the join, and a script that has disabled the member would never enable it again.
+//! The node reports no end of the mark if the member fails. If the member then returns quickly,
+//! coalescing hides both the failure and the join, and a script that has disabled the member would
+//! never enable it again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

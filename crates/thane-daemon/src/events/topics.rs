@@ -1,7 +1,8 @@
 //! Delivers topic messages to handler scripts.
 //!
-//! Each topic that a handler names has a task that reads its new messages. Only a few messages are queued for scripts,
-//! and the rest stay in the topic. A burst therefore loses nothing that the topic retains.
+//! Each topic that a handler names has a task that reads its new messages. Only a few messages are
+//! queued for scripts, and the rest stay in the topic. A burst therefore loses nothing that the
+//! topic retains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -105,8 +106,8 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
             info!(target: "agent", "A handler is waiting for topic '{topic}': {refused}");
         }
         sleep(POLL_INTERVAL).await;
-        // If the topic is created in the meantime, deliver its first messages, except those from before the agent
-        // joined.
+        // If the topic is created in the meantime, deliver its first messages, except those from
+        // before the agent joined.
         from = StartAt::Fresh;
     }
 }
@@ -132,7 +133,8 @@ fn publish(topic: &Arc<str>, item: Delivery, place: OwnedSemaphorePermit, hub: &
             hub.publish(&News::new(AgentEvent::Message(message)), Timing::Coalesced);
         }
         Delivery::Gap { count, .. } => {
-            warn!(target: "agent", "Handlers missed {count} messages of topic '{topic}': no member retains them anymore");
+            warn!(target: "agent", "Handlers missed {count} messages of topic '{topic}': no member retains them \
+                 anymore");
         }
     }
 }

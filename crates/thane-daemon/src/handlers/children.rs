@@ -1,8 +1,9 @@
 //! Child processes: the agent's own, and adopted orphans.
 //!
-//! An orphaned process becomes a child of PID 1 or of the nearest subreaper. In a container, that is often the agent.
-//! It must reap orphans, or zombies accumulate until no process can be started. Reaping consumes the exit status,
-//! though, so the agent's own children are [listed](thane_services::children) and left alone.
+//! An orphaned process becomes a child of PID 1 or of the nearest subreaper. In a container, that
+//! is often the agent. It must reap orphans, or zombies accumulate until no process can be started.
+//! Reaping consumes the exit status, though, so the agent's own children are
+//! [listed](thane_services::children) and left alone.
 
 pub(super) use thane_services::children::spawn;
 
@@ -68,8 +69,8 @@ mod orphans {
         }
     }
 
-    /// Whether `stat` describes an exited child of `parent`. The format is `ID (NAME) STATE PARENT ...`, where the name
-    /// may contain any character.
+    /// Whether `stat` describes an exited child of `parent`. The format is
+    /// `ID (NAME) STATE PARENT ...`, where the name may contain any character.
     pub(super) fn has_ended(stat: &str, parent: u32) -> bool {
         let Some((_, fields)) = stat.rsplit_once(')') else {
             return false;

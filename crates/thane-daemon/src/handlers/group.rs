@@ -8,11 +8,12 @@ use tracing::debug;
 
 use super::children;
 
-/// The processes of one run. Dropping this before [`Group::is_over`] sends them SIGTERM, so that an agent with a
-/// handler timeout leaves no scripts behind.
+/// The processes of one run. Dropping this before [`Group::is_over`] sends them SIGTERM, so that an
+/// agent with a handler timeout leaves no scripts behind.
 #[derive(Debug)]
 pub(crate) struct Group {
-    /// The process group ID, which is the PID of the first process. `None` once there is nothing to signal.
+    /// The process group ID, which is the PID of the first process. `None` once there is nothing to
+    /// signal.
     id: Option<u32>,
 }
 

@@ -24,13 +24,15 @@ use crate::events::event::{AgentEvent, respond};
 use crate::events::topics::TopicMessage;
 use crate::faults;
 
-/// Maximum number of output bytes kept. The last bytes are the ones kept. (Serf: `invoke.go`, maxBufSize.)
+/// Maximum number of output bytes kept. The last bytes are the ones kept. (Serf: `invoke.go`,
+/// maxBufSize.)
 const OUTPUT_BYTES_MAX: usize = 8 * 1024;
 
 /// Maximum number of bytes kept from the first line, for `thane doctor`.
 const FIRST_LINE_BYTES_MAX: usize = 200;
 
-/// A script that runs longer than this is logged as slow, once. (Serf: `invoke.go`, slowScriptWarning.)
+/// A script that runs longer than this is logged as slow, once. (Serf: `invoke.go`,
+/// slowScriptWarning.)
 const SLOW: Duration = Duration::from_secs(1);
 
 /// The time between SIGTERM and SIGKILL for a script that has timed out.
@@ -38,15 +40,15 @@ const TERMINATE_GRACE: Duration = Duration::from_secs(5);
 /// How often to check, during that grace period, whether any process of the group is left.
 const GROUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Maximum time to wait for a killed script's output to close. A process that keeps it open has left the script's
-/// group, and we do not wait for it.
+/// Maximum time to wait for a killed script's output to close. A process that keeps it open has
+/// left the script's group, and we do not wait for it.
 const KILL_GRACE: Duration = Duration::from_secs(1);
 
-/// Maximum time to wait for the output to close after a script exits, before the next script runs. Output written
-/// before the exit is available immediately.
+/// Maximum time to wait for the output to close after a script exits, before the next script runs.
+/// Output written before the exit is available immediately.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
-/// Maximum number of background jobs whose output is read concurrently. Beyond this, a script that leaves a job behind
-/// blocks its lane until the job ends, as in Serf.
+/// Maximum number of background jobs whose output is read concurrently. Beyond this, a script that
+/// leaves a job behind blocks its lane until the job ends, as in Serf.
 const BACKGROUND_OUTPUTS_MAX: usize = 256;
 static BACKGROUND_OUTPUTS: Semaphore = Semaphore::const_new(BACKGROUND_OUTPUTS_MAX);
 
@@ -67,11 +69,11 @@ pub(super) enum Payload {
     Exact,
 }
 
-/// Runs a script for an event, and logs the result. If it exceeds `limit`, the script and every process that shares its
-/// output are killed, and its output is discarded.
+/// Runs a script for an event, and logs the result. If it exceeds `limit`, the script and every
+/// process that shares its output are killed, and its output is discarded.
 ///
-/// Differs from Serf, which waits for every background child that has not redirected its output. We wait only for the
-/// script itself. Later output from such a child is read and discarded.
+/// Differs from Serf, which waits for every background child that has not redirected its output. We
+/// wait only for the script itself. Later output from such a child is read and discarded.
 pub(super) async fn run(
     script: &str,
     event: &AgentEvent,
@@ -153,8 +155,8 @@ async fn run_command(
         .stdout(output_end.try_clone()?)
         .stderr(output_end);
     if limit.is_some() {
-        // Only a script with a limit gets a separate group. Others stay in the agent's group, as in Serf, and receive
-        // its terminal's signals.
+        // Only a script with a limit gets a separate group. Others stay in the agent's group, as in
+        // Serf, and receive its terminal's signals.
         command.process_group(0);
     }
     let (mut child, _ours) = children::spawn(&mut command)?;
@@ -190,7 +192,7 @@ async fn run_command(
                 group,
                 limit.map(|limit| start + limit),
                 place,
-            ))
+            ));
         }
     }
     Ok(Some(Ended {
@@ -199,8 +201,9 @@ async fn run_command(
     }))
 }
 
-/// Waits until a script has exited and its output is closed. If a background child keeps the output open, the script's
-/// exit is enough, and the status comes with a permit to keep reading in the background.
+/// Waits until a script has exited and its output is closed. If a background child keeps the output
+/// open, the script's exit is enough, and the status comes with a permit to keep reading in the
+/// background.
 async fn finish(
     child: &mut Child,
     input: &[u8],
@@ -252,8 +255,8 @@ async fn end_group<T>(group: &Group, mut finished: Pin<&mut impl Future<Output =
     }
 }
 
-/// Keeps draining a background job's output, so that the job neither blocks nor gets a broken pipe. The script's time
-/// limit still applies.
+/// Keeps draining a background job's output, so that the job neither blocks nor gets a broken pipe.
+/// The script's time limit still applies.
 async fn outlast(
     mut output: Output,
     mut group: Group,
@@ -343,8 +346,8 @@ impl Tail {
     }
 }
 
-/// Returns the variables that a script gets in addition to the agent's own. A later variable overrides an earlier one
-/// with the same name.
+/// Returns the variables that a script gets in addition to the agent's own. A later variable
+/// overrides an earlier one with the same name.
 fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(String, String)> {
     let role = own_tags.get("role").cloned().unwrap_or_default();
     let mut variables = vec![
@@ -408,8 +411,8 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
     variables
 }
 
-/// Returns `SERF_TAG_` followed by the tag's key in uppercase, with `_` for each character that is invalid in a shell
-/// variable.
+/// Returns `SERF_TAG_` followed by the tag's key in uppercase, with `_` for each character that is
+/// invalid in a shell variable.
 fn tag_variable(key: &str) -> String {
     let name = key.to_uppercase();
     let name = name.chars().map(|c| {
@@ -449,8 +452,8 @@ fn with_newline(payload: &[u8]) -> Vec<u8> {
     input
 }
 
-/// Formats the name, address, role and tags, separated by tabs. Embedded tabs and newlines become `\t` and `\n`.
-/// Nothing else is escaped, not even a backslash. (Serf: `invoke.go`, eventClean.)
+/// Formats the name, address, role and tags, separated by tabs. Embedded tabs and newlines become
+/// `\t` and `\n`. Nothing else is escaped, not even a backslash. (Serf: `invoke.go`, eventClean.)
 fn member_line(member: &Member) -> String {
     let clean = |text: &str| text.replace('\t', "\\t").replace('\n', "\\n");
     let tags = member.tags();
@@ -545,7 +548,8 @@ mod tests {
         let lines = String::from_utf8(standard_input(&event, Payload::WithNewline)).unwrap();
         assert_eq!(
             lines,
-            "be ta\t127.0.0.1\td\\tb\tcomma=a,b=c\\,note=line1\\nline2\\tx,role=d\\tb\ngamma\t127.0.0.1\t\t\n"
+            "be ta\t127.0.0.1\td\\tb\tcomma=a,b=c\\,note=line1\\nline2\\tx,role=d\\tb\n\
+             gamma\t127.0.0.1\t\t\n"
         );
     }
 

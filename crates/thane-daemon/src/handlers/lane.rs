@@ -19,8 +19,8 @@ use crate::faults;
 use crate::metrics::Metrics;
 use crate::operations::Agent;
 
-/// Maximum number of membership events queued in a lane, and separately of other events. Any more are dropped and
-/// counted.
+/// Maximum number of membership events queued in a lane, and separately of other events. Any more
+/// are dropped and counted.
 const LANE_EVENTS_MAX: usize = 4096;
 
 /// A queue of events that are waiting for their scripts.
@@ -42,7 +42,8 @@ pub(super) struct Mark {
     at_work: watch::Receiver<()>,
 }
 
-/// The load on a lane. Membership events are counted separately, so that a flood of user events cannot crowd them out.
+/// The load on a lane. Membership events are counted separately, so that a flood of user events
+/// cannot crowd them out.
 #[derive(Debug, Default)]
 struct Load {
     members: AtomicUsize,
@@ -91,7 +92,8 @@ impl Mark {
         while self.at_work.changed().await.is_ok() {}
     }
 
-    /// Whether a new lane for `specs` must wait for this one to finish, because their order would be observable.
+    /// Whether a new lane for `specs` must wait for this one to finish, because their order would
+    /// be observable.
     fn comes_before(&self, specs: &[HandlerSpec]) -> bool {
         let is_shared = |specs: &[HandlerSpec]| specs.iter().any(HandlerSpec::shares_lane);
         let old = is_shared(&self.specs);
@@ -112,8 +114,8 @@ impl Mark {
 }
 
 impl Lane {
-    /// Starts a lane for `specs`. It begins running scripts once the `earlier` lanes that must precede it have
-    /// finished.
+    /// Starts a lane for `specs`. It begins running scripts once the `earlier` lanes that must
+    /// precede it have finished.
     pub(super) fn start(
         specs: Vec<HandlerSpec>,
         earlier: &[Mark],
@@ -172,7 +174,8 @@ impl Lane {
             return;
         }
         let waiting = self.load.of(event);
-        // This check can race, but few tasks deliver events, so the limit is exceeded only slightly.
+        // This check can race, but few tasks deliver events, so the limit is exceeded only
+        // slightly.
         if waiting.load(Ordering::Relaxed) >= LANE_EVENTS_MAX {
             self.count_drop(event);
             return;
@@ -196,7 +199,8 @@ impl Lane {
             let remedy = remedy(&self.specs);
             warn!(
                 target: "agent",
-                "Script '{script}' is too slow: {LANE_EVENTS_MAX} events are queued and {count} were dropped so far; {remedy}"
+                "Script '{script}' is too slow: {LANE_EVENTS_MAX} events are queued and {count} \
+                 were dropped so far; {remedy}"
             );
         }
     }
@@ -207,7 +211,8 @@ fn remedy(specs: &[HandlerSpec]) -> String {
     let ends = "set event_handler_timeout to kill scripts that hang";
     if specs.len() > 1 {
         format!(
-            "{ends}, or add '{OWN_LANE}' to this script's filters so that it does not block other scripts"
+            "{ends}, or add '{OWN_LANE}' to this script's filters so that it does not block other \
+             scripts"
         )
     } else {
         ends.to_owned()
@@ -231,8 +236,8 @@ impl Runner {
         while let Some(event) = events.recv().await {
             self.load.of(&event).fetch_sub(1, Ordering::Relaxed);
             for spec in &*specs {
-                // Each filter counts as a separate handler: an event that matches two runs the script twice, as in
-                // Serf.
+                // Each filter counts as a separate handler: an event that matches two runs the
+                // script twice, as in Serf.
                 for _match in spec.filters.iter().filter(|filter| event.passes(filter)) {
                     self.run_script(spec, &event).await;
                 }
@@ -278,8 +283,8 @@ impl Runner {
             Some(Run::OutOfTime) => self.count_kill(script, limit),
             None => warn!(
                 target: "agent",
-                "Script '{script}' started before event_handler_timeout was set; it keeps running, but no longer \
-                 blocks other events"
+                "Script '{script}' started before event_handler_timeout was set; it keeps running, \
+                 but no longer blocks other events"
             ),
         }
     }
@@ -289,7 +294,8 @@ impl Runner {
         if waiting > 0 {
             let seconds = since.as_secs();
             let remedy = remedy(&self.specs);
-            warn!(target: "agent", "Script '{script}' has been running for {seconds}s and {waiting} events are queued; {remedy}");
+            warn!(target: "agent", "Script '{script}' has been running for {seconds}s and {waiting} events are \
+                 queued; {remedy}");
         }
     }
 

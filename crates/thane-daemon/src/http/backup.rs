@@ -37,27 +37,45 @@ pub(super) fn routes(api: &mut Routes) {
         .returns_as("application/gzip", any())
         // Client generators know only this type for binary responses.
         .returns_as(BYTES, any());
-    api.put("/backup", "Restore a backup", restore).rpc("backup-upload backup-restore")
+    api.put("/backup", "Restore a backup", restore)
+        .rpc("backup-upload backup-restore")
         .details("The response omits the counts for sections that were not restored.")
         .query(
             "only",
             string(),
-            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, `catalog`, `queries`, `operator`.",
+            "The sections to restore, separated by commas: `consistent`, `store`, `topics`, \
+             `catalog`, `queries`, `operator`.",
         )
-        .query("above", integer(), "Revisions and fencing tokens continue above this number.")
+        .query(
+            "above",
+            integer(),
+            "Revisions and fencing tokens continue above this number.",
+        )
         .upload()
         .takes_as(BYTES, any())
         .requires_body()
         .returns(
             object()
                 .optional("consistent_keys", integer(), "")
-                .optional("revision", integer(), "The revision at which the consistent keys were restored.")
+                .optional(
+                    "revision",
+                    integer(),
+                    "The revision at which the consistent keys were restored.",
+                )
                 .optional("store_keys", integer(), "")
                 .optional("catalog_entries", integer(), "")
                 .optional("prepared_queries", integer(), "")
-                .optional("operator_records", integer(), "The number of records that were missing.")
+                .optional(
+                    "operator_records",
+                    integer(),
+                    "The number of records that were missing.",
+                )
                 .optional("topics", integer(), "")
-                .optional("messages", integer(), "The number of messages that were published again.")
+                .optional(
+                    "messages",
+                    integer(),
+                    "The number of messages that were published again.",
+                )
                 .field(
                     "kept_topics",
                     list(string()),
@@ -88,7 +106,8 @@ async fn restore(caller: Caller, request: axum::extract::Request) -> Reply {
     ))
 }
 
-/// Streams a backup. An error aborts the response, so that the client cannot mistake a partial file for a complete one.
+/// Streams a backup. An error aborts the response, so that the client cannot mistake a partial file
+/// for a complete one.
 pub(super) fn body(download: Download) -> Body {
     Body::from_stream(stream::try_unfold(
         Some(download),

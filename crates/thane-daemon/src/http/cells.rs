@@ -64,7 +64,8 @@ pub(super) fn routes(api: &mut Routes) {
     api.schemas(schemas);
 }
 
-/// Describes an operation that is sent to several cells, and returns a partial result if some of them fail.
+/// Describes an operation that is sent to several cells, and returns a partial result if some of
+/// them fail.
 fn across_cells(route: &mut Route, result: &str) {
     route
         .query(

@@ -146,7 +146,8 @@ pub(super) fn reads(route: &mut Route) {
     route.query(
         "stale",
         boolean(),
-        "Read this agent's replica, which needs no quorum but may be behind. By default, reads are linearizable.",
+        "Read this agent's replica, which needs no quorum but may be behind. By default, reads are \
+         linearizable.",
     );
 }
 

@@ -17,8 +17,8 @@ use crate::operations::events::SendEvent;
 use crate::operations::members::ForceLeave;
 use crate::operations::{Backend, Caller, Consistency, Operation};
 
-/// Forwards these requests to the API layer. Consul uses one status for all their failures, so only the message is
-/// kept.
+/// Forwards these requests to the API layer. Consul uses one status for all their failures, so only
+/// the message is kept.
 #[derive(Debug)]
 pub(crate) struct ConsulControl(Arc<Backend>);
 
@@ -114,8 +114,8 @@ impl Control for ConsulControl {
     }
 }
 
-/// Consul has a single Raft group. The group of the consistent keys stands for it, as in `status/leader`, and a voter is
-/// healthy if it participates in every group.
+/// Consul has a single Raft group. The group of the consistent keys stands for it, as in
+/// `status/leader`, and a voter is healthy if it participates in every group.
 fn raft_status(voters: &[OrderVoter]) -> RaftStatus {
     let outlook = Outlook::of(voters);
     let is_unwell =

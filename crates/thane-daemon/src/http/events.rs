@@ -33,7 +33,8 @@ use crate::operations::Caller;
 use crate::operations::events::{OpenEvents, OpenLog, SendEvent};
 use crate::operations::queries::PendingQueries;
 
-/// Maximum number of events and log lines queued for one client. Beyond this, the newest are dropped and counted.
+/// Maximum number of events and log lines queued for one client. Beyond this, the newest are
+/// dropped and counted.
 const WAITING_MAX: usize = 512;
 
 pub(super) fn routes(api: &mut Routes) {
@@ -47,15 +48,24 @@ pub(super) fn routes(api: &mut Routes) {
         .query(
             "filter",
             string(),
-            "Comma-separated event filters, such as `member-join,user:deploy`. Defaults to `*`, which is all of Serf's events.",
+            "Comma-separated event filters, such as `member-join,user:deploy`. Defaults to `*`, \
+             which is all of Serf's events.",
         )
-        .query("immediate", boolean(), "Deliver each event immediately instead of coalescing events.")
+        .query(
+            "immediate",
+            boolean(),
+            "Deliver each event immediately instead of coalescing events.",
+        )
         .query(
             "log-level",
             string(),
             "Also stream the log at this level: `trace`, `debug`, `info`, `warn` or `err`.",
         )
-        .streams(named("EventRecord").or(named("LogRecord")).or(named("MissedRecord")))
+        .streams(
+            named("EventRecord")
+                .or(named("LogRecord"))
+                .or(named("MissedRecord")),
+        )
         .errors("overloaded");
     api.post("/events/{*name}", "Send a user event", send)
         .rpc("event")
@@ -145,7 +155,8 @@ async fn send(mut caller: Caller, Path(name): Path<String>, request: Request) ->
 async fn stream(State(context): State<Context>, mut caller: Caller, request: Request) -> Reply {
     let filters = EventFilter::parse_list(request.text("filter")).map_err(|part| {
         Error::invalid(format!(
-            "Invalid filter '{part}': expected a list such as filter=member-join,user:deploy. Valid filters are {}.",
+            "Invalid filter '{part}': expected a list such as filter=member-join,user:deploy. \
+             Valid filters are {}.",
             EventFilter::SYNTAX
         ))
     })?;

@@ -196,12 +196,21 @@ fn schemas(api: &mut Document) {
             .field(
                 "messages",
                 map(string()),
-                "Messages from individual members, by name, and warnings about those that missed a change.",
+                "Messages from individual members, by name, and warnings about those that missed a \
+                 change.",
             )
-            .field("nodes", integer(), "The number of members that were queried.")
+            .field(
+                "nodes",
+                integer(),
+                "The number of members that were queried.",
+            )
             .field("responses", integer(), "")
             .field("errors", integer(), "")
-            .field("not_asked", list(string()), "Failed members, which did not receive the change.")
+            .field(
+                "not_asked",
+                list(string()),
+                "Failed members, which did not receive the change.",
+            )
             .field("error", string().nullable(), ""),
     );
     api.schema(

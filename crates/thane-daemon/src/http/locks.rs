@@ -70,7 +70,8 @@ pub(super) fn routes(api: &mut Routes) {
         .query(
             "lock",
             list(string()),
-            "Fail unless the session holds these locks. Defaults to those acquired through this agent.",
+            "Fail unless the session holds these locks. Defaults to those acquired through this \
+             agent.",
         )
         .no_content()
         .errors("not-found conflict in-doubt");
@@ -97,19 +98,42 @@ pub(super) fn routes(api: &mut Routes) {
         .returns(named("Lock"))
         .with(can_watch)
         .errors("not-found");
-    api.put(lock, "Acquire a lock", acquire).rpc("take-lock")
+    api.put(lock, "Acquire a lock", acquire)
+        .rpc("take-lock")
         .details(
-            "The body is stored with the lock, to describe the holder. The holder may repeat the request. Waiters get the lock in \
-             order of arrival, and keep their place if they repeat a request within 2s of its timeout.",
+            "The body is stored with the lock, to describe the holder. The holder may repeat the \
+             request. Waiters get the lock in order of arrival, and keep their place if they \
+             repeat a request within 2s of its timeout.",
         )
         .can_stream()
-        .details("A stream without `session` holds the lock until the client disconnects. Treat any end of the stream as a loss.")
-        .query("session", string(), "The session that will hold the lock. Required, except for a stream.")
-        .query("wait", duration(), "How long to wait if the lock is held, up to 30s with `session`. Defaults to no wait.")
-        .stream_query("lease", duration(), "The lease of the stream's session. Defaults to 15s.")
+        .details(
+            "A stream without `session` holds the lock until the client disconnects. Treat \
+                  any end of the stream as a loss.",
+        )
+        .query(
+            "session",
+            string(),
+            "The session that will hold the lock. Required, except for a stream.",
+        )
+        .query(
+            "wait",
+            duration(),
+            "How long to wait if the lock is held, up to 30s with `session`. Defaults to no wait.",
+        )
+        .stream_query(
+            "lease",
+            duration(),
+            "The lease of the stream's session. Defaults to 15s.",
+        )
         .takes_payload()
         .returns(held_lock())
-        .streams(held_lock().or(object().field("lost", boolean(), "").field("error", string(), "The reason.")))
+        .streams(
+            held_lock().or(object().field("lost", boolean(), "").field(
+                "error",
+                string(),
+                "The reason.",
+            )),
+        )
         .errors("not-found conflict in-doubt");
     api.delete(lock, "Release a lock", release)
         .required_query("session", string(), "The session that holds the lock.")
@@ -155,7 +179,8 @@ async fn show_session(mut caller: Caller, Path(id): Path<String>, request: Reque
 }
 
 async fn open_session(mut caller: Caller, request: Request) -> Reply {
-    // Reject a body: it most likely holds settings, as in Consul's API, which the client would expect to take effect.
+    // Reject a body: it most likely holds settings, as in Consul's API, which the client would
+    // expect to take effect.
     if !request.body().is_empty() {
         return Err(Error::invalid("This route takes no body; use ?name=NAME&lease=15s.").into());
     }
@@ -257,7 +282,8 @@ async fn acquire(
     if wait > WAIT_MAX {
         let given = request.text("wait");
         let message = format!(
-            "Invalid wait '{given}': the maximum is {WAIT_MAX:?}. To wait longer, repeat the request."
+            "Invalid wait '{given}': the maximum is {WAIT_MAX:?}. To wait longer, repeat the \
+             request."
         );
         return Err(Error::invalid(message).into());
     }
@@ -337,7 +363,10 @@ async fn release(
 
 fn holder(request: &Request) -> Result<&str, Error> {
     request.optional("session").ok_or_else(|| {
-        Error::invalid("The parameter 'session' is required. Open a session with POST /v1/thane/sessions, or hold a lock without one by requesting a stream.")
+        Error::invalid(
+            "The parameter 'session' is required. Open a session with POST \
+                        /v1/thane/sessions, or hold a lock without one by requesting a stream.",
+        )
     })
 }
 

@@ -101,7 +101,10 @@ pub(super) fn routes(api: &mut Routes) {
     .returns(named("Diagnosis"));
     api.get("/ready", "Check whether the agent is ready", ready)
         .rpc("ready")
-        .details("Needs no token. The status is 503 until the agent's views are current and, on a voter, until it has caught up.")
+        .details(
+            "Needs no token. The status is 503 until the agent's views are current and, on a \
+                  voter, until it has caught up.",
+        )
         .returns(object().field("ready", boolean(), "Always true."));
     api.get("/info", "Get the agent's statistics, by section", info)
         .rpc("stats")
@@ -226,7 +229,8 @@ async fn round_trip(mut caller: Caller, Path(from): Path<String>, request: Reque
     ];
     let round_trip = RoundTrip::between((&from, &a), (&to, &b)).ok_or_else(|| {
         Error::invalid(format!(
-            "The coordinates of {from} and {to} are incompatible; run the same version on all agents."
+            "The coordinates of {from} and {to} are incompatible; run the same version on all \
+             agents."
         ))
     })?;
     document(&round_trip)
@@ -235,7 +239,8 @@ async fn round_trip(mut caller: Caller, Path(from): Path<String>, request: Reque
 async fn known_coordinate(caller: &mut Caller, name: &str) -> Result<Coordinate, Error> {
     caller.call(ReadCoordinate(name)).await?.ok_or_else(|| {
         Error::not_found(format!(
-            "There is no coordinate for '{name}': this agent must probe a member before it has the member's coordinate."
+            "There is no coordinate for '{name}': this agent must probe a member before it has the \
+             member's coordinate."
         ))
     })
 }
@@ -492,7 +497,10 @@ fn explanation(api: &mut Document) {
     api.schema(
         "Evidence",
         object()
-            .describe("One change in a member's state, and its cause. Strings that do not apply are empty.")
+            .describe(
+                "One change in a member's state, and its cause. Strings that do not apply \
+                       are empty.",
+            )
             .field("at", timestamp(), "")
             .field("seconds_ago", number(), "")
             .field(
@@ -506,11 +514,19 @@ fn explanation(api: &mut Document) {
             .field("by", list(string()), "The accusers.")
             .field("path", string(), "How the update reached this agent.")
             .field("from", string(), "The peer that delivered the update.")
-            .field("agent_health_score", integer(), "This agent's health score at that time.")
+            .field(
+                "agent_health_score",
+                integer(),
+                "This agent's health score at that time.",
+            )
             .field("rtt_ms", number().nullable(), "")
             .optional("timeout_seconds", number(), "The suspicion timeout.")
             .optional("probe", probe, "Present for `probe-failed`.")
-            .optional("ltime", integer(), "The Lamport time of a join or leave intent."),
+            .optional(
+                "ltime",
+                integer(),
+                "The Lamport time of a join or leave intent.",
+            ),
     );
 }
 

@@ -1,7 +1,8 @@
 //! The description of `/v1/thane/` and `/metrics` in `/openapi.json`.
 //!
-//! Most of it comes from the [declarations](super::routes) of the routes. These functions run only when the document is
-//! first requested. The tests in `tests/agent/openapi.rs` of `thane-agent` fail if a response field is missing.
+//! Most of it comes from the [declarations](super::routes) of the routes. These functions run only
+//! when the document is first requested. The tests in `tests/agent/openapi.rs` of `thane-agent`
+//! fail if a response field is missing.
 
 mod ui;
 
@@ -18,9 +19,9 @@ pub(super) const TEXT: &str = "text/plain";
 /// Adds the agent's own routes to the document.
 pub(crate) fn describe(api: &mut Document) {
     api.introduce(
-        "Thane's own API is under `/v1/thane/`. It has the same features and JSON as the `thane` command. It rejects unknown query \
-         parameters, and names the kind of an error in the `X-Thane-Error` header. Some errors also name a specific cause in \
-         `X-Thane-Error-Code`.",
+        "Thane's own API is under `/v1/thane/`. It has the same features and JSON as the `thane` \
+         command. It rejects unknown query parameters, and names the kind of an error in the \
+         `X-Thane-Error` header. Some errors also name a specific cause in `X-Thane-Error-Code`.",
     );
     errors(api);
     payloads(api);
@@ -28,7 +29,7 @@ pub(crate) fn describe(api: &mut Document) {
     ui::describe(api);
 
     api.group("metrics", "Monitoring.", |operation| {
-        _ = operation.errors("forbidden")
+        _ = operation.errors("forbidden");
     });
     api.get("/metrics", "Get the agent's metrics in Prometheus format")
         .returns_as(TEXT, string());
@@ -77,7 +78,10 @@ fn payloads(api: &mut Document) {
     api.schema(
         "PayloadInput",
         object()
-            .describe("A payload wrapped in JSON. To send JSON as the payload itself, use `Content-Type: text/plain`.")
+            .describe(
+                "A payload wrapped in JSON. To send JSON as the payload itself, use \
+                       `Content-Type: text/plain`.",
+            )
             .optional("text", string(), "")
             .optional("base64", base64(), "Takes precedence over `text`."),
     );

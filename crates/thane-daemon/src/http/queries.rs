@@ -16,7 +16,8 @@ use super::stream::{Source, event};
 use crate::operations::Caller;
 use crate::operations::queries::{Respond, VisibleReplies};
 
-/// Sends a query. Returns all responses at the end, or each as it arrives if the client requests a stream.
+/// Sends a query. Returns all responses at the end, or each as it arrives if the client requests a
+/// stream.
 pub(super) async fn ask(
     State(context): State<Context>,
     mut caller: Caller,
@@ -89,7 +90,8 @@ enum ReplyDocument {
 }
 
 impl Answers {
-    /// Returns the next new reply. A relayed reply may arrive several times, but is returned only once.
+    /// Returns the next new reply. A relayed reply may arrive several times, but is returned only
+    /// once.
     async fn next_new(&mut self) -> Option<ReplyDocument> {
         if self
             .enough

@@ -19,8 +19,8 @@ use thane_term::goflags::{GoDuration, nearest, parse_duration};
 use super::response::HttpError;
 use crate::operations::Consistency;
 
-/// Maximum body size. The largest value is 1 MiB, which base64 makes a third longer, and the rest allows for batches of
-/// messages.
+/// Maximum body size. The largest value is 1 MiB, which base64 makes a third longer, and the rest
+/// allows for batches of messages.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// Parameters that every request accepts. The server handles them.
@@ -132,8 +132,8 @@ impl Request {
         self.flag("stale").map(Consistency::unless_stale)
     }
 
-    /// Parses the version in the `cas` parameter. An empty value is an error, so that an unset variable in a script
-    /// cannot turn a conditional write into an unconditional one.
+    /// Parses the version in the `cas` parameter. An empty value is an error, so that an unset
+    /// variable in a script cannot turn a conditional write into an unconditional one.
     pub(super) fn expected_version(&self) -> Result<Option<u64>, Error> {
         if self.params.get("cas") == Some("") {
             return Err(Error::invalid(
@@ -196,7 +196,8 @@ impl Request {
         &self.body
     }
 
-    /// Parses the body as JSON, regardless of its content type. `form` describes the expected shape for error messages.
+    /// Parses the body as JSON, regardless of its content type. `form` describes the expected shape
+    /// for error messages.
     pub(super) fn json<T: DeserializeOwned>(&self, form: &str) -> Result<T, Error> {
         serde_json::from_slice(&self.body)
             .map_err(|error| Error::invalid(format!("The body is not {form}: {error}.")))

@@ -19,7 +19,8 @@ const STALE: HeaderName = HeaderName::from_static("x-thane-stale-ms");
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, HttpError>;
 
-/// Adds the age of a stale replica to a response. An error gets it too, because a missing key may exist elsewhere.
+/// Adds the age of a stale replica to a response. An error gets it too, because a missing key may
+/// exist elsewhere.
 pub(super) fn with_stale_age(reply: Reply, age: Option<Duration>) -> Response {
     let mut response = reply.into_response();
     if let Some(age) = age {
@@ -56,7 +57,8 @@ pub(super) fn done() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// An error as a response: the status of its kind, the kind and the code in headers, and the message as plain text.
+/// An error as a response: the status of its kind, the kind and the code in headers, and the
+/// message as plain text.
 #[derive(Debug)]
 pub(crate) struct HttpError {
     status: StatusCode,
@@ -64,7 +66,8 @@ pub(crate) struct HttpError {
 }
 
 impl HttpError {
-    /// Creates the error for an oversized body, the only invalid request with a separate HTTP status.
+    /// Creates the error for an oversized body, the only invalid request with a separate HTTP
+    /// status.
     pub(super) fn body_too_large(message: String) -> Self {
         Self {
             status: StatusCode::PAYLOAD_TOO_LARGE,
@@ -135,8 +138,9 @@ fn on_one_line(message: &str) -> String {
     }
 }
 
-/// Sends a JSON document in parts. A client that reads fast would otherwise keep the agent's main thread busy until the
-/// end, and delay other clients' requests, including the renewals of their locks.
+/// Sends a JSON document in parts. A client that reads fast would otherwise keep the agent's main
+/// thread busy until the end, and delay other clients' requests, including the renewals of their
+/// locks.
 pub(super) fn streamed<E: Into<BoxError> + Send + 'static>(
     parts: impl Stream<Item = Result<String, E>> + Send + 'static,
 ) -> Response {

@@ -1,5 +1,5 @@
-//! The declaration of a route under `/v1/thane/`, from which the router, the check of query parameters,
-//! `/openapi.json` and `docs/reference/http-routes.md` are derived.
+//! The declaration of a route under `/v1/thane/`, from which the router, the check of query
+//! parameters, `/openapi.json` and `docs/reference/http-routes.md` are derived.
 
 use std::sync::Arc;
 
@@ -201,7 +201,8 @@ async fn check(State(accepted): State<Arc<Accepted>>, request: Request, next: Ne
     Ok(next.run(Request::from_parts(head, body)).await)
 }
 
-/// Defines methods that only add to the description, like those of [`Operation`] with the same names.
+/// Defines methods that only add to the description, like those of [`Operation`] with the same
+/// names.
 macro_rules! descriptions {
     ($($name:ident($($argument:ident: $kind:ty),*);)+) => { $(
         pub(super) fn $name(&mut self, $($argument: $kind),*) -> &mut Self {
@@ -313,7 +314,8 @@ impl Route {
         self.status(204, "Success.")
     }
 
-    /// Declares that the route can respond with server-sent events, which count toward the agent's limit on streams.
+    /// Declares that the route can respond with server-sent events, which count toward the agent's
+    /// limit on streams.
     pub(super) fn can_stream(&mut self) -> &mut Self {
         self.details(
             "With `Accept: text/event-stream`, the response is a stream of server-sent events.",

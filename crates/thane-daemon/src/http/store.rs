@@ -89,14 +89,22 @@ fn store_routes(api: &mut Routes, store: Store) {
         .returns_as(BYTES, any())
         .with(can_watch)
         .errors("not-found");
-    api.put(&key, "Write a value, set a field of a map, or add an element to a set", write).rpc(&writes)
-        .details("A JSON body is a `KeyInput`, or a `PayloadInput` with `field`. To store JSON itself, use `Content-Type: text/plain`.")
-        .query("ttl", duration(), TTL)
-        .with(target)
-        .takes_as(BYTES, any())
-        .takes(named("KeyInput").or(named("PayloadInput")))
-        .no_content()
-        .with(write_errors);
+    api.put(
+        &key,
+        "Write a value, set a field of a map, or add an element to a set",
+        write,
+    )
+    .rpc(&writes)
+    .details(
+        "A JSON body is a `KeyInput`, or a `PayloadInput` with `field`. To store JSON \
+                  itself, use `Content-Type: text/plain`.",
+    )
+    .query("ttl", duration(), TTL)
+    .with(target)
+    .takes_as(BYTES, any())
+    .takes(named("KeyInput").or(named("PayloadInput")))
+    .no_content()
+    .with(write_errors);
     api.post(&key, "Add to a counter", count)
         .rpc(&writes)
         .query(
@@ -427,7 +435,8 @@ async fn watch(
     Ok(with_stale_age(context.stream(changes), age))
 }
 
-/// A stream of key changes for a client. For a key that changes often, the client gets only the newest state.
+/// A stream of key changes for a client. For a key that changes often, the client gets only the
+/// newest state.
 struct Changes {
     caller: Caller,
     store: Store,
@@ -510,7 +519,8 @@ fn schemas(api: &mut Document) {
     api.schema(
         "KeyInput",
         value().describe(
-            "Exactly one of `value`, `base64`, `counter`, `set` and `map`. A `Key` is accepted too.",
+            "Exactly one of `value`, `base64`, `counter`, `set` and `map`. A `Key` is accepted \
+             too.",
         ),
     );
     api.schema(

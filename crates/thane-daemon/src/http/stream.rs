@@ -1,5 +1,6 @@
-//! Server-sent events. A stream reads from its source only as fast as the client consumes it, and ends when the agent
-//! stops. It sends periodic comments to keep proxies from closing the connection.
+//! Server-sent events. A stream reads from its source only as fast as the client consumes it, and
+//! ends when the agent stops. It sends periodic comments to keep proxies from closing the
+//! connection.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use thane_term::format::json_line;
 use super::response::Reply;
 use super::{Context, STREAMS_MAX};
 
-/// The interval between keep-alive comments. Most proxies close a connection after a minute of silence.
+/// The interval between keep-alive comments. Most proxies close a connection after a minute of
+/// silence.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How long a browser waits before it reconnects.
@@ -29,7 +31,8 @@ const UNBUFFERED: (HeaderName, &str) = (HeaderName::from_static("x-accel-bufferi
 
 /// The source of a stream's events.
 pub(super) trait Source: Send + 'static {
-    /// Waits for events, and returns all that are available. Returns `None` at the end of the stream.
+    /// Waits for events, and returns all that are available. Returns `None` at the end of the
+    /// stream.
     fn next(&mut self) -> impl Future<Output = Option<Vec<Event>>> + Send;
 }
 
@@ -38,7 +41,8 @@ pub(super) fn event(document: &impl Serialize) -> Event {
     with_data(Event::default(), document)
 }
 
-/// Like `event`, but with an ID. The ID comes first, because simple clients treat the data as the end of an event.
+/// Like `event`, but with an ID. The ID comes first, because simple clients treat the data as the
+/// end of an event.
 pub(super) fn event_with_id(id: &str, document: &impl Serialize) -> Event {
     with_data(Event::default().id(id), document)
 }
@@ -64,11 +68,14 @@ pub(super) fn failure(error: &Error) -> Event {
 impl Context {
     /// Responds with a stream.
     pub(super) fn stream(&self, source: impl Source) -> Reply {
-        let permit = Arc::clone(&self.streams).try_acquire_owned().map_err(|_none_left| {
-            Error::unavailable(format!(
-                "This agent has reached the limit of {STREAMS_MAX} streams; close one, or use another agent."
-            ))
-        })?;
+        let permit = Arc::clone(&self.streams)
+            .try_acquire_owned()
+            .map_err(|_none_left| {
+                Error::unavailable(format!(
+                    "This agent has reached the limit of {STREAMS_MAX} streams; close one, or use \
+                 another agent."
+                ))
+            })?;
         let state = (source, Arc::clone(&self.backend), permit);
         let batches = unfold(state, |(mut source, backend, permit)| async move {
             let events = tokio::select! {

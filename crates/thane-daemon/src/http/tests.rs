@@ -12,7 +12,8 @@ use self::Counterpart::{Consul, Exempt};
 use super::*;
 use crate::operations::testing;
 
-/// The equivalent of an RPC command that no route under `/v1/thane/` provides, or an additional one.
+/// The equivalent of an RPC command that no route under `/v1/thane/` provides, or an additional
+/// one.
 enum Counterpart {
     /// Methods and paths in Consul's API.
     Consul(&'static [&'static str]),
@@ -166,10 +167,16 @@ fn the_route_reference_is_current() {
             .join(", ")
     };
     let mut page = format!(
-        "# HTTP routes\n\n<!-- Generated. To update, run: {REGENERATE} -->\n\n\
-         The routes of the [HTTP API](http-api.md) under `{PREFIX}/`, with their query parameters and the [RPC](rpc.md) commands that\n\
-         do the same. `GET /openapi.json` describes every parameter, request body and response.\n\n\
-         | Route | Description | Parameters | RPC |\n| --- | --- | --- | --- |\n"
+        "# HTTP routes\n\
+         \n\
+         <!-- Generated. To update, run: {REGENERATE} -->\n\
+         \n\
+         The routes of the [HTTP API](http-api.md) under `{PREFIX}/`, with their query parameters \
+         and the [RPC](rpc.md) commands that\n\
+         do the same. `GET /openapi.json` describes every parameter, request body and response.\n\
+         \n\
+         | Route | Description | Parameters | RPC |\n\
+         | --- | --- | --- | --- |\n"
     );
     for route in declared().groups.iter().flat_map(|group| &group.routes) {
         let plain = &route.accepted.plain;

@@ -60,7 +60,8 @@ pub(super) fn routes(api: &mut Routes) {
         .takes(object().field(
             "settings",
             map(string()),
-            "Settings, with the same names as in a topic's `settings`. They override the query parameters.",
+            "Settings, with the same names as in a topic's `settings`. They override the query \
+             parameters.",
         ))
         .returns(named("Topic"))
         .errors("conflict too-large overloaded");
@@ -208,8 +209,8 @@ struct Settings {
     settings: BTreeMap<String, String>,
 }
 
-/// Creates a topic. Settings are given as parameters named after the flags, or as JSON with the names that a topic
-/// reports.
+/// Creates a topic. Settings are given as parameters named after the flags, or as JSON with the
+/// names that a topic reports.
 async fn create(mut caller: Caller, Path(name): Path<String>, request: Request) -> Reply {
     let mut settings = settings(&request)?;
     if !request.body().is_empty() {
@@ -248,8 +249,8 @@ async fn remove(mut caller: Caller, Path(name): Path<String>) -> Reply {
     done()
 }
 
-/// Publishes messages. If the request has topic settings, the topic is created first, unless it already exists with
-/// those settings.
+/// Publishes messages. If the request has topic settings, the topic is created first, unless it
+/// already exists with those settings.
 async fn publish(mut caller: Caller, Path(topic): Path<String>, request: Request) -> Reply {
     let messages = request.payloads()?;
     let settings = settings(&request)?;
@@ -286,8 +287,8 @@ struct PartDocument<'a> {
     note: &'a str,
 }
 
-/// Reads the available messages from a cursor, or streams messages as they arrive. By default, a read starts at the
-/// oldest message and a stream at the next one.
+/// Reads the available messages from a cursor, or streams messages as they arrive. By default, a
+/// read starts at the oldest message and a stream at the next one.
 async fn read(
     State(context): State<Context>,
     mut caller: Caller,
@@ -385,7 +386,8 @@ enum First {
     Awaited,
 }
 
-/// A stream of a topic's messages for a client. They stay in the topic until the client is ready for them.
+/// A stream of a topic's messages for a client. They stay in the topic until the client is ready
+/// for them.
 struct Messages {
     caller: Caller,
     /// The request for the next batch.
@@ -408,7 +410,8 @@ impl Messages {
                 &MessageDocument::of(&self.read.topic, message),
             ));
         }
-        // An event without data is not dispatched to the client, but it updates the position for resuming.
+        // An event without data is not dispatched to the client, but it updates the position for
+        // resuming.
         if part.messages.is_empty() && self.read.from != part.cursor {
             events.push(Event::default().id(&part.cursor));
         }
@@ -501,11 +504,16 @@ fn schemas(api: &mut Document) {
         "Message",
         object()
             .describe(
-                "A message, or a gap where messages are missing. A gap has `missing` instead of `payload`.",
+                "A message, or a gap where messages are missing. A gap has `missing` instead of \
+                 `payload`.",
             )
             .field("topic", string(), "")
             .optional("id", string(), "Identifies the message across the cluster.")
-            .field("member", string(), "The publisher. Empty if a gap spans several publishers.")
+            .field(
+                "member",
+                string(),
+                "The publisher. Empty if a gap spans several publishers.",
+            )
             .optional("number", integer(), "The sequence number.")
             .optional("ordered_by", string(), ORDERED_BY)
             .optional("time", timestamp(), "")
@@ -516,7 +524,11 @@ fn schemas(api: &mut Document) {
                 string(),
                 "`trimmed` or `lost` for a gap; `unordered` for a message outside the total order.",
             )
-            .field("cursor", string(), "Pass this as `from` to continue after this entry."),
+            .field(
+                "cursor",
+                string(),
+                "Pass this as `from` to continue after this entry.",
+            ),
     );
     api.schema(
         "MessageBatch",

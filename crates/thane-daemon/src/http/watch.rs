@@ -40,7 +40,8 @@ pub(super) fn declare(route: &mut Route, entry: &str) {
 pub(super) struct Markers {
     /// False while the existing entries are being skipped.
     is_shown: bool,
-    /// Whether the client has reconnected, and has not been told yet that it may have missed deletions.
+    /// Whether the client has reconnected, and has not been told yet that it may have missed
+    /// deletions.
     is_resuming: bool,
 }
 
@@ -49,7 +50,8 @@ impl Markers {
         let is_resuming = request
             .header("last-event-id")
             .is_some_and(|id| !id.is_empty());
-        // A reconnecting client has missed changes, so it needs the existing entries even with `only-changes`.
+        // A reconnecting client has missed changes, so it needs the existing entries even with
+        // `only-changes`.
         Ok(Self {
             is_shown: !request.flag("only-changes")? || is_resuming,
             is_resuming,

@@ -10,20 +10,21 @@ use std::time::Duration;
 /// Maximum number of lines waiting to be written. Any more are dropped and counted.
 const QUEUE_LINES_MAX: usize = 1024;
 
-/// The writer's stack size in bytes. It can be small, since the thread does little more than call `write`.
+/// The writer's stack size in bytes. It can be small, since the thread does little more than call
+/// `write`.
 const STACK_BYTES: usize = 64 * 1024;
 
 /// Writes lines to standard output from a dedicated thread.
 ///
-/// A paused terminal or an unread pipe blocks writes. The agent must keep responding to probes, so only this thread
-/// blocks. Lines that overflow the queue in the meantime are dropped and counted.
+/// A paused terminal or an unread pipe blocks writes. The agent must keep responding to probes, so
+/// only this thread blocks. Lines that overflow the queue in the meantime are dropped and counted.
 ///
-/// Differs from Serf, which dies of SIGPIPE without leaving the cluster if the reader of standard output goes away. We
-/// keep running without output.
+/// Differs from Serf, which dies of SIGPIPE without leaving the cluster if the reader of standard
+/// output goes away. We keep running without output.
 #[derive(Clone, Debug)]
 pub(crate) struct Console {
-    /// Bounded by [`Lines::queued`]. A bounded channel would initialize all its slots up front, although the queue is
-    /// almost always empty.
+    /// Bounded by [`Lines::queued`]. A bounded channel would initialize all its slots up front,
+    /// although the queue is almost always empty.
     queue: Sender<Job>,
     lines: Arc<Lines>,
 }

@@ -9,11 +9,12 @@ use tracing::{Event, Metadata, Subscriber};
 use super::Log;
 use crate::faults::{self, FileStatus};
 
-/// Passes every event to a [`Log`]. Spans are disabled: none of Serf's lines has one, and a registry for them would take
-/// 32 KiB even when it is empty.
+/// Passes every event to a [`Log`]. Spans are disabled: none of Serf's lines has one, and a
+/// registry for them would take 32 KiB even when it is empty.
 pub(super) struct LogSubscriber(pub(super) Log);
 
-/// A library that logs every step, and is therefore muted. The voters log the important steps themselves.
+/// A library that logs every step, and is therefore muted. The voters log the important steps
+/// themselves.
 const TALKATIVE: &str = "openraft";
 
 impl Subscriber for LogSubscriber {

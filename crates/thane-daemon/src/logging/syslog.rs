@@ -1,9 +1,9 @@
 //! Sends the agent's log to syslog in Serf's format (RFC 3164, over a local socket).
 //!
-//! Each line is sent immediately on a non-blocking socket. Lines that the socket does not accept go into a bounded
-//! queue, which a task retries until it is empty. A slow, restarting or missing syslog daemon therefore costs only that
-//! queue and some lost lines, which are counted and reported once it is back. (Serf: `syslog.go`, and
-//! hashicorp/go-syslog, which blocks.)
+//! Each line is sent immediately on a non-blocking socket. Lines that the socket does not accept go
+//! into a bounded queue, which a task retries until it is empty. A slow, restarting or missing
+//! syslog daemon therefore costs only that queue and some lost lines, which are counted and
+//! reported once it is back. (Serf: `syslog.go`, and hashicorp/go-syslog, which blocks.)
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write};
@@ -23,14 +23,15 @@ use tokio::time::sleep;
 
 use super::LogLevel;
 
-/// The sockets on which syslog may listen. The first that accepts a connection is used. (Go: `log/syslog`,
-/// `syslog_unix.go`.)
+/// The sockets on which syslog may listen. The first that accepts a connection is used. (Go:
+/// `log/syslog`, `syslog_unix.go`.)
 const PATHS: [&str; 3] = ["/dev/log", "/var/run/syslog", "/var/run/log"];
 
 /// The program name in each message. We use Serf's, so that existing filters keep working.
 const TAG: &str = "serf";
 
-/// Maximum number of messages waiting for the socket. Beyond this, the oldest are dropped and counted.
+/// Maximum number of messages waiting for the socket. Beyond this, the oldest are dropped and
+/// counted.
 const QUEUE_MAX: usize = 256;
 
 /// The delay between attempts to drain the queue.
@@ -63,7 +64,8 @@ const FACILITIES: [(&str, u8); 20] = [
     ("LOCAL7", 23),
 ];
 
-/// Maps a level to a syslog severity as Serf does, which shifts the levels below warnings by one step.
+/// Maps a level to a syslog severity as Serf does, which shifts the levels below warnings by one
+/// step.
 fn severity(level: LogLevel) -> u8 {
     match level {
         LogLevel::Trace => 7,
@@ -104,11 +106,11 @@ enum Link {
 }
 
 impl SyslogSink {
-    /// Opens syslog. Within a tokio runtime, a task drains the queue. Otherwise it is drained only when the next line
-    /// is written.
+    /// Opens syslog. Within a tokio runtime, a task drains the queue. Otherwise it is drained only
+    /// when the next line is written.
     ///
-    /// Differs from Serf, which exits if there is no syslog daemon, as in most containers. Here a daemon that starts
-    /// later receives the queued lines.
+    /// Differs from Serf, which exits if there is no syslog daemon, as in most containers. Here a
+    /// daemon that starts later receives the queued lines.
     ///
     /// # Errors
     /// If the facility is unknown.
@@ -127,7 +129,8 @@ impl SyslogSink {
         found.map(|(_name, number)| *number).ok_or_else(|| {
             let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
             anyhow!(
-                "Syslog setup failed: invalid syslog facility: {name}; syslog_facility must be one of {}",
+                "Syslog setup failed: invalid syslog facility: {name}; syslog_facility must be one \
+                 of {}",
                 names.join(", ")
             )
         })
@@ -164,14 +167,15 @@ impl SyslogSink {
             .unwrap_or_default();
         lock(&shared.state).link.is_none().then(|| {
             format!(
-                "Warning: no syslog daemon is listening at {first}; logging only to standard output until one is. \
-                 This is common in containers: remove -syslog (enable_syslog), or mount the host's {first}"
+                "Warning: no syslog daemon is listening at {first}; logging only to standard \
+                 output until one is. This is common in containers: remove -syslog \
+                 (enable_syslog), or mount the host's {first}"
             )
         })
     }
 
-    /// Sends a log line without blocking. The time and `[LEVEL]` are omitted, because syslog has its own. Must not be
-    /// called for lines about this sink.
+    /// Sends a log line without blocking. The time and `[LEVEL]` are omitted, because syslog has
+    /// its own. Must not be called for lines about this sink.
     pub(crate) fn write(&self, level: LogLevel, line: &str) {
         let shared = &self.shared;
         let message = shared.message(severity(level), text_of(line));
@@ -219,8 +223,8 @@ impl Shared {
         .into_bytes()
     }
 
-    /// Sends as many queued messages as the socket accepts, and returns whether the queue is empty. Reconnects at most
-    /// once per call.
+    /// Sends as many queued messages as the socket accepts, and returns whether the queue is empty.
+    /// Reconnects at most once per call.
     fn flush(&self, state: &mut State) -> bool {
         let mut reconnected = false;
         while let Some(message) = state.queue.front() {

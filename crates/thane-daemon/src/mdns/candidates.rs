@@ -9,8 +9,8 @@ use tokio::time::Instant;
 /// Maximum number of remembered addresses. A new address evicts the least recently seen one.
 const KNOWN_MAX: usize = 1024;
 
-/// The backoff after the first failure. It is slightly shorter than the query interval, so that the address is due in
-/// the next round.
+/// The backoff after the first failure. It is slightly shorter than the query interval, so that the
+/// address is due in the next round.
 const RETRY_FIRST: Duration = Duration::from_secs(55);
 
 /// Maximum backoff. Each failure doubles the backoff up to this limit.

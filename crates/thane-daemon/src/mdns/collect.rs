@@ -8,8 +8,8 @@ use domain::base::iana::Rtype;
 use super::names::{Name, is_instance_of, same};
 use super::records::{self, Data, Record};
 
-/// Maximum number of incomplete instances and hosts kept per round. Beyond this, only self-contained responses count,
-/// which Serf's and Thane's always are.
+/// Maximum number of incomplete instances and hosts kept per round. Beyond this, only
+/// self-contained responses count, which Serf's and Thane's always are.
 const LOOSE_ENDS_MAX: usize = 64;
 
 /// Maximum number of addresses returned per round.
@@ -17,8 +17,8 @@ const ADDRESSES_MAX: usize = 512;
 
 /// Collects the responses in one round of queries.
 ///
-/// An agent sends all its records in one packet. Other responders can announce an agent too, and may need follow-up
-/// queries, so incomplete responses are kept until the end of the round.
+/// An agent sends all its records in one packet. Other responders can announce an agent too, and
+/// may need follow-up queries, so incomplete responses are kept until the end of the round.
 #[derive(Debug)]
 pub(super) struct Collector {
     service: Name,
@@ -67,7 +67,8 @@ impl Collector {
         for record in records {
             match &record.data {
                 Data::Place { port, host } if is_instance_of(&record.name, &self.service) => {
-                    // Prefer the address record in the same packet, since two machines may have the same host name.
+                    // Prefer the address record in the same packet, since two machines may have the
+                    // same host name.
                     match records.iter().find_map(|other| address_of(other, host)) {
                         Some(ip) => found.push(SocketAddr::new(ip, *port)),
                         None => self.keep_place(&record.name, Some((*port, host))),
@@ -159,8 +160,8 @@ impl Collector {
         })
     }
 
-    /// Whether an address can be joined, and is plausible from this sender: a loopback address of another machine is
-    /// useless here.
+    /// Whether an address can be joined, and is plausible from this sender: a loopback address of
+    /// another machine is useless here.
     fn is_usable(&self, address: SocketAddr, from: SocketAddr) -> bool {
         let ip = address.ip();
         let nonsense = address.port() == 0 || ip.is_unspecified() || ip.is_multicast();

@@ -9,7 +9,8 @@ use tracing::{error, info};
 
 use super::candidates::{Candidates, Verdict};
 
-/// A batch is joined once no new address has arrived for this long. (Serf: `mdns.go`, mdnsQuietInterval.)
+/// A batch is joined once no new address has arrived for this long. (Serf: `mdns.go`,
+/// mdnsQuietInterval.)
 const QUIET: Duration = Duration::from_millis(100);
 
 /// Maximum number of addresses in a batch.
@@ -33,7 +34,8 @@ where
     }
 }
 
-/// Collects addresses until there is a pause. Returns the new ones, and those that are due for a retry.
+/// Collects addresses until there is a pause. Returns the new ones, and those that are due for a
+/// retry.
 async fn gather(
     first: SocketAddr,
     offers: &mut Receiver<SocketAddr>,
@@ -60,8 +62,8 @@ async fn gather(
     (new, again)
 }
 
-/// Joins a batch. The result does not say which address failed, so unless all succeeded, each is later retried
-/// individually. Joining a member twice is harmless.
+/// Joins a batch. The result does not say which address failed, so unless all succeeded, each is
+/// later retried individually. Joining a member twice is harmless.
 async fn attempt<J, F>(addresses: &[SocketAddr], join: &J, candidates: &mut Candidates)
 where
     J: Fn(Vec<String>) -> F,

@@ -1,7 +1,7 @@
 //! An agent's DNS names.
 //!
-//! Names are built from raw labels, never from escaped text: a cluster called `my cl` has the label `_serf_my cl`, and
-//! is compared as such.
+//! Names are built from raw labels, never from escaped text: a cluster called `my cl` has the label
+//! `_serf_my cl`, and is compared as such.
 
 use domain::base::name::NameBuilder;
 
@@ -91,7 +91,8 @@ fn name(text: &str) -> Result<Name, NameProblem> {
     name.into_name().map_err(|_full| too_long())
 }
 
-/// Whether two names are equal byte for byte, as Serf compares them. (DNS itself is case-insensitive.)
+/// Whether two names are equal byte for byte, as Serf compares them. (DNS itself is
+/// case-insensitive.)
 pub(super) fn same(left: &Name, right: &Name) -> bool {
     left.as_slice() == right.as_slice()
 }

@@ -17,7 +17,8 @@ use super::sockets::{self, Asker, Interface};
 use super::{MdnsConfig, Pace};
 use crate::drop_counters::NoticeLimit;
 
-/// Queries immediately, at every interval, and whenever the interfaces change, until the task is aborted.
+/// Queries immediately, at every interval, and whenever the interfaces change, until the task is
+/// aborted.
 pub(super) async fn run(
     pace: Pace,
     config: MdnsConfig,
@@ -48,8 +49,8 @@ pub(super) async fn run(
     }
 }
 
-/// Sends one query, and collects responses until the window closes. Each round uses new sockets, so that a forged
-/// response has to guess a new port every time.
+/// Sends one query, and collects responses until the window closes. Each round uses new sockets, so
+/// that a forged response has to guess a new port every time.
 async fn round(
     pace: Pace,
     config: &MdnsConfig,

@@ -19,15 +19,16 @@ const TTL_SECONDS: u32 = 120;
 const PRIORITY: u16 = 10;
 const WEIGHT: u16 = 1;
 
-/// Minimum sizes in bytes of a question and a record on the wire. A header that claims more entries than could fit is
-/// rejected.
+/// Minimum sizes in bytes of a question and a record on the wire. A header that claims more entries
+/// than could fit is rejected.
 const QUESTION_BYTES_MIN: usize = 5;
 const RECORD_BYTES_MIN: usize = 11;
 
 /// The size of the header.
 const HEADER_BYTES: usize = 12;
 
-/// The top bit of the class is a flag. In a question, it requests a unicast response. (RFC 6762, section 5.4.)
+/// The top bit of the class is a flag. In a question, it requests a unicast response. (RFC 6762,
+/// section 5.4.)
 const HIGHEST_BIT: u16 = 1 << 15;
 
 /// A parsed packet.
@@ -95,9 +96,9 @@ impl Identity {
         }
     }
 
-    /// Returns the responses to a packet, all of which go to its sender. There are at most two: one for the questions
-    /// that request a unicast response, and one for the others. Only the former carries the query's ID.
-    /// (hashicorp/mdns: `server.go`, handleQuery.)
+    /// Returns the responses to a packet, all of which go to its sender. There are at most two: one
+    /// for the questions that request a unicast response, and one for the others. Only the former
+    /// carries the query's ID. (hashicorp/mdns: `server.go`, handleQuery.)
     pub(super) fn answers(&self, packet: &[u8]) -> Vec<Vec<u8>> {
         let Some(packet) = parse(packet) else {
             return Vec::new();
@@ -115,8 +116,8 @@ impl Identity {
                 &mut to_all
             };
             for say in self.answer(question) {
-                // Send each record once even if it is requested twice, so that a small query never gets a large
-                // response.
+                // Send each record once even if it is requested twice, so that a small query never
+                // gets a large response.
                 if !answer.contains(say) {
                     answer.push(*say);
                 }
@@ -164,7 +165,8 @@ impl Identity {
         }
     }
 
-    /// Encodes a response. Returns `None` if a record cannot be encoded, which the checks on the names rule out.
+    /// Encodes a response. Returns `None` if a record cannot be encoded, which the checks on the
+    /// names rule out.
     fn packet(&self, id: u16, said: &[Say]) -> Option<Vec<u8>> {
         let mut packet = MessageBuilder::from_target(StaticCompressor::new(Vec::new())).ok()?;
         packet.header_mut().set_id(id);
@@ -210,7 +212,8 @@ pub(super) fn question(id: u16, name: &Name, types: &[Rtype]) -> Option<Vec<u8>>
     pushed.ok().map(|()| packet.finish())
 }
 
-/// Parses a packet. Returns `None` if it is malformed, or its header claims more entries than could fit.
+/// Parses a packet. Returns `None` if it is malformed, or its header claims more entries than could
+/// fit.
 pub(super) fn parse(bytes: &[u8]) -> Option<Packet> {
     let message = Message::from_slice(bytes).ok()?;
     let counts = message.header_counts();

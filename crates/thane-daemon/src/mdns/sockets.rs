@@ -13,7 +13,8 @@ use crate::interface;
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 
-/// Maximum number of interfaces used. A container host can have hundreds, and each needs its own query.
+/// Maximum number of interfaces used. A container host can have hundreds, and each needs its own
+/// query.
 const INTERFACES_MAX: usize = 16;
 
 /// The hop limit, which keeps queries on the local link.
@@ -29,8 +30,8 @@ pub(super) struct Interface {
     loopback: bool,
 }
 
-/// Returns the named interface, or else all that are up. Loopback is included only if there is no other. Interfaces
-/// without an address are omitted.
+/// Returns the named interface, or else all that are up. Loopback is included only if there is no
+/// other. Interfaces without an address are omitted.
 pub(super) fn interfaces(wanted: Option<&str>) -> io::Result<Vec<Interface>> {
     let mut all: Vec<Interface> = Vec::new();
     for address in interface::addresses()? {
@@ -64,8 +65,8 @@ pub(super) fn interfaces(wanted: Option<&str>) -> io::Result<Vec<Interface>> {
     Ok(all)
 }
 
-/// Whether an address belongs to this machine, which we test by binding to it. (The interface list omits link-local
-/// addresses, which is where IPv6 responses come from.)
+/// Whether an address belongs to this machine, which we test by binding to it. (The interface list
+/// omits link-local addresses, which is where IPv6 responses come from.)
 pub(super) fn is_ours(address: SocketAddr) -> bool {
     let mut any_port = address;
     any_port.set_port(0);
@@ -74,8 +75,8 @@ pub(super) fn is_ours(address: SocketAddr) -> bool {
 
 /// Listens for queries on all interfaces. Succeeds if at least one socket can be opened.
 ///
-/// The sockets are bound to the multicast groups rather than the wildcard address, so that an off-link host can neither
-/// send a query nor direct the response at another host.
+/// The sockets are bound to the multicast groups rather than the wildcard address, so that an
+/// off-link host can neither send a query nor direct the response at another host.
 pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpSocket>> {
     let mut sockets = Vec::new();
     let mut failure = None;
@@ -103,8 +104,9 @@ pub(super) fn listen(interfaces: &[Interface], port: u16) -> io::Result<Vec<UdpS
     Ok(sockets)
 }
 
-/// Opens one socket for all interfaces. The system delivers a group's packets to every socket bound to it, whichever
-/// interface that socket joined on, so several sockets would each respond to every query.
+/// Opens one socket for all interfaces. The system delivers a group's packets to every socket bound
+/// to it, whichever interface that socket joined on, so several sockets would each respond to every
+/// query.
 fn listen_v4(interfaces: &[Interface], port: u16) -> io::Result<UdpSocket> {
     let socket = shared_socket(Domain::IPV4)?;
     socket.bind(&SocketAddr::from((GROUP_V4, port)).into())?;
@@ -131,7 +133,8 @@ fn listen_v6(interface: u32, port: u16) -> io::Result<UdpSocket> {
 fn shared_socket(domain: Domain) -> io::Result<Socket> {
     let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
-    // The BSDs share a port only if both sockets set `SO_REUSEPORT`. On Linux, `SO_REUSEADDR` is enough.
+    // The BSDs share a port only if both sockets set `SO_REUSEPORT`. On Linux, `SO_REUSEADDR` is
+    // enough.
     #[cfg(all(
         unix,
         not(any(target_os = "linux", target_os = "solaris", target_os = "illumos"))

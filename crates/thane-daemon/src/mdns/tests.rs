@@ -106,8 +106,8 @@ fn only(bytes: &[u8], retained: Range<usize>) -> Vec<u8> {
 /// The responses to one query, in any order.
 type Answers = BTreeSet<Vec<u8>>;
 
-/// Returns Serf's recorded responses and Thane's responses for each query in a recording. Only alpha was up for the
-/// first query.
+/// Returns Serf's recorded responses and Thane's responses for each query in a recording. Only
+/// alpha was up for the first query.
 fn questions_and_answers(json: &str, cluster: &str) -> Vec<(Answers, Answers)> {
     let packets = recorded(json);
     let both = [
@@ -136,8 +136,8 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
     let mut same = 0;
     for json in RECORDED {
         for (at, (serfs, ours)) in questions_and_answers(json, "cl").into_iter().enumerate() {
-            // Some queries, such as an ANY query for the instance, concern only alpha. Serf's recorded response is the
-            // reference.
+            // Some queries, such as an ANY query for the instance, concern only alpha. Serf's
+            // recorded response is the reference.
             assert_eq!(ours, serfs, "to question {at}");
             same += 1;
         }
@@ -165,7 +165,8 @@ fn each_recorded_question_is_answered_as_serf_answers_it() {
 fn answers_are_hardly_larger_than_serfs() {
     let packets = recorded(RECORDED[1]);
     let ours = identity("cl", "alpha", 7946).answers(&packets[0].bytes);
-    // The host name appears twice, because our encoder does not compress into another record's data.
+    // The host name appears twice, because our encoder does not compress into another record's
+    // data.
     assert_eq!(ours[0].len(), packets[1].bytes.len() + "serfhost".len());
 }
 
@@ -189,7 +190,8 @@ fn names_with_a_space_are_answered() {
         .iter()
         .filter(|packet| !agent.answers(&packet.bytes).is_empty())
         .count();
-    // The agents' own two queries, then PTR, ANY, ANY, SRV, TXT, A, A of the host, enumeration, and one unicast query.
+    // The agents' own two queries, then PTR, ANY, ANY, SRV, TXT, A, A of the host, enumeration, and
+    // one unicast query.
     assert_eq!(answered, 11);
 }
 
@@ -444,8 +446,8 @@ async fn agents_find_each_other_over_ipv6_alone() {
     two.wait_for(&["[::1]:7001"]).await;
 }
 
-/// The agent starts before the network is up: at first there is only loopback, and then an interface appears,
-/// disappears and appears again.
+/// The agent starts before the network is up: at first there is only loopback, and then an
+/// interface appears, disappears and appears again.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn new_interfaces_are_used_for_listening_and_querying() {
@@ -476,8 +478,9 @@ async fn new_interfaces_are_used_for_listening_and_querying() {
     .unwrap();
     for (number, name) in ["a", "b"].into_iter().enumerate() {
         own_network::run(&format!(
-            "ip link add {name}0 type veth peer name {name}1 && ip link set {name}1 up && ip link set {name}0 up && \
-             ip address add 10.1.{number}.1/24 dev {name}0 label {name}0:1 && ip route add default dev {name}0"
+            "ip link add {name}0 type veth peer name {name}1 && ip link set {name}1 up && ip link \
+             set {name}0 up && ip address add 10.1.{number}.1/24 dev {name}0 label {name}0:1 && ip \
+             route add default dev {name}0"
         ));
         // An agent that starts now uses only the new interface, both to query and to respond.
         let advertise = format!("10.1.1.2:700{number}");
@@ -575,18 +578,19 @@ impl Drop for Killed {
     }
 }
 
-/// Thane and a real Serf agent on the same machine find each other. Both use the interface with the default route,
-/// because Serf does not use loopback for multicast unless that is enabled.
+/// Thane and a real Serf agent on the same machine find each other. Both use the interface with the
+/// default route, because Serf does not use loopback for multicast unless that is enabled.
 ///
-/// Serf queries at startup and then once a minute, so we listen first and wait for more than two of its rounds. On a
-/// busy machine, either side may miss the one-second response window.
+/// Serf queries at startup and then once a minute, so we listen first and wait for more than two of
+/// its rounds. On a busy machine, either side may miss the one-second response window.
 #[tokio::test]
 async fn serf_and_thane_find_each_other() {
     const ROUNDS: Duration = Duration::from_secs(150);
     if env::var_os("THANE_WITHOUT_PEERS").is_some() {
         return;
     }
-    // Use a unique address, because a port that was free a moment ago may be taken by the time Serf binds it.
+    // Use a unique address, because a port that was free a moment ago may be taken by the time Serf
+    // binds it.
     let address = Ipv4Addr::from((0x7f50_0000 | (std::process::id() & 0xf_ffff)) + 1);
     // Serf joins what it finds, and this listener detects that.
     let ours = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

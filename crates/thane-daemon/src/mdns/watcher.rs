@@ -1,4 +1,5 @@
-//! Listens for queries on interfaces as they come and go, since many machines start the agent before the network.
+//! Listens for queries on interfaces as they come and go, since many machines start the agent
+//! before the network.
 
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -71,8 +72,8 @@ impl Watcher {
         }
     }
 
-    /// Replaces all sockets. A socket keeps its group membership on an interface that has gone, and the number of
-    /// memberships per socket is limited.
+    /// Replaces all sockets. A socket keeps its group membership on an interface that has gone, and
+    /// the number of memberships per socket is limited.
     fn listen_again(&mut self, found: &[Interface]) {
         self.responders.abort_all();
         if self.identity.is_none() {
@@ -95,7 +96,8 @@ impl Watcher {
             }
             Err(error) => {
                 if !self.failed {
-                    warn!(target: "agent.mdns", "Peers cannot find this node by mDNS: cannot listen on {names}: {error}; retrying");
+                    warn!(target: "agent.mdns", "Peers cannot find this node by mDNS: cannot listen on {names}: {error}; \
+                         retrying");
                 }
                 self.failed = true;
             }

@@ -1,7 +1,7 @@
 //! The `/metrics` route, and a standalone server for it.
 //!
-//! The server handles one request per connection, which is all that Prometheus needs. A proxy in front of it can add
-//! TLS and authentication.
+//! The server handles one request per connection, which is all that Prometheus needs. A proxy in
+//! front of it can add TLS and authentication.
 
 use std::future::ready;
 use std::time::{Duration, Instant};
@@ -24,8 +24,8 @@ use super::Metrics;
 use crate::connection_limiter::{Activity, ConnectionLimiter};
 use crate::drop_counters::NoticeLimit;
 
-/// Maximum number of concurrent connections. A new connection evicts the one that has been idle longest, or else the
-/// slowest, so that idle connections cannot lock out a scraper.
+/// Maximum number of concurrent connections. A new connection evicts the one that has been idle
+/// longest, or else the slowest, so that idle connections cannot lock out a scraper.
 const CLIENTS_MAX: usize = 64;
 
 /// Maximum size of a request in bytes, including headers.

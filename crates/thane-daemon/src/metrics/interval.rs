@@ -1,5 +1,5 @@
-//! The last minute of metrics, kept in memory in ten-second intervals. (armon/go-metrics: `inmem.go` and
-//! `inmem_signal.go`.)
+//! The last minute of metrics, kept in memory in ten-second intervals. (armon/go-metrics:
+//! `inmem.go` and `inmem_signal.go`.)
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -79,7 +79,8 @@ impl Intervals {
         }
     }
 
-    /// Adds `count` observations whose sum is `value`. For a gauge, `value` becomes the current value.
+    /// Adds `count` observations whose sum is `value`. For a gauge, `value` becomes the current
+    /// value.
     pub(super) fn add(&mut self, name: &Name, kind: Kind, count: u64, value: f64, updated: Moment) {
         let Some(running) = self.recent.back_mut() else {
             return;
@@ -139,8 +140,8 @@ impl Intervals {
         text
     }
 
-    /// Summarizes the last completed interval, or the current one if there is no other. (armon/go-metrics:
-    /// `inmem_endpoint.go`.)
+    /// Summarizes the last completed interval, or the current one if there is no other.
+    /// (armon/go-metrics: `inmem_endpoint.go`.)
     pub(super) fn summary(&self) -> Value {
         let Some(interval) = self.recent.iter().rev().nth(1).or(self.recent.back()) else {
             return Value::Null;
@@ -209,8 +210,8 @@ impl Aggregate {
         }
         let mean = sum / *count as f64;
         format!(
-            "Count: {count} Min: {min:.3} Mean: {mean:.3} Max: {max:.3} Stddev: {deviation:.3} Sum: {sum:.3} \
-             LastUpdated: {updated}"
+            "Count: {count} Min: {min:.3} Mean: {mean:.3} Max: {max:.3} Stddev: {deviation:.3} \
+             Sum: {sum:.3} LastUpdated: {updated}"
         )
     }
 }
@@ -273,9 +274,10 @@ mod tests {
             intervals.dump("serfhost."),
             format!(
                 "[{start}][G] 'serf-agent.serfhost.memberlist.health.score': 2.000\n\
-                 [{start}][C] 'serf-agent.serf.events': Count: 3 Sum: 3.000 LastUpdated: {updated} m=+3.000626376\n\
-                 [{start}][S] 'serf-agent.serf.msgs.sent': Count: 3 Min: 19.000 Mean: 54.667 Max: 113.000 \
-                 Stddev: 50.935 Sum: 164.000 LastUpdated: {updated} m=+3.000626376\n"
+                 [{start}][C] 'serf-agent.serf.events': Count: 3 Sum: 3.000 LastUpdated: {updated} \
+                 m=+3.000626376\n\
+                 [{start}][S] 'serf-agent.serf.msgs.sent': Count: 3 Min: 19.000 Mean: 54.667 Max: \
+                 113.000 Stddev: 50.935 Sum: 164.000 LastUpdated: {updated} m=+3.000626376\n"
             )
         );
     }

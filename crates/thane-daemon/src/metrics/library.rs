@@ -6,11 +6,12 @@ use tokio::runtime::Handle;
 
 use super::Kind;
 
-/// The number of readings between samples of the queue depths. (Serf: `config.go`, `QueueCheckInterval`, 30 s.)
+/// The number of readings between samples of the queue depths. (Serf: `config.go`,
+/// `QueueCheckInterval`, 30 s.)
 const READINGS_PER_QUEUE_SAMPLE: u64 = 30;
 
-/// A gauge is forwarded at least once in this many readings even if it is unchanged, so that every interval in memory
-/// has it.
+/// A gauge is forwarded at least once in this many readings even if it is unchanged, so that every
+/// interval in memory has it.
 const READINGS_PER_GAUGE: u64 = 10;
 
 /// The library's counters and statistics at one moment.
@@ -28,10 +29,11 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// Reads the node's numbers, and takes its measurements since the last reading. `agent` is the runtime whose tasks are counted.
+    /// Reads the node's numbers, and takes its measurements since the last reading. `agent` is the
+    /// runtime whose tasks are counted.
     pub(super) async fn read(node: &Node, agent: &Handle) -> (Self, Measurements) {
-        // Send the requests together, so that each thread has to wake up only once. Wakeups account for much of an idle
-        // agent's CPU time.
+        // Send the requests together, so that each thread has to wake up only once. Wakeups account
+        // for much of an idle agent's CPU time.
         let store = node.kv();
         let (counters, io, mut stats, unreachable, kv, measurements) = tokio::join!(
             node.counters(),
@@ -116,7 +118,8 @@ type Count = fn(&Counters) -> u64;
 type Gauge = (&'static str, fn(&Numbers) -> u64);
 type Queue = (&'static str, fn(&Stats) -> usize);
 
-/// Serf's counters: the name, the number of observations if it differs from the value, and the value.
+/// Serf's counters: the name, the number of observations if it differs from the value, and the
+/// value.
 const COUNTERS: &[(&str, Option<Count>, Count)] = &[
     ("memberlist.udp.sent", Some(|c| c.packets_sent), |c| {
         c.packet_bytes_sent

@@ -6,8 +6,8 @@ use std::sync::Arc;
 /// The prefix of all names. (Serf: `command.go`, the service name it gives to go-metrics.)
 pub(super) const PREFIX: &str = "serf-agent.";
 
-/// Maximum number of user event and query names that get separate metrics. Serf has no limit, and stores every name
-/// that any member sends.
+/// Maximum number of user event and query names that get separate metrics. Serf has no limit, and
+/// stores every name that any member sends.
 const EVENT_NAMES_MAX: usize = 64;
 
 /// Maximum number of scripts that get separate metrics.
@@ -45,7 +45,8 @@ impl Name {
         }
     }
 
-    /// Returns the full name as it is kept in memory. (armon/go-metrics: `inmem.go`, flattenKey: no spaces.)
+    /// Returns the full name as it is kept in memory. (armon/go-metrics: `inmem.go`, flattenKey: no
+    /// spaces.)
     pub(super) fn text(&self) -> String {
         let host = self.host.as_deref().unwrap_or_default();
         let chosen = self.chosen.as_deref();
@@ -53,8 +54,8 @@ impl Name {
         format!("{PREFIX}{host}{}{dot}{chosen}", self.fixed).replace(' ', "_")
     }
 
-    /// Returns the full name as it is sent to statsd. (armon/go-metrics: `statsd.go`, flattenKey: neither colons nor
-    /// spaces.) We also replace characters that would end the line or the value.
+    /// Returns the full name as it is sent to statsd. (armon/go-metrics: `statsd.go`, flattenKey:
+    /// neither colons nor spaces.) We also replace characters that would end the line or the value.
     pub(super) fn wire_text(&self) -> String {
         self.text().replace([':', '|', '@', '\n', '\r'], "_")
     }
@@ -75,7 +76,8 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// Returns the name of a metric with a user-chosen part, which becomes `other` once the cap is reached.
+    /// Returns the name of a metric with a user-chosen part, which becomes `other` once the cap is
+    /// reached.
     pub(super) fn name(&mut self, family: Family, fixed: &'static str, chosen: &str) -> Name {
         let (known, limit) = match family {
             Family::Event => (&mut self.events, EVENT_NAMES_MAX),

@@ -16,7 +16,8 @@ pub(super) fn write(text: &mut Text, status: &Status) {
     for (name, help, value) in [
         (
             "thane_operator_records",
-            "Policies and tokens on this agent, including expired tokens that are not forgotten yet.",
+            "Policies and tokens on this agent, including expired tokens that are not forgotten \
+             yet.",
             status.grants.records,
         ),
         (
@@ -68,7 +69,8 @@ pub(super) fn write(text: &mut Text, status: &Status) {
         ("full", status.rejected_full),
         ("forgotten", status.rejected_forgotten),
     ];
-    let help = "Operator records that were rejected: for an untrusted key, a wrong signature, at a limit, or by a checkpoint.";
+    let help = "Operator records that were rejected: for an untrusted key, a wrong signature, at a \
+                limit, or by a checkpoint.";
     let samples = rejected.map(|(reason, count)| ([("reason", reason)], count));
     text.family("thane_operator_rejected_total", "counter", help, samples);
 }

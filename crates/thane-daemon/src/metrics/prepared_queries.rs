@@ -1,4 +1,5 @@
-//! Metrics of prepared queries. Clients choose the names of queries, so the names are not used as labels.
+//! Metrics of prepared queries. Clients choose the names of queries, so the names are not used as
+//! labels.
 
 use thane::services::prepared::{Counters, PreparedQuery};
 
@@ -32,7 +33,8 @@ pub(super) fn write(text: &mut Text, queries: Option<&[PreparedQuery]>, counters
         ("empty", empty),
         ("unavailable", unavailable),
     ];
-    let help = "Prepared queries that this agent has executed, by result: local, failover, empty or unavailable.";
+    let help = "Prepared queries that this agent has executed, by result: local, failover, empty \
+                or unavailable.";
     let samples = results.map(|(result, count)| ([("result", result)], count));
     text.family(
         "thane_prepared_query_executions_total",

@@ -1,4 +1,5 @@
-//! Metrics in the Prometheus format, under Thane's names. (Prometheus: exposition formats, text format 0.0.4.)
+//! Metrics in the Prometheus format, under Thane's names. (Prometheus: exposition formats, text
+//! format 0.0.4.)
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ impl Totals {
             Form::Histogram(scale) => {
                 total
                     .histogram
-                    .observe(scale.bounds(), value * scale.unit(), count)
+                    .observe(scale.bounds(), value * scale.unit(), count);
             }
         }
     }
@@ -62,10 +63,12 @@ enum Form {
 enum Scale {
     /// Local work: from 0.1 ms, which is normal, to 1 s, which indicates a problem.
     Local,
-    /// Round trips, and operations made of them. The buckets are finest between 1 ms (a data center) and 1 s (the usual
-    /// probe interval), with one for each step by which Lifeguard may stretch that interval.
+    /// Round trips, and operations made of them. The buckets are finest between 1 ms (a data
+    /// center) and 1 s (the usual probe interval), with one for each step by which Lifeguard may
+    /// stretch that interval.
     Network,
-    /// Scripts. Most take less than the 1 s after which they are logged as slow, but some take minutes.
+    /// Scripts. Most take less than the 1 s after which they are logged as slow, but some take
+    /// minutes.
     Script,
     /// The size of a message, which shares a 1,400-byte packet with others.
     Message,
@@ -74,7 +77,8 @@ enum Scale {
 }
 
 impl Scale {
-    /// Returns the factor from Serf's unit (milliseconds or bytes) to the Prometheus base unit (seconds or bytes).
+    /// Returns the factor from Serf's unit (milliseconds or bytes) to the Prometheus base unit
+    /// (seconds or bytes).
     fn unit(self) -> f64 {
         match self {
             Self::Local | Self::Network | Self::Script => 0.001,
@@ -248,8 +252,8 @@ fn unlabelled(fixed: &str) -> Option<Shape> {
     Some(Shape { name, help, form })
 }
 
-/// Renders all metrics. `missed` is the number of measurements that the library dropped, and `dropped` is the number of
-/// metrics that each sink lost.
+/// Renders all metrics. `missed` is the number of measurements that the library dropped, and
+/// `dropped` is the number of metrics that each sink lost.
 pub(super) fn text(
     totals: &Totals,
     reading: &Reading,
@@ -284,7 +288,8 @@ pub(super) fn text(
         (
             "receive_errors",
             io.receive_errors,
-            "Errors while receiving packets. Most report that an earlier packet could not be delivered.",
+            "Errors while receiving packets. Most report that an earlier packet could not be \
+             delivered.",
         ),
         (
             "accept_errors",
@@ -294,12 +299,14 @@ pub(super) fn text(
         (
             "streams_overflowed",
             io.streams_overflowed,
-            "TCP streams closed because too many were open, or too much data was waiting to be written.",
+            "TCP streams closed because too many were open, or too much data was waiting to be \
+             written.",
         ),
         (
             "snapshot_records_lost",
             io.snapshot_records_lost,
-            "Records not appended to the member snapshot because the disk was slow. The file is rewritten afterward.",
+            "Records not appended to the member snapshot because the disk was slow. The file is \
+             rewritten afterward.",
         ),
         (
             "events_missed",
@@ -309,7 +316,8 @@ pub(super) fn text(
         (
             "inputs_unrecorded",
             io.inputs_unrecorded,
-            "Inputs missing from the recording because it reached its size limit, or the disk was slow or failed.",
+            "Inputs missing from the recording because it reached its size limit, or the disk was \
+             slow or failed.",
         ),
     ] {
         text.counter(&format!("thane_io_{name}_total"), help, value);
@@ -378,9 +386,11 @@ fn stats(text: &mut Text, reading: &Reading) {
         "clock",
         &clocks,
     );
-    let health = "Lifeguard's local health score. 0 is healthy, and higher values mean that this node is missing responses.";
+    let health = "Lifeguard's local health score. 0 is healthy, and higher values mean that this \
+                  node is missing responses.";
     text.gauge("thane_health_score", health, stats.health_score);
-    let encrypted = "1 if this node encrypts its outgoing gossip, with a gossip key or identities, otherwise 0.";
+    let encrypted = "1 if this node encrypts its outgoing gossip, with a gossip key or identities, \
+                     otherwise 0.";
     text.gauge("thane_encrypted", encrypted, u8::from(stats.encrypted));
     text.gauge(
         "thane_tasks",

@@ -9,7 +9,8 @@ use thane_api::quorum::distinct_voters;
 
 use super::text::Text;
 
-/// Maximum time that the voter in this process may take to report its status. It normally responds immediately.
+/// Maximum time that the voter in this process may take to report its status. It normally responds
+/// immediately.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This agent's local view of the voters, which requires no requests to them.
@@ -67,7 +68,8 @@ impl Group {
     }
 }
 
-/// The number of additional voters that may fail, or `None` if the reachable voters are not a quorum.
+/// The number of additional voters that may fail, or `None` if the reachable voters are not a
+/// quorum.
 fn failure_tolerance(status: &VoterStatus) -> Option<usize> {
     let voters = || distinct_voters(&status.voters).filter(|voter| voter.has_vote);
     voters()
@@ -123,7 +125,8 @@ impl Raft {
     }
 
     pub(super) fn write(&self, text: &mut Text) {
-        let help = "Raft voters in the cluster, or 0 while the configured voters have not formed a cluster.";
+        let help = "Raft voters in the cluster, or 0 while the configured voters have not formed a \
+                    cluster.";
         text.gauge("thane_raft_voters", help, self.voters);
         let help = "Raft voters that this agent's failure detector considers alive.";
         text.gauge("thane_raft_voters_alive", help, self.alive);
@@ -195,12 +198,14 @@ type Gauge<T> = (&'static str, &'static str, fn(&T) -> Option<u64>);
 const GROUP_GAUGES: [Gauge<Group>; 6] = [
     (
         "thane_raft_participating",
-        "1 if this voter takes part in the group, or 0 if it has stopped, for example because its disk is full.",
+        "1 if this voter takes part in the group, or 0 if it has stopped, for example because its \
+         disk is full.",
         |group| Some((group.role != Role::Stopped).into()),
     ),
     (
         "thane_raft_has_leader",
-        "1 if this voter is in contact with a leader, or is itself a leader with a quorum, otherwise 0.",
+        "1 if this voter is in contact with a leader, or is itself a leader with a quorum, \
+         otherwise 0.",
         |group| Some(matches!(group.role, Role::Leader | Role::Follower).into()),
     ),
     (
@@ -232,12 +237,14 @@ const GROUP_GAUGES: [Gauge<Group>; 6] = [
 const PEER_GAUGES: [Gauge<Voter>; 2] = [
     (
         "thane_raft_voter_reachable",
-        "1 if the voter has recently responded to the leader, otherwise 0. Only the leader reports it.",
+        "1 if the voter has recently responded to the leader, otherwise 0. Only the leader reports \
+         it.",
         |voter| Some(voter.is_reached.into()),
     ),
     (
         "thane_raft_replication_lag_entries",
-        "Log entries that the leader has and the voter has not acknowledged. Only the leader reports it.",
+        "Log entries that the leader has and the voter has not acknowledged. Only the leader \
+         reports it.",
         |voter| voter.behind,
     ),
 ];

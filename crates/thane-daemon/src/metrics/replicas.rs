@@ -1,4 +1,5 @@
-//! Metrics of this agent's replicas: their freshness, their size, and the sessions and locks in them.
+//! Metrics of this agent's replicas: their freshness, their size, and the sessions and locks in
+//! them.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ const STATES: [Freshness; 3] = [
     },
 ];
 
-/// Writes the metrics. A replica that is loading has no size metrics, because they would look like data loss.
+/// Writes the metrics. A replica that is loading has no size metrics, because they would look like
+/// data loss.
 pub(super) fn write(text: &mut Text, replicas: &Replicas) {
     let states = replicas.freshness().flat_map(|(view, freshness)| {
         STATES.map(|state| {
@@ -26,7 +28,8 @@ pub(super) fn write(text: &mut Text, replicas: &Replicas) {
             )
         })
     });
-    let help = "1 for the state that this agent's replica of the view is in (loading, current or stale), otherwise 0.";
+    let help = "1 for the state that this agent's replica of the view is in (loading, current or \
+                stale), otherwise 0.";
     text.family("thane_view_freshness", "gauge", help, states);
     let ages = replicas
         .freshness()
@@ -61,7 +64,8 @@ fn write_consistent(text: &mut Text, usage: &ConsistentUsage) {
         waiters,
         delays,
     } = *usage;
-    let help = "Revision of the last command that this agent's replica of the consistent keys has applied.";
+    let help = "Revision of the last command that this agent's replica of the consistent keys has \
+                applied.";
     text.gauge("thane_consistent_revision", help, revision);
     for (name, help, value) in [
         (

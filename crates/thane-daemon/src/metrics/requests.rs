@@ -11,7 +11,8 @@ use thane_http::{Observer, Refusal, Responded};
 
 use super::text::{Histogram, Text};
 
-/// The values of the `route` label, except for `other`. Clients choose the rest of a path, so it must not become a label.
+/// The values of the `route` label, except for `other`. Clients choose the rest of a path, so it
+/// must not become a label.
 const ROUTES: [&str; 31] = [
     "/v1/kv",
     "/v1/txn",
@@ -51,7 +52,8 @@ const OTHER: &str = "other";
 /// The status that is recorded if a client disconnects before the response, as in nginx.
 const CLIENT_CLOSED: u16 = 499;
 
-/// Upper bounds of the duration buckets in seconds: from a local read to a write that waits for an election.
+/// Upper bounds of the duration buckets in seconds: from a local read to a write that waits for an
+/// election.
 const BOUNDS: [f64; 10] = [0.0005, 0.001, 0.005, 0.01, 0.025, 0.1, 0.25, 1.0, 5.0, 10.0];
 
 /// Counts and times HTTP requests. Clones share the numbers.
@@ -67,7 +69,8 @@ struct Totals {
     refusals: BTreeMap<Refusal, u64>,
 }
 
-/// A request in progress. It is counted when it is dropped, so that abandoned requests are counted too.
+/// A request in progress. It is counted when it is dropped, so that abandoned requests are counted
+/// too.
 struct InFlight {
     requests: HttpRequests,
     route: &'static str,
@@ -147,7 +150,8 @@ impl HttpRequests {
                         count,
                     )
                 });
-        let help = "Completed HTTP requests. Code 499 means that the client disconnected before the response.";
+        let help = "Completed HTTP requests. Code 499 means that the client disconnected before \
+                    the response.";
         text.family("thane_http_requests_total", "counter", help, counts);
         let refusals = Refusal::ALL.iter().map(|refusal| {
             (
@@ -183,7 +187,8 @@ fn route(path: &str) -> &'static str {
     ROUTES.into_iter().find(contains).unwrap_or(OTHER)
 }
 
-/// Returns whether the client asked to wait for a change or for a lock. Such a duration says nothing about the agent's speed.
+/// Returns whether the client asked to wait for a change or for a lock. Such a duration says
+/// nothing about the agent's speed.
 fn is_blocking(uri: &Uri) -> bool {
     let mut names = uri
         .query()

@@ -1,7 +1,7 @@
 //! The metrics that are read at scrape time.
 //!
-//! A scrape reads only this agent's own state. It matters most when the cluster is in trouble, so it never contacts
-//! another member.
+//! A scrape reads only this agent's own state. It matters most when the cluster is in trouble, so
+//! it never contacts another member.
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -23,7 +23,8 @@ use super::{Metrics, identity, operator, prepared_queries, replicas};
 use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
-/// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is turned off has no metrics.
+/// The parts of the agent that a scrape reads. Each is set when it starts, and a part that is
+/// turned off has no metrics.
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     node: OnceLock<Node>,
@@ -141,16 +142,19 @@ impl Metrics {
     }
 }
 
-/// Round trips have no series per cell, since every member of a large fleet would then export hundreds.
+/// Round trips have no series per cell, since every member of a large fleet would then export
+/// hundreds.
 pub(super) fn write_links(text: &mut Text, links: &Links) {
-    let help = "Open links to and from other cells, including links between a gateway and its cell's members.";
+    let help = "Open links to and from other cells, including links between a gateway and its \
+                cell's members.";
     text.labelled(
         "thane_cell_links",
         help,
         "direction",
         &[("out", links.outgoing), ("in", links.incoming)],
     );
-    let help = "Calls between cells in progress, including blocking queries. A gateway counts a relayed call twice.";
+    let help = "Calls between cells in progress, including blocking queries. A gateway counts a \
+                relayed call twice.";
     let calls = [("out", links.calls_outgoing), ("in", links.calls_incoming)];
     text.labelled("thane_cell_calls_in_progress", help, "direction", &calls);
     let longest = links
@@ -159,7 +163,8 @@ pub(super) fn write_links(text: &mut Text, links: &Links) {
         .map(|distance| distance.round_trip)
         .max()
         .unwrap_or_default();
-    let help = "Longest smoothed round-trip time to a cell that this agent has called, or 0 if there is none.";
+    let help = "Longest smoothed round-trip time to a cell that this agent has called, or 0 if \
+                there is none.";
     text.gauge(
         "thane_cell_round_trip_max_seconds",
         help,
@@ -187,7 +192,8 @@ pub(super) fn write_certificate(text: &mut Text, validity: &Range<SystemTime>) {
 }
 
 pub(super) fn write_disk(text: &mut Text, latest: std::time::Duration) {
-    let help = "How long the latest write to the data directory took, or has taken so far. It is 0 after an idle minute.";
+    let help = "How long the latest write to the data directory took, or has taken so far. It is 0 \
+                after an idle minute.";
     text.gauge("thane_disk_write_seconds", help, latest.as_secs_f64());
 }
 
@@ -197,7 +203,8 @@ pub(super) fn write_access(text: &mut Text, authorizer: &Authorizer) {
         ("unauthenticated", refusals.unauthenticated),
         ("denied", refusals.denied),
     ];
-    let help = "Requests that were refused, by reason: the token was missing or invalid, or its rules denied the request.";
+    let help = "Requests that were refused, by reason: the token was missing or invalid, or its \
+                rules denied the request.";
     text.family(
         "thane_access_refusals_total",
         "counter",
@@ -217,7 +224,8 @@ pub(super) fn write_checks(text: &mut Text, states: &[Health], counters: Counter
             states.iter().filter(|found| **found == state).count(),
         )
     });
-    let help = "Health checks registered on this agent, by state. Maintenance mode counts as a critical check.";
+    let help = "Health checks registered on this agent, by state. Maintenance mode counts as a \
+                critical check.";
     text.labelled("thane_health_checks", help, "state", &counts);
     let help =
         "Probes that the agent could not run, for example because it had no free file descriptor.";
@@ -226,6 +234,7 @@ pub(super) fn write_checks(text: &mut Text, states: &[Health], counters: Counter
         help,
         counters.probes_not_run,
     );
-    let help = "Changes that were announced with shortened check outputs, because the full outputs exceeded a limit.";
+    let help = "Changes that were announced with shortened check outputs, because the full outputs \
+                exceeded a limit.";
     text.counter("thane_health_outputs_cut_total", help, counters.outputs_cut);
 }

@@ -23,10 +23,12 @@ const DATAGRAM_BYTES_MAX: usize = 1400;
 /// Maximum number of bytes in one write to a stream.
 const STREAM_BYTES_MAX: usize = 4096;
 
-/// Maximum time that a line is buffered. (armon/go-metrics: `statsd.go` and `statsite.go`, flushInterval.)
+/// Maximum time that a line is buffered. (armon/go-metrics: `statsd.go` and `statsite.go`,
+/// flushInterval.)
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long metrics are discarded after a failure, before the next attempt. (armon/go-metrics: the same files, WAIT.)
+/// How long metrics are discarded after a failure, before the next attempt. (armon/go-metrics: the
+/// same files, WAIT.)
 const DISCARD_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum time to connect, or to complete one write.
@@ -35,7 +37,8 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time to resolve a name whose previous addresses are known.
 const KNOWN_NAME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sends metrics until the channel is closed. Failures are logged once a minute, and lost metrics are counted.
+/// Sends metrics until the channel is closed. Failures are logged once a minute, and lost metrics
+/// are counted.
 pub(super) async fn run(
     kind: &'static str,
     address: String,
@@ -52,7 +55,8 @@ pub(super) async fn run(
             let lost = dropped.load(Ordering::Relaxed);
             warn!(
                 target: "agent",
-                "Error writing to {kind} at {address}: {error}; trying again every {} s ({lost} metrics lost so far)",
+                "Error writing to {kind} at {address}: {error}; trying again every {} s ({lost} \
+                 metrics lost so far)",
                 DISCARD_TIME.as_secs()
             );
         }
@@ -74,7 +78,8 @@ async fn discard(samples: &mut Receiver<Sample>, dropped: &AtomicU64) -> bool {
     true
 }
 
-/// Connects and sends until an error occurs. `known` holds the addresses that the name last resolved to.
+/// Connects and sends until an error occurs. `known` holds the addresses that the name last
+/// resolved to.
 async fn send_all(
     kind: &'static str,
     address: &str,
@@ -118,8 +123,8 @@ async fn send_all(
     }
 }
 
-/// Resolves the sink's address. If DNS does not respond, the previous addresses stay in use. The lookup continues in
-/// the background, and the next attempt waits for that same lookup.
+/// Resolves the sink's address. If DNS does not respond, the previous addresses stay in use. The
+/// lookup continues in the background, and the next attempt waits for that same lookup.
 async fn look_up(address: &str, known: &mut Vec<SocketAddr>) -> io::Result<()> {
     let (host, port) = hostport::split_target(address).map_err(io::Error::other)?;
     let time_limit = if known.is_empty() {

@@ -53,13 +53,15 @@ fn numbers() -> Numbers {
     counters.probes = 2;
     counters.query_acks = 1;
     counters.query_responses = 1;
-    let mut stats = Stats::default();
-    stats.members = 4;
-    stats.live = 3;
-    stats.suspect = 1;
-    stats.failed = 1;
-    stats.health_score = 1;
-    stats.local_state_bytes = 500;
+    let stats = Stats {
+        members: 4,
+        live: 3,
+        suspect: 1,
+        failed: 1,
+        health_score: 1,
+        local_state_bytes: 500,
+        ..Stats::default()
+    };
     Numbers {
         counters,
         io: thane::IoCounters::default(),
@@ -164,7 +166,8 @@ async fn statsd_gets_serfs_names_in_serfs_lines() {
             .collect()
     };
     let serfs: BTreeSet<String> = RECORDED.iter().flat_map(|json| names(json)).collect();
-    // The recorded agents never compacted their snapshot or initiated a state exchange, and Serf has no store.
+    // The recorded agents never compacted their snapshot or initiated a state exchange, and Serf
+    // has no store.
     let beyond = [
         "serf.the.last",
         "serf.snapshot.compact",
@@ -508,7 +511,8 @@ async fn prometheus_text_is_served_at_metrics() {
     assert!(head.starts_with("HTTP/1.1 200 ") && head.ends_with("\r\n\r\n"));
 }
 
-/// Even with more idle connections than the limit, a client that sends a request is served immediately.
+/// Even with more idle connections than the limit, a client that sends a request is served
+/// immediately.
 #[tokio::test]
 async fn silent_connections_keep_no_scraper_out() {
     let port = std::net::TcpListener::bind("127.0.0.1:0")
@@ -547,7 +551,8 @@ async fn silent_connections_keep_no_scraper_out() {
     );
 }
 
-/// statsd restarts while DNS is not responding. The cached address is used, and the pending lookup blocks nothing else.
+/// statsd restarts while DNS is not responding. The cached address is used, and the pending lookup
+/// blocks nothing else.
 #[cfg(target_os = "linux")]
 #[test]
 fn metrics_use_the_cached_address_while_dns_is_down() {
@@ -662,8 +667,9 @@ fn read_quoted(text: &str) -> (String, &str) {
     panic!("no closing quote in {text}")
 }
 
-/// Checks that each family appears once, with its headings before its samples and a name that suits its type. Also
-/// checks that no sample is duplicated, and that histogram buckets are cumulative up to the count.
+/// Checks that each family appears once, with its headings before its samples and a name that suits
+/// its type. Also checks that no sample is duplicated, and that histogram buckets are cumulative up
+/// to the count.
 fn check_format(body: &str) {
     assert!(body.ends_with('\n'));
     let mut families = BTreeSet::new();

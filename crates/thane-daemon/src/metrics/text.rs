@@ -15,7 +15,8 @@ pub(super) struct Histogram {
 }
 
 impl Histogram {
-    /// Adds `count` observations whose sum is `value`. `bounds` are the buckets' upper bounds, and must be the same in every call.
+    /// Adds `count` observations whose sum is `value`. `bounds` are the buckets' upper bounds, and
+    /// must be the same in every call.
     pub(super) fn observe(&mut self, bounds: &[f64], value: f64, count: u64) {
         self.count += count;
         self.sum += value;

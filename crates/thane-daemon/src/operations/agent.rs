@@ -1,4 +1,5 @@
-//! The running agent: its state, and the operations on the agent itself. Log lines and messages match Serf's agent.
+//! The running agent: its state, and the operations on the agent itself. Log lines and messages
+//! match Serf's agent.
 
 mod operations;
 
@@ -155,8 +156,8 @@ impl Agent {
         }
     }
 
-    /// Lists the ways in which this agent is currently exposed. Returns an empty list if the disk does not respond in
-    /// time.
+    /// Lists the ways in which this agent is currently exposed. Returns an empty list if the disk
+    /// does not respond in time.
     pub(crate) async fn exposures(&self) -> Vec<Exposure> {
         const DISK_TIMEOUT: Duration = Duration::from_secs(2);
         let surface = self.surface.borrow().clone();
@@ -199,7 +200,8 @@ impl Agent {
         }
     }
 
-    /// Like [`Self::join`], but also accepts a seed in another cell, through which the node finds its own cell.
+    /// Like [`Self::join`], but also accepts a seed in another cell, through which the node finds
+    /// its own cell.
     pub(crate) async fn join_seeds(
         &self,
         addresses: &[String],
@@ -220,7 +222,8 @@ impl Agent {
         }
     }
 
-    /// Leaves the cluster. The node cannot rejoin, so follow this with [`request_shutdown`](Self::request_shutdown).
+    /// Leaves the cluster. The node cannot rejoin, so follow this with
+    /// [`request_shutdown`](Self::request_shutdown).
     ///
     /// # Errors
     /// If a leave is already in progress, or the node has stopped.
@@ -327,7 +330,8 @@ impl Agent {
     pub(crate) fn registry(&self) -> Result<&Registry, Error> {
         self.registry.get().ok_or_else(|| {
             Error::disabled(
-                "services are disabled on this agent: start it with -http-addr, -dns-addr or -services",
+                "services are disabled on this agent: start it with -http-addr, -dns-addr or \
+                 -services",
             )
         })
     }
@@ -359,7 +363,8 @@ impl Agent {
         self.replace_tags(tags).await
     }
 
-    /// Persists the tags and announces them. Tags that are too large are neither persisted nor announced.
+    /// Persists the tags and announces them. Tags that are too large are neither persisted nor
+    /// announced.
     async fn replace_tags(&self, tags: Tags) -> Result<(), Error> {
         if let Some(keep) = self.persist_tags.clone() {
             let mut announced = tags.clone();
@@ -389,8 +394,8 @@ impl Agent {
         })
     }
 
-    /// Returns the five sections of Serf's stats, with every value as a string. (Serf: `agent.go`, Stats, and
-    /// `serf.go`, Stats.)
+    /// Returns the five sections of Serf's stats, with every value as a string. (Serf: `agent.go`,
+    /// Stats, and `serf.go`, Stats.)
     pub(crate) async fn stats(&self) -> rpc::Stats {
         let node = self.node.stats().await;
         let handlers = lock(&self.handlers).clone();
@@ -459,8 +464,8 @@ fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, Str
         .collect()
 }
 
-/// Builds the section in which Serf describes the Go runtime. We report tasks as goroutines, and count the two threads
-/// that run tasks: the agent's and the node's.
+/// Builds the section in which Serf describes the Go runtime. We report tasks as goroutines, and
+/// count the two threads that run tasks: the agent's and the node's.
 fn runtime_section() -> BTreeMap<String, String> {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,7 +1,7 @@
 //! Saving and restoring backups.
 //!
-//! A backup spans several kinds of data (views), so these operations are methods of [`Caller`]. Each method runs the
-//! access and availability checks once per view.
+//! A backup spans several kinds of data (views), so these operations are methods of [`Caller`].
+//! Each method runs the access and availability checks once per view.
 
 mod closed_tokens;
 mod operator;
@@ -112,8 +112,8 @@ impl Operation for OpenConsistentKeys {
     }
 }
 
-/// Returns the node once it has synchronized its topics with other members. Until then, a newly joined agent would assume
-/// that the cluster has no topics and no voters.
+/// Returns the node once it has synchronized its topics with other members. Until then, a newly
+/// joined agent would assume that the cluster has no topics and no voters.
 struct OpenTopics;
 
 impl Operation for OpenTopics {

@@ -13,8 +13,8 @@ use thane_wire::rpc::{CellEntry, ListCells, RemoveCell, Request};
 use super::events::SendEvent;
 use super::{Agent, Backend, Caller, Context, Operation, View, members};
 
-/// Maximum time that a cell may take to respond to a ping. Opening a link with a round trip of 3 s takes most of it.
-/// The ping of an unreachable cell fails sooner.
+/// Maximum time that a cell may take to respond to a ping. Opening a link with a round trip of 3 s
+/// takes most of it. The ping of an unreachable cell fails sooner.
 pub(super) const PING_MAX: Duration = Duration::from_secs(12);
 
 impl Operation for ListCells {
@@ -38,14 +38,14 @@ impl Operation for ListCells {
         while let Some((name, pong)) = pongs.next().await {
             match (entries.get_mut(&name), pong) {
                 (Some(cell), Ok((round_trip, pong))) => {
-                    cell.status = "alive".to_owned();
+                    cell.status = String::from("alive");
                     cell.live = pong.live;
                     cell.failed = pong.failed;
                     cell.age_ms = 0;
                     cell.round_trip_ns = round_trip.as_nanos() as u64;
                 }
                 (Some(cell), Err(_)) if cell.status == "alive" => {
-                    "unreachable".clone_into(&mut cell.status)
+                    "unreachable".clone_into(&mut cell.status);
                 }
                 _ => {}
             }
@@ -53,7 +53,7 @@ impl Operation for ListCells {
         let stats = cx.node().stats().await;
         let cell = entries.entry(own.clone()).or_default();
         cell.name = own;
-        cell.status = "own".to_owned();
+        cell.status = String::from("own");
         cell.age_ms = 0;
         cell.live = stats.live as u64;
         cell.failed = stats.failed as u64;
@@ -159,7 +159,8 @@ impl Operation for InCells<MemberFilter> {
     }
 }
 
-/// The sequence number that marks a forwarded request as an [`Attempt::Fallback`]. Other forwarded requests have 0.
+/// The sequence number that marks a forwarded request as an [`Attempt::Fallback`]. Other forwarded
+/// requests have 0.
 pub(crate) const FALLBACK_SEQ: u64 = 1;
 
 /// An RPC request for a contact of another cell to execute.

@@ -68,7 +68,8 @@ impl Operation for ReadConsistentKeys {
     }
 }
 
-/// Reads all keys with a prefix at a single revision. The pairs share their memory with the replica.
+/// Reads all keys with a prefix at a single revision. The pairs share their memory with the
+/// replica.
 #[derive(Debug)]
 pub(crate) struct ListConsistentKeys<'a> {
     pub(crate) prefix: &'a str,
@@ -201,7 +202,8 @@ fn step(
             session: session_id(&session)?,
         }),
         other => Err(Error::invalid(format!(
-            "unknown action {other:?} for consistent keys: expected put, delete, delete-tree, acquire or release"
+            "unknown action {other:?} for consistent keys: expected put, delete, delete-tree, \
+             acquire or release"
         ))),
     }
 }

@@ -1,4 +1,5 @@
-//! The agent's diagnosis of itself and its cluster, which `thane doctor`, HTTP and the web UI evaluate.
+//! The agent's diagnosis of itself and its cluster, which `thane doctor`, HTTP and the web UI
+//! evaluate.
 
 mod access;
 mod acl_coverage;
@@ -52,7 +53,8 @@ pub(crate) struct Examination {
     own: doctor::View,
     troubled: Vec<Explanation>,
     pub(crate) voters: Vec<OrderVoter>,
-    /// The number of consistent keys, according to this agent's replica or that of a surveyed member.
+    /// The number of consistent keys, according to this agent's replica or that of a surveyed
+    /// member.
     pub(crate) consistent_keys: Option<u64>,
 }
 

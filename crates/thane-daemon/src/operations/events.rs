@@ -52,8 +52,9 @@ impl Operation for SendEvent<'_> {
     }
 }
 
-/// Grants access to the event hub. The front end subscribes only after it has responded, so that no event overtakes the
-/// response. It must pass each event through [`AgentEvent::visible_to`](crate::events::event::AgentEvent::visible_to).
+/// Grants access to the event hub. The front end subscribes only after it has responded, so that no
+/// event overtakes the response. It must pass each event through
+/// [`AgentEvent::visible_to`](crate::events::event::AgentEvent::visible_to).
 #[derive(Debug)]
 pub(crate) struct OpenEvents;
 

@@ -1,4 +1,5 @@
-//! The response to `explain`: what the node knows about a member, with wall-clock times and readable sentences.
+//! The response to `explain`: what the node knows about a member, with wall-clock times and
+//! readable sentences.
 
 mod advice;
 mod describe;
@@ -60,7 +61,8 @@ pub(crate) struct Known {
     pub(crate) health: u32,
     pub(crate) answered: Option<LastAnswer>,
     pub(crate) suspicion_ends: Option<Time>,
-    /// The source of the member's join, if the member has never responded at the different address that it advertises.
+    /// The source of the member's join, if the member has never responded at the different address
+    /// that it advertises.
     pub(crate) joined_from: Option<IpAddr>,
 }
 
@@ -183,7 +185,7 @@ pub fn record(
             tcp_name(failure.tcp).clone_into(&mut record.tcp);
         }
         Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } => {
-            record.by = vec![by.to_string()]
+            record.by = vec![by.to_string()];
         }
         Cause::SuspicionExpired {
             accusers, timeout, ..
@@ -310,8 +312,8 @@ impl Clock {
         }
     }
 
-    /// Converts a past or future time on the node's clock to Unix nanoseconds. The result uses the current wall clock,
-    /// even if that has been adjusted since.
+    /// Converts a past or future time on the node's clock to Unix nanoseconds. The result uses the
+    /// current wall clock, even if that has been adjusted since.
     pub fn unix_ns(&self, at: Time) -> i64 {
         let ahead = span_ns(at.since(self.node_now));
         let ago = span_ns(self.node_now.since(at));
@@ -325,8 +327,8 @@ pub struct MemberNames {
     /// The agent's own name.
     own: String,
     by_addr: BTreeMap<SocketAddr, String>,
-    /// Streams come from arbitrary ports, so they are matched by IP address. `None` if several members share the
-    /// address.
+    /// Streams come from arbitrary ports, so they are matched by IP address. `None` if several
+    /// members share the address.
     by_ip: BTreeMap<IpAddr, Option<String>>,
 }
 

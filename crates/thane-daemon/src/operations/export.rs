@@ -34,8 +34,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Reads the store's keys with any of these prefixes, as they were at one moment on this agent.
 ///
-/// Holding the store's lock for the whole read would stall the node. Instead, this reads through watches, and applies the changes that they
-/// report until none is pending. The result is the state at that instant.
+/// Holding the store's lock for the whole read would stall the node. Instead, this reads through
+/// watches, and applies the changes that they report until none is pending. The result is the state
+/// at that instant.
 #[derive(Debug)]
 pub(super) struct ReadAtOneMoment(pub(super) Vec<String>);
 
@@ -156,13 +157,15 @@ impl Key {
 }
 
 impl Caller {
-    /// Reads a page. Uses the export in `current` if the request asks for its next page, and otherwise starts a new export.
+    /// Reads a page. Uses the export in `current` if the request asks for its next page, and
+    /// otherwise starts a new export.
     pub(crate) async fn export_page(
         &mut self,
         current: &mut Option<Export>,
         request: ExportKeys,
     ) -> Result<ExportPage, Error> {
-        // Require access to the whole prefix, because an export with keys filtered out would look complete.
+        // Require access to the whole prefix, because an export with keys filtered out would look
+        // complete.
         let mut steps =
             self.authorize_steps(&[Need::prefix(Kind::Key, &request.prefix, Level::Read)])?;
         let consul_space = steps.call(ReadKeySpaces).await?.consul;
@@ -238,8 +241,9 @@ impl Caller {
         })
     }
 
-    /// The store keeps flags in companion keys. An export attaches the flags to the keys that they describe, so that
-    /// they are preserved when only a prefix is exported, or when the keys are imported as consistent keys.
+    /// The store keeps flags in companion keys. An export attaches the flags to the keys that they
+    /// describe, so that they are preserved when only a prefix is exported, or when the keys are
+    /// imported as consistent keys.
     async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Vec<Key>, Error> {
         let ExportKeys { prefix, after, .. } = request;
         let companion = |key: &str| format!("{FLAGS_PREFIX}{key}");

@@ -1,4 +1,5 @@
-//! The checks that every operation passes before it runs: who is calling, and whether the data can be served.
+//! The checks that every operation passes before it runs: who is calling, and whether the data can
+//! be served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use super::{Agent, Backend, consistent};
 use crate::events::kv::Store;
 use crate::replicas::Replicas;
 
-/// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it runs.
+/// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it
+/// runs.
 pub(crate) trait Operation: Send + Sized {
     /// The result of a success.
     type Output: Send;
@@ -21,19 +23,20 @@ pub(crate) trait Operation: Send + Sized {
     /// The data that the operation reads or changes.
     const VIEW: View;
 
-    /// Whether the operation may wait for a long time. Such an operation is canceled as soon as the caller loses the
-    /// permissions for it.
+    /// Whether the operation may wait for a long time. Such an operation is canceled as soon as the
+    /// caller loses the permissions for it.
     const WAITS: bool = false;
 
     /// Whether the operation diagnoses or reloads this agent, so that the host token may use it.
     const IS_FOR_HOST: bool = false;
 
-    /// The only permission that the operation needs, if that does not depend on the request. Otherwise, implement
-    /// [`Operation::needs`].
+    /// The only permission that the operation needs, if that does not depend on the request.
+    /// Otherwise, implement [`Operation::needs`].
     const PERMISSION: Option<(Kind, Level)> = None;
 
-    /// The permissions that the operation needs. An operation that declares none is for root only. Permissions that
-    /// depend on the data are checked in [`Operation::run`], which also filters lists.
+    /// The permissions that the operation needs. An operation that declares none is for root only.
+    /// Permissions that depend on the data are checked in [`Operation::run`], which also filters
+    /// lists.
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         Self::PERMISSION.map_or_else(root_only::<Self>, |(kind, level)| {
             vec![Need::new(kind, "", level)]
@@ -57,7 +60,8 @@ pub(super) fn root_only<O>() -> Vec<Need<'static>> {
 /// A body of data that an agent serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum View {
-    /// The agent itself, the members of its cluster, and their events and queries. Every agent has it.
+    /// The agent itself, the members of its cluster, and their events and queries. Every agent has
+    /// it.
     Cluster,
     /// Topics, the members' signing keys, and the voters.
     Topics,
@@ -84,7 +88,8 @@ pub(crate) enum View {
 pub(crate) enum Consistency {
     /// This agent's copy is enough.
     Local,
-    /// The read must see every write that was acknowledged before it began. Only consistent keys offer this.
+    /// The read must see every write that was acknowledged before it began. Only consistent keys
+    /// offer this.
     Linearizable,
 }
 
@@ -129,7 +134,8 @@ impl Caller {
         }
     }
 
-    /// Creates the caller for a connection, which is anonymous until it [authenticates](Self::authenticate).
+    /// Creates the caller for a connection, which is anonymous until it
+    /// [authenticates](Self::authenticate).
     pub(crate) fn connected(backend: &Arc<Backend>, origin: Origin) -> Self {
         Self {
             backend: Arc::clone(backend),
@@ -178,8 +184,8 @@ impl Caller {
         }
     }
 
-    /// Checks the permissions for a request that consists of several operations, and returns a caller that runs them
-    /// without further checks.
+    /// Checks the permissions for a request that consists of several operations, and returns a
+    /// caller that runs them without further checks.
     pub(super) fn authorize_steps(&mut self, needs: &[Need<'_>]) -> Result<Self, Error> {
         let principal = self.principal()?;
         principal.require_all(needs)?;
@@ -220,7 +226,8 @@ impl Caller {
         })
     }
 
-    /// Presents a token. A caller that has already authenticated keeps its access if it then presents a wrong token.
+    /// Presents a token. A caller that has already authenticated keeps its access if it then
+    /// presents a wrong token.
     pub(crate) fn authenticate(&mut self, token: &str, origin: &Origin) -> Result<(), Error> {
         let authorizer = self.backend.authorizer();
         let host_token = self
@@ -245,7 +252,8 @@ impl Caller {
         Ok(())
     }
 
-    /// If the last operation used a replica that answers while it is stale, returns how long it has been stale.
+    /// If the last operation used a replica that answers while it is stale, returns how long it has
+    /// been stale.
     pub(crate) fn stale_age(&self) -> Option<Duration> {
         let node = &self.backend.agent.node;
         let freshness = match self.last_view {
@@ -262,8 +270,8 @@ impl Caller {
         }
     }
 
-    /// Whether the agent's views are current and, on a voter, whether it has caught up. Probes have no token, so any caller
-    /// may learn this.
+    /// Whether the agent's views are current and, on a voter, whether it has caught up. Probes have
+    /// no token, so any caller may learn this.
     pub(crate) async fn is_agent_ready(&self) -> bool {
         let agent = &self.backend.agent;
         agent.leaving() == Leaving::NotYet
@@ -305,8 +313,8 @@ async fn while_allowed<T>(
     }
 }
 
-/// The resources available to a running operation. Only [`Caller::call`] creates this, so no entry point can skip the
-/// checks.
+/// The resources available to a running operation. Only [`Caller::call`] creates this, so no entry
+/// point can skip the checks.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(super) backend: &'a Backend,

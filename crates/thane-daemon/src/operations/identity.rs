@@ -90,9 +90,9 @@ impl Operation for ListIdentities {
     }
 }
 
-/// Adds the members that only the roster has. With a filter, also adds the former publishers, and the absent members of this
-/// token that only other agents know. If the token were closed without listing them, the members could not rejoin, and new
-/// members would skip the publishers' messages.
+/// Adds the members that only the roster has. With a filter, also adds the former publishers, and
+/// the absent members of this token that only other agents know. If the token were closed without
+/// listing them, the members could not rejoin, and new members would skip the publishers' messages.
 async fn add_unlisted(
     members: &mut Vec<MemberIdentity>,
     agent: &Agent,

@@ -1,4 +1,5 @@
-//! The agent's choice between the store and the consistent keys, and the search for a key in the other space.
+//! The agent's choice between the store and the consistent keys, and the search for a key in the
+//! other space.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use super::store::need_to_read;
 use super::{Agent, Consistency, Context, Operation, View};
 use crate::events::kv::Store;
 
-/// Maximum time that a search waits for the voters. It follows a read of the store, which must stay fast without them.
+/// Maximum time that a search waits for the voters. It follows a read of the store, which must stay
+/// fast without them.
 const VOTERS_WAIT: Duration = Duration::from_secs(2);
 
 impl Agent {
@@ -28,7 +30,8 @@ impl Agent {
         })
     }
 
-    /// The key space that the settings select, unless the agent has neither the `kv` setting nor HTTP.
+    /// The key space that the settings select, unless the agent has neither the `kv` setting nor
+    /// HTTP.
     pub(crate) fn served_space(&self) -> Option<KeySpace> {
         self.key_space.or_else(|| self.consul_space())
     }

@@ -1,4 +1,5 @@
-//! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and related functions, and `keymanager.go`.)
+//! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and related functions, and
+//! `keymanager.go`.)
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -140,8 +141,8 @@ impl Operation for CheckKeyChange {
             return Ok(());
         }
         let message = format!(
-            "these members are down, and could be locked out when they return: {}; nothing was changed. Start them, or \
-             remove them with 'thane force-leave -prune'",
+            "these members are down, and could be locked out when they return: {}; nothing was \
+             changed. Start them, or remove them with 'thane force-leave -prune'",
             describe(&absent)
         );
         Err(Error::coded(ErrorCode::MembersAbsent, message))
@@ -173,7 +174,8 @@ impl Operation for KeyRequest<'_> {
         if matches!(self, Self::Use(_) | Self::Remove(_)) && outcome.error.is_none() {
             let absent = absent(&cx).await;
             if !absent.is_empty() {
-                warn!(target: "agent", "these members have missed the key change, and could be locked out when they return: {}", describe(&absent));
+                warn!(target: "agent", "these members have missed the key change, and could be locked out when they \
+                     return: {}", describe(&absent));
             }
             let warnings = absent
                 .into_iter()
@@ -184,8 +186,8 @@ impl Operation for KeyRequest<'_> {
     }
 }
 
-/// Fails if the agent has not found its cluster. A change would then succeed on this agent alone, and separate it from
-/// members that no warning could name.
+/// Fails if the agent has not found its cluster. A change would then succeed on this agent alone,
+/// and separate it from members that no warning could name.
 async fn ensure_joined(agent: &Agent) -> Result<(), Error> {
     let node = &agent.node;
     node.ensure_admitted()?;
@@ -193,7 +195,8 @@ async fn ensure_joined(agent: &Agent) -> Result<(), Error> {
     if stats.members > 1 {
         return Ok(());
     }
-    // The store knows whether other members are expected. Without it, only the progress of the join is known.
+    // The store knows whether other members are expected. Without it, only the progress of the join
+    // is known.
     let is_connected = if node.config().await.is_some_and(|config| config.kv) {
         node.kv().loaded().await.is_ok() && node.kv().freshness() == Freshness::Current
     } else {
@@ -203,7 +206,8 @@ async fn ensure_joined(agent: &Agent) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::unavailable(
-        "this agent has not reached its cluster, so the change would lock it out; nothing was changed. Use another agent",
+        "this agent has not reached its cluster, so the change would lock it out; nothing was \
+         changed. Use another agent",
     ))
 }
 
@@ -262,8 +266,8 @@ fn describe(absent: &[(String, String)]) -> String {
     some_of(&described, ABSENT_NAMED_MAX)
 }
 
-/// Synthesizes the members' responses to a key of invalid length. The core cannot represent such a key, so no query is
-/// sent.
+/// Synthesizes the members' responses to a key of invalid length. The core cannot represent such a
+/// key, so no query is sent.
 async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
     let is_encrypted = node.stats().await.encrypted;
     let complaint = match request {
@@ -296,7 +300,8 @@ async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
 
 fn to_reply(mut report: KeyReport, request: KeyRequest<'_>) -> KeyReply {
     if request != KeyRequest::List {
-        // A change starts by listing keys, so members without encryption have responded to the listing instead.
+        // A change starts by listing keys, so members without encryption have responded to the
+        // listing instead.
         for message in report
             .messages
             .values_mut()

@@ -49,8 +49,8 @@ impl Operation for OpenSession {
         };
         cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
             Some(Why::Invalid) => Error::invalid(format!(
-                "invalid session: the name must be at most {NAME_BYTES_MAX} bytes with no control characters, and \
-                 the lease at most {LEASE_MS_MAX} ms"
+                "invalid session: the name must be at most {NAME_BYTES_MAX} bytes with no control \
+                 characters, and the lease at most {LEASE_MS_MAX} ms"
             )),
             _ => doubtful_if_stopped(error),
         })
@@ -162,12 +162,12 @@ impl Operation for ReadSessions {
     }
 }
 
-/// Maximum time that [`ListSessions`] waits for the replica. The voters' status matters most exactly when the replica
-/// cannot load.
+/// Maximum time that [`ListSessions`] waits for the replica. The voters' status matters most
+/// exactly when the replica cannot load.
 const STATUS_WAIT: Duration = Duration::from_secs(3);
 
-/// Reads the local replica, so that `thane voters status` can show the holders during an outage. A caller with read
-/// access to `operator` sees all sessions.
+/// Reads the local replica, so that `thane voters status` can show the holders during an outage. A
+/// caller with read access to `operator` sees all sessions.
 impl Operation for ListSessions {
     type Output = Vec<SessionEntry>;
     const VIEW: View = View::ConsistentKeys;

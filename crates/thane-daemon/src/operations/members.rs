@@ -16,10 +16,12 @@ use self::list::Listed;
 pub(super) use self::list::MemberList;
 use super::{Agent, Context, Operation, View};
 
-/// How long a member that has left is expected back. A graceful stop before a reboot counts as leaving.
+/// How long a member that has left is expected back. A graceful stop before a reboot counts as
+/// leaving.
 const RETURN_WINDOW: Duration = Duration::from_secs(3600);
 
-/// Returns the members that are down but may return, sorted by name: those that have failed, or have left recently.
+/// Returns the members that are down but may return, sorted by name: those that have failed, or
+/// have left recently.
 pub(super) async fn absent(node: &Node) -> Vec<Member> {
     let mut members = node.members().await;
     let now = node.now();
@@ -32,7 +34,8 @@ pub(super) async fn absent(node: &Node) -> Vec<Member> {
     members
 }
 
-/// Lists the members. Callers that may read all members share one cached result until the node's state changes.
+/// Lists the members. Callers that may read all members share one cached result until the node's
+/// state changes.
 #[derive(Debug)]
 pub(crate) struct ListMembers;
 

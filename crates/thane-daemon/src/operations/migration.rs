@@ -1,5 +1,5 @@
-//! The agent's part of `thane migrate consul-data`: external nodes and prepared queries in a form that can be compared, and the
-//! ledger of what earlier runs have copied.
+//! The agent's part of `thane migrate consul-data`: external nodes and prepared queries in a form
+//! that can be compared, and the ledger of what earlier runs have copied.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ pub const NODES: &str = "nodes";
 pub const QUERIES: &str = "queries";
 /// Entries that only the command interprets.
 pub const LEDGER: &str = "ledger";
-/// The one entry of the ledger that the agent writes: the version byte 1, and the time of the last restore of a backup.
+/// The one entry of the ledger that the agent writes: the version byte 1, and the time of the last
+/// restore of a backup.
 pub const RESTORED: &str = "restored";
 
 /// The prefix of the ledger in the system store.
@@ -95,8 +96,8 @@ impl NodeContents {
         ))
     }
 
-    /// Returns the registrations that turn `present` into `self`. The node's own checks come first, and each service
-    /// comes with its checks, so that no instance ever looks healthier than it is.
+    /// Returns the registrations that turn `present` into `self`. The node's own checks come first,
+    /// and each service comes with its checks, so that no instance ever looks healthier than it is.
     fn registrations(&self, present: &Self) -> Vec<Registration> {
         let wanted = self.checks_by_service();
         let found = present.checks_by_service();
@@ -160,8 +161,8 @@ impl NodeContents {
     }
 }
 
-/// A filtered section would look complete, and the ledger decides what a later run overwrites. Every section therefore
-/// requires full access.
+/// A filtered section would look complete, and the ledger decides what a later run overwrites.
+/// Every section therefore requires full access.
 fn needs(level: Level) -> Vec<Need<'static>> {
     [
         Kind::Key,
@@ -174,8 +175,8 @@ fn needs(level: Level) -> Vec<Need<'static>> {
     .into()
 }
 
-/// Records in the ledger, if there is one, that a restore has rolled back the copied data. The next run would otherwise
-/// mistake the old values for changes made in Thane.
+/// Records in the ledger, if there is one, that a restore has rolled back the copied data. The next
+/// run would otherwise mistake the old values for changes made in Thane.
 pub(super) async fn record_restore(system: &Kv) -> Result<(), Error> {
     if system.list(LEDGER_PREFIX).next().is_some() {
         system

@@ -1,4 +1,5 @@
-//! Operator records: the signed policies, tokens and revocations. The agent never signs anything itself.
+//! Operator records: the signed policies, tokens and revocations. The agent never signs anything
+//! itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use tracing::info;
 use super::doctor::{cluster_clock_ms, excessive_lead};
 use super::{Agent, Context, Operation, View};
 
-/// A position in a listing is the snapshot's [`Snapshot::removals`] times this number, plus an index.
+/// A position in a listing is the snapshot's [`Snapshot::removals`] times this number, plus an
+/// index.
 const LISTING_STRIDE: u64 = 1 << 24;
 
 /// Returns the node's operator records, which may still be loading.
@@ -51,8 +53,9 @@ impl Operation for ListOperatorRecords {
     }
 }
 
-/// Returns the page of the wanted records that starts at this position. If records have been removed since the
-/// previous page, it starts over, because a checkpoint would drop any record that its signer had skipped.
+/// Returns the page of the wanted records that starts at this position. If records have been
+/// removed since the previous page, it starts over, because a checkpoint would drop any record that
+/// its signer had skipped.
 pub(super) fn page(
     access: &Access,
     from: u64,
@@ -186,8 +189,8 @@ impl Operation for SubmitOperatorRecords {
     }
 }
 
-/// Rejects a new token with a TTL whose signer's clock is ahead, because it would be valid for too long. No other record is
-/// checked, so that no clock can lock the operator out.
+/// Rejects a new token with a TTL whose signer's clock is ahead, because it would be valid for too
+/// long. No other record is checked, so that no clock can lock the operator out.
 async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Error> {
     let known = access(node)?.snapshot();
     let submitted = Snapshot::new(known.keys().to_vec(), records.to_vec());
@@ -204,7 +207,8 @@ async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Err
     };
     excessive_lead(node, token.signed).await.map_or(Ok(()), |lead| {
         Err(Error::invalid(format!(
-            "the signer's clock is {} ahead of the cluster's, so the token {:?} would outlast its TTL; correct the wrong clock",
+            "the signer's clock is {} ahead of the cluster's, so the token {:?} would outlast its \
+             TTL; correct the wrong clock",
             span(lead),
             token.name
         )))

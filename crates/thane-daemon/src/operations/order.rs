@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use self::status::status_of;
 use super::{Context, Operation, View};
 
-/// Maximum time for a leadership transfer, including retries if a different voter wins the election.
+/// Maximum time for a leadership transfer, including retries if a different voter wins the
+/// election.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which to poll for the current leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,7 +32,8 @@ pub(super) async fn card(node: &Node) -> Result<Card, Error> {
             "the voters are not known yet, because this agent is still joining; try again",
         ),
         None => Error::disabled(
-            "this cluster has no voters; to use this command, start three agents with -voters and -data-dir",
+            "this cluster has no voters; to use this command, start three agents with -voters and \
+             -data-dir",
         ),
     })
 }
@@ -131,7 +133,8 @@ async fn explain_failed_add(node: &Node, name: &str, error: Error) -> Error {
     }
 }
 
-/// Adds or removes a voter. If a leader has stopped before it responded, the new leader's list shows the outcome.
+/// Adds or removes a voter. If a leader has stopped before it responded, the new leader's list
+/// shows the outcome.
 async fn change_voters(node: &Node, card: &Card, group: u32, change: &Change) -> Result<(), Error> {
     match ask(node, group, change).await {
         Err(error) if error.kind() == ErrorKind::InDoubt => {
@@ -175,7 +178,8 @@ async fn ask(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
             "the voters are too busy to apply the change; try again",
         )),
         other => Err(Error::internal(format!(
-            "unexpected response from the voters: {other:?}; this is a bug in Thane, please report it"
+            "unexpected response from the voters: {other:?}; this is a bug in Thane, please report \
+             it"
         ))),
     }
 }
@@ -187,14 +191,15 @@ async fn resize(node: &Node, group: u32, change: &Change) -> Result<(), Error> {
     };
     match node.members_with_fixed_capacity().await.first() {
         Some(member) if error.kind() != ErrorKind::Conflict => Err(Error::conflict(format!(
-            "the capacity cannot change while members such as {member} run an earlier release; upgrade them first ({error})"
+            "the capacity cannot change while members such as {member} run an earlier release; \
+             upgrade them first ({error})"
         ))),
         _ => Err(error),
     }
 }
 
-/// Makes a voter the leader. A leader can only step down: another voter may be elected first, and is then asked to
-/// step down in turn.
+/// Makes a voter the leader. A leader can only step down: another voter may be elected first, and
+/// is then asked to step down in turn.
 async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), Error> {
     let until = Instant::now() + TRANSFER_TIMEOUT;
     loop {
@@ -213,7 +218,8 @@ async fn lead(node: &Node, card: &Card, group: u32, member: &str) -> Result<(), 
             .map(|it| it.member.as_str())
         else {
             return Err(Error::in_doubt(format!(
-                "{member} did not become the leader, and there is currently no leader; see 'thane voters status'"
+                "{member} did not become the leader, and there is currently no leader; see 'thane \
+                 voters status'"
             )));
         };
         if leader == member {

@@ -9,7 +9,8 @@ use super::{Agent, Context, Operation, View};
 
 pub(crate) type Outcome<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 
-/// An operation that runs in two steps: it takes its place in the queue to the voters, and then waits for the outcome.
+/// An operation that runs in two steps: it takes its place in the queue to the voters, and then
+/// waits for the outcome.
 pub(crate) trait Pipelined: Operation {
     /// The topic that is written to, or `None` for the consistent keys.
     fn topic(&self) -> Option<&str>;
@@ -26,7 +27,8 @@ pub(crate) trait Pipelined: Operation {
 /// A write that has passed all checks.
 pub(crate) struct Started<T> {
     pub(crate) outcome: Outcome<T>,
-    /// Whether the write has its place in the queue. Otherwise, nothing happens until its outcome is awaited.
+    /// Whether the write has its place in the queue. Otherwise, nothing happens until its outcome
+    /// is awaited.
     pub(crate) is_queued: bool,
 }
 

@@ -19,7 +19,8 @@ use crate::events::event::respond;
 /// Query names with this prefix are reserved for internal use. (Serf: `internal_query.go`.)
 const INTERNAL_PREFIX: &str = "_serf_";
 
-/// The only internal query that clients may send. It has no payload, and members acknowledge it without responding.
+/// The only internal query that clients may send. It has no payload, and members acknowledge it
+/// without responding.
 const PING: &str = "_serf_ping";
 
 /// Starts a query. A negative timeout has already expired, so it yields no replies.

@@ -91,7 +91,8 @@ impl Operation for ListChecks {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let Self { service, node } = self;
-        // Only this agent has the latest outputs of its checks. Other members receive them when a status changes.
+        // Only this agent has the latest outputs of its checks. Other members receive them when a
+        // status changes.
         let own = cx.agent().registry()?.checks();
         let own: BTreeMap<_, _> = own
             .iter()
@@ -255,7 +256,8 @@ fn needs_to_change(agent: &Agent, id: &str) -> Vec<Need<'static>> {
         .collect()
 }
 
-/// Only the agent that owns a service can change it, so the error names that agent if the catalog knows it.
+/// Only the agent that owns a service can change it, so the error names that agent if the catalog
+/// knows it.
 fn explained(cx: &Context<'_>, refused: RegistryError) -> Error {
     let RegistryError::UnknownService(id) = &refused else {
         return refused.into();
@@ -267,7 +269,8 @@ fn explained(cx: &Context<'_>, refused: RegistryError) -> Error {
         .find(|instance| instance.service.id == *id && cx.principal.sees_instance(instance))
     {
         Some(found) if found.node.is_external() => Error::not_found(format!(
-            "the service {id:?} is on the external node {}; change it with /v1/catalog/register or /v1/catalog/deregister",
+            "the service {id:?} is on the external node {}; change it with /v1/catalog/register or \
+             /v1/catalog/deregister",
             found.node.name
         )),
         Some(found) if !found.service.is_agent_api() => Error::not_found(format!(

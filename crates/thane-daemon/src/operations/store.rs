@@ -25,13 +25,13 @@ const ENTRIES_MAX: usize = 1024;
 /// Approximate maximum size of a response. A larger entry is returned alone.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// An operation that works on either store. It uses the cluster's store by default, and the store that all cells share
-/// when it is wrapped in [`Shared`].
+/// An operation that works on either store. It uses the cluster's store by default, and the store
+/// that all cells share when it is wrapped in [`Shared`].
 pub(crate) trait StoreOperation: Send + Sized {
     type Output: Send;
 
-    /// Whether the operation must wait until the store has loaded. That includes writes, because a deletion, a counter
-    /// update or a compare-and-set depends on the existing keys.
+    /// Whether the operation must wait until the store has loaded. That includes writes, because a
+    /// deletion, a counter update or a compare-and-set depends on the existing keys.
     const NEEDS_KEYS: bool = true;
 
     /// Like [`Operation::WAITS`].
@@ -146,7 +146,8 @@ impl StoreOperation for ReadKeys {
         };
         let mut after = self.after;
         let mut visible = Vec::new();
-        // An empty page ends a listing, so keys that the caller may not read must not count toward the page size.
+        // An empty page ends a listing, so keys that the caller may not read must not count toward
+        // the page size.
         loop {
             let page = kv.list_after(
                 &self.prefix,
@@ -160,7 +161,7 @@ impl StoreOperation for ReadKeys {
             );
             match page.last() {
                 Some(last) if page.len() == count && visible.len() < count => {
-                    after = last.key.to_string()
+                    after = last.key.to_string();
                 }
                 _ => break,
             }
@@ -319,8 +320,8 @@ impl StoreOperation for KeysStatus {
     }
 }
 
-/// Reads the store in a way that the other operations do not offer, as the web UI does to list directories. The function must hide the
-/// keys that the caller may not read.
+/// Reads the store in a way that the other operations do not offer, as the web UI does to list
+/// directories. The function must hide the keys that the caller may not read.
 pub(crate) struct InspectStore<F>(pub(crate) F);
 
 impl<T: Send, F: FnOnce(&Kv) -> T + Send> StoreOperation for InspectStore<F> {

@@ -20,7 +20,8 @@ use super::{Agent, Context, Operation, Pipelined, Started, View, doubtful_if_sto
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 1024;
-/// Approximate maximum size of the cursors in one response. Each message has one, which grows with the publishers.
+/// Approximate maximum size of the cursors in one response. Each message has one, which grows with
+/// the publishers.
 const CURSORS_BYTES_MAX: usize = 1 << 20;
 /// Marks a message that has no position in its topic's total order.
 const UNORDERED: &str = "unordered";
@@ -128,7 +129,8 @@ impl Pipelined for Publish {
             let (sent, distrust) =
                 tokio::join!(topic.publish_with_key(key, messages), topic.distrusted_by());
             let published = sent.map_err(doubtful_if_stopped)?;
-            // Ordered messages are signed by the authority that orders them, so trust in the sender's key is irrelevant.
+            // Ordered messages are signed by the authority that orders them, so trust in the
+            // sender's key is irrelevant.
             let (doubted_by, is_doubted_by_all) = distrust
                 .ok()
                 .filter(|_| published.group.is_none())
@@ -159,7 +161,8 @@ fn receipt(
     }
 }
 
-/// Reads messages from the given position. If there are none, waits for the next message until the client's timeout.
+/// Reads messages from the given position. If there are none, waits for the next message until the
+/// client's timeout.
 impl Operation for ReadTopic {
     type Output = TopicPart;
     const VIEW: View = View::Topics;
@@ -227,16 +230,17 @@ impl Operation for ReadTopic {
 fn why_moved(moved: Moved) -> &'static str {
     match moved {
         Moved::OtherTopic => {
-            "the cursor belongs to another topic, or the topic was deleted and re-created; all retained messages are delivered"
+            "the cursor belongs to another topic, or the topic was deleted and re-created; all \
+             retained messages are delivered"
         }
         Moved::Restored => {
-            "the agent has lost data since it issued the cursor; everything that it received since then is \
-             delivered, possibly with duplicates"
+            "the agent has lost data since it issued the cursor; everything that it received since \
+             then is delivered, possibly with duplicates"
         }
         _ => {
-            "the cursor was issued by another agent, or by this agent before it lost its data; messages from the 10 \
-             s before the cursor are delivered again, and older messages that the other agent had not yet received \
-             are skipped"
+            "the cursor was issued by another agent, or by this agent before it lost its data; \
+             messages from the 10 s before the cursor are delivered again, and older messages that \
+             the other agent had not yet received are skipped"
         }
     }
 }

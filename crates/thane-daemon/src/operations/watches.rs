@@ -60,8 +60,8 @@ struct FilteredWatch {
 }
 
 impl Watches {
-    /// Returns a watch's pending updates. If there are none, waits for the next update until the client's timeout.
-    /// `open` starts watching a prefix.
+    /// Returns a watch's pending updates. If there are none, waits for the next update until the
+    /// client's timeout. `open` starts watching a prefix.
     pub(super) async fn next(
         &mut self,
         principal: &Principal,
@@ -75,7 +75,8 @@ impl Watches {
         if number == 0 {
             if self.all.len() >= WATCHES_MAX {
                 return Err(Error::overloaded(format!(
-                    "This connection has reached the limit of {WATCHES_MAX} watches; open another connection"
+                    "This connection has reached the limit of {WATCHES_MAX} watches; open another \
+                     connection"
                 )));
             }
             self.last += 1;
@@ -93,7 +94,8 @@ impl Watches {
             Error::not_found("this connection has no such watch; use watch number 0 to start one")
         })?;
         if !watch.principal.has_same_rules(principal) {
-            // The caller's rules have changed which keys it can see, so the client has to start over.
+            // The caller's rules have changed which keys it can see, so the client has to start
+            // over.
             watch.updates = open(&watch.prefix)?;
             watch.principal = principal.clone();
             return Ok(KeyUpdates {

@@ -40,8 +40,9 @@ const PAYLOAD_MAX: usize = 200;
 
 /// An agent's view of the cluster.
 ///
-/// Every viewer has read access to `operator`. A viewer's requests for keys go through the API layer with that viewer's
-/// principal. The snapshot and the log of changes are computed once for all viewers, so they observe the node directly.
+/// Every viewer has read access to `operator`. A viewer's requests for keys go through the API
+/// layer with that viewer's principal. The snapshot and the log of changes are computed once for
+/// all viewers, so they observe the node directly.
 #[derive(Debug)]
 pub(crate) struct AgentSource {
     backend: Arc<Backend>,

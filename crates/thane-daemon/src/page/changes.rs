@@ -1,4 +1,5 @@
-//! The log of recent changes. Each has a sequence number, so that a page can resume where it left off.
+//! The log of recent changes. Each has a sequence number, so that a page can resume where it left
+//! off.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -79,7 +80,8 @@ pub(crate) enum What {
         member: Arc<str>,
         #[serde(flatten)]
         instance: Instance,
-        /// Whether the instance appeared or disappeared with its member, whose own change already reports that.
+        /// Whether the instance appeared or disappeared with its member, whose own change already
+        /// reports that.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         quiet: bool,
     },
@@ -111,8 +113,8 @@ pub(crate) struct Batch {
     pub(super) present: Vec<MemberEntry<Tags>>,
 }
 
-/// A member as sent to the page. `T` is its tags, or their index in a shared list, since many members have the same
-/// tags.
+/// A member as sent to the page. `T` is its tags, or their index in a shared list, since many
+/// members have the same tags.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct MemberEntry<T> {
     pub(super) name: Arc<str>,
@@ -251,7 +253,8 @@ impl ChangeLog {
         }
     }
 
-    /// Returns the changes after `cursor`, and the new end. Returns `None` if some of them have been dropped.
+    /// Returns the changes after `cursor`, and the new end. Returns `None` if some of them have
+    /// been dropped.
     pub(super) fn after(&self, cursor: Cursor) -> Option<(Vec<Change>, Cursor)> {
         let log = lock(&self.log);
         let missing = usize::try_from(log.last.checked_sub(cursor.number)?).ok()?;
@@ -267,7 +270,8 @@ impl ChangeLog {
         Some((merged(log.changes.range(first..)), end))
     }
 
-    /// Returns up to `most` recent changes for the history view, and the time from which that history is complete.
+    /// Returns up to `most` recent changes for the history view, and the time from which that
+    /// history is complete.
     pub(super) fn history(&self, most: usize) -> (Vec<Change>, u64) {
         let log = lock(&self.log);
         let is_story = |change: &&Change| change.kind != Kind::Located;
@@ -283,13 +287,14 @@ impl ChangeLog {
 
 fn draw() -> u64 {
     let mut bytes = [0; 8];
-    // If `getrandom` fails, a page that reconnects may not notice a restart. It gets the full state within a minute
-    // anyway.
+    // If `getrandom` fails, a page that reconnects may not notice a restart. It gets the full state
+    // within a minute anyway.
     _ = getrandom::fill(&mut bytes);
     u64::from_le_bytes(bytes) >> 16
 }
 
-/// Merges changes of the same kind that are close in time, while preserving the order of each member's changes.
+/// Merges changes of the same kind that are close in time, while preserving the order of each
+/// member's changes.
 fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
     let mut merged: Vec<Change> = Vec::new();
     for change in changes {
@@ -408,7 +413,8 @@ mod tests {
             (30, Failed, "b"),
             (40, Suspect, "d"),
             (50, Failed, "c"),
-            // The member was cleared and then accused again, so this change is not merged into the first change.
+            // The member was cleared and then accused again, so this change is not merged into the
+            // first change.
             (60, Suspect, "b"),
             (5000, Failed, "d"),
         ] {

@@ -1,4 +1,5 @@
-//! The data of the Locks view: locks with their holders and waiters, and one directory of the consistent keys.
+//! The data of the Locks view: locks with their holders and waiters, and one directory of the
+//! consistent keys.
 
 use serde::Serialize;
 use thane::access::{Kind, Principal};
@@ -18,7 +19,8 @@ pub(crate) struct ConsistentView {
     freshness: &'static str,
     /// The time since a stale replica was last current.
     age_ms: u128,
-    /// Absent while the replica is loading, so that a client cannot mistake it for an empty replica.
+    /// Absent while the replica is loading, so that a client cannot mistake it for an empty
+    /// replica.
     #[serde(skip_serializing_if = "Option::is_none")]
     contents: Option<Contents>,
 }

@@ -15,10 +15,11 @@ use flate2::write::GzEncoder;
 
 use super::Page;
 
-/// The content security policy: the page may load only its own files, and connect only to its own agent.
+/// The content security policy: the page may load only its own files, and connect only to its own
+/// agent.
 const POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; \
-     form-action 'none'; frame-ancestors 'none'",
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src \
+     'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
 );
 #[derive(Debug)]
 struct File {

@@ -114,7 +114,8 @@ impl Follower {
         self.known = members.iter().map(known).collect();
     }
 
-    /// Whether a member has just arrived or is gone, in which case its services appear or disappear with it.
+    /// Whether a member has just arrived or is gone, in which case its services appear or disappear
+    /// with it.
     pub(super) fn is_moving(&self, name: &str) -> bool {
         !self.known.get(name).is_some_and(|known| {
             known.is_there() && known.changed.is_none_or(|at| at.elapsed() > ARRIVAL)

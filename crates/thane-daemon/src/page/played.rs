@@ -1,6 +1,7 @@
 //! A simulated or recorded member as the source for the web UI.
 //!
-//! The node lives on the thread of its [`Player`]. The page sends it requests, which the player serves between steps.
+//! The node lives on the thread of its [`Player`]. The page sends it requests, which the player
+//! serves between steps.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
@@ -135,7 +136,8 @@ pub struct Player {
 }
 
 impl Played {
-    /// Creates a page for a member, and its player. `now` is the start, as Unix time in milliseconds.
+    /// Creates a page for a member, and its player. `now` is the start, as Unix time in
+    /// milliseconds.
     pub fn page(about: About, now: u64) -> (Page, Player) {
         let (sender, questions) = mpsc::channel();
         let log = Arc::new(ChangeLog::new(now));
@@ -287,8 +289,8 @@ impl Player {
         }
     }
 
-    /// Freezes time at the end of playback, and keeps serving the page's requests. Does not return while the page is
-    /// served.
+    /// Freezes time at the end of playback, and keeps serving the page's requests. Does not return
+    /// while the page is served.
     pub fn stand_still(&mut self, view: &dyn View, clock: Clock) {
         self.about.until = Some(millis(clock.unix_now_ns));
         while let Ok(question) = self.questions.recv() {

@@ -42,8 +42,8 @@ pub fn serve(page: &Page) -> io::Result<String> {
     Ok(address)
 }
 
-/// Rejects requests for other host names. Another site could point its own name at loopback (DNS rebinding) to read the
-/// page.
+/// Rejects requests for other host names. Another site could point its own name at loopback (DNS
+/// rebinding) to read the page.
 async fn guard(request: Request, next: Next) -> Response {
     let host = request
         .headers()

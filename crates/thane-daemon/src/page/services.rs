@@ -28,7 +28,8 @@ pub(crate) struct ServiceEntry {
 #[derive(Debug, Serialize)]
 struct InstanceEntry {
     member: Arc<str>,
-    /// When its definition or health last changed, as Unix time in milliseconds. Omitted for a passing instance.
+    /// When its definition or health last changed, as Unix time in milliseconds. Omitted for a
+    /// passing instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     since: Option<u64>,
     #[serde(flatten)]
@@ -73,8 +74,9 @@ impl OwnInstances {
     }
 }
 
-/// Converts an instance, with its worst check. Checks of its member are ignored, since the page shows the member
-/// separately. The page does not show external nodes, so the checks of an external node do count.
+/// Converts an instance, with its worst check. Checks of its member are ignored, since the page
+/// shows the member separately. The page does not show external nodes, so the checks of an external
+/// node do count.
 fn instance(found: &services::Instance) -> Instance {
     let checks = || {
         found
@@ -138,7 +140,8 @@ pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
         .collect()
 }
 
-/// Adds an event to the log. `is_quiet` returns whether the member's own change already accounts for it.
+/// Adds an event to the log. `is_quiet` returns whether the member's own change already accounts
+/// for it.
 pub(super) fn take(
     event: &InstanceEvent,
     log: &ChangeLog,

@@ -1,5 +1,5 @@
-//! Directory listings of the store and the consistent keys. Listings omit values, so that passersby cannot read them
-//! off the screen.
+//! Directory listings of the store and the consistent keys. Listings omit values, so that passersby
+//! cannot read them off the screen.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ pub(crate) struct StoredKey {
     editing: Editing,
 }
 
-/// The facts that the page needs to change a key. Numbers are strings, because JavaScript rounds large integers.
+/// The facts that the page needs to change a key. Numbers are strings, because JavaScript rounds
+/// large integers.
 #[derive(Debug, Serialize)]
 pub(super) struct Editing {
     version: String,
@@ -92,7 +93,8 @@ impl Editing {
     }
 }
 
-/// Returns the reason why a value would not survive a text field. The page restores CRLF if every line ends with it.
+/// Returns the reason why a value would not survive a text field. The page restores CRLF if every
+/// line ends with it.
 fn obstacle_in(value: &[u8]) -> Option<&'static str> {
     let Some(text) = str::from_utf8(value)
         .ok()
@@ -145,8 +147,8 @@ impl KeyList {
         })
     }
 
-    /// Builds a listing. `page` returns up to the given number of keys that have the prefix and sort after the given
-    /// key.
+    /// Builds a listing. `page` returns up to the given number of keys that have the prefix and
+    /// sort after the given key.
     fn collect(
         viewer: &Principal,
         prefix: &str,

@@ -29,26 +29,29 @@ use super::{Page, STREAMS_MAX};
 
 /// Changes that arrive within this time after a batch are sent together.
 const BATCH: Duration = Duration::from_millis(150);
-/// Maximum time without output. An idle stream then sends a comment to show that the agent is alive.
+/// Maximum time without output. An idle stream then sends a comment to show that the agent is
+/// alive.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Stops nginx from buffering events.
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// Responds with the changes since `?since=CURSOR`, or else the full state, and then streams new changes unless
-/// `wait=0` is given.
+/// Responds with the changes since `?since=CURSOR`, or else the full state, and then streams new
+/// changes unless `wait=0` is given.
 pub(super) async fn events(
     State(page): State<Page>,
     Extension(viewer): Extension<Principal>,
     headers: HeaderMap,
     params: Params,
 ) -> Result<Response, ApiError> {
-    let permit = Arc::clone(&page.0.streams).try_acquire_owned().map_err(|_none_left| {
-        let text = format!(
-            "This agent is at its limit of {STREAMS_MAX} open web UI tabs. Close one, or use another \
-            agent.\n"
-        );
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
-    })?;
+    let permit = Arc::clone(&page.0.streams)
+        .try_acquire_owned()
+        .map_err(|_none_left| {
+            let text = format!(
+                "This agent is at its limit of {STREAMS_MAX} open web UI tabs. Close one, or use \
+             another agent.\n"
+            );
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        })?;
     let accepted = headers
         .get_all(header::ACCEPT_ENCODING)
         .iter()
@@ -204,7 +207,8 @@ impl Stream {
     }
 }
 
-/// Encodes changes as events. Only the last gets an ID, because only then does the client have all of them.
+/// Encodes changes as events. Only the last gets an ID, because only then does the client have all
+/// of them.
 fn write_changes(text: &mut String, changes: &[Change], end: Cursor) {
     for (at, change) in changes.iter().enumerate() {
         let id = (at + 1 == changes.len()).then_some(end);

@@ -1,4 +1,5 @@
-//! The state that has no history: findings, voters, topics and the store. It is computed once for all pages, and only while one is open.
+//! The state that has no history: findings, voters, topics and the store. It is computed once for
+//! all pages, and only while one is open.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -35,7 +36,8 @@ pub(crate) struct Summary {
     pub(crate) consistent_keys: Option<u64>,
     pub(crate) catalog: Option<Freshness>,
     pub(crate) compared: Option<Compared>,
-    /// When a simulation or recording ended, as Unix time in milliseconds. The page's clock stops there.
+    /// When a simulation or recording ended, as Unix time in milliseconds. The page's clock stops
+    /// there.
     pub(crate) until: Option<u64>,
 }
 
@@ -223,7 +225,8 @@ impl Summary {
 }
 
 impl Parts {
-    /// Appends the parts that differ from `before` as fields of `object`, which must be a nonempty JSON object.
+    /// Appends the parts that differ from `before` as fields of `object`, which must be a nonempty
+    /// JSON object.
     pub(super) fn add_to(&self, object: &mut String, before: &Self) {
         let mut fields: Vec<(&str, String)> = Vec::new();
         for (name, part) in self

@@ -62,7 +62,8 @@ impl Service<UploadBackup> for Dispatcher {
             None if request.offset == 0 => self.caller.begin_upload().await?,
             None => {
                 return Err(Error::invalid(
-                    "this part does not continue the previous part; restart the transfer at offset 0",
+                    "this part does not continue the previous part; restart the transfer at offset \
+                     0",
                 ));
             }
         };

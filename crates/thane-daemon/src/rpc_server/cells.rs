@@ -1,4 +1,5 @@
-//! RPC requests between cells: `ask-cells` forwards a client's request, and [`serve`] executes requests from other cells.
+//! RPC requests between cells: `ask-cells` forwards a client's request, and [`serve`] executes
+//! requests from other cells.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +23,19 @@ use crate::operations::cells::{FALLBACK_SEQ, ForwardedRequest, InCells, MemberLi
 use crate::operations::events::SendEvent;
 use crate::operations::{Backend, Caller};
 
-/// The timeout for a forwarded command. It is longer than any of them takes, except a query with an explicit timeout.
+/// The timeout for a forwarded command. It is longer than any of them takes, except a query with an
+/// explicit timeout.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(120);
 const QUERY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum time that a poll waits before telling the client that nothing has arrived yet.
 const POLL_MAX: Duration = Duration::from_secs(5);
 const POLL_BYTES: usize = 1 << 20;
-/// Maximum size of all responses to a query. They reach the client in one poll, along with other cells' responses.
+/// Maximum size of all responses to a query. They reach the client in one poll, along with other
+/// cells' responses.
 const QUERY_BYTES_MAX: usize = RPC_BODY_BYTES_MAX - 2 * POLL_BYTES;
 
-/// A command in progress in other cells. Events and member lists use the library's own services, so contacts that embed
-/// the library can handle them too.
+/// A command in progress in other cells. Events and member lists use the library's own services, so
+/// contacts that embed the library can handle them too.
 #[derive(Debug)]
 pub(super) enum FanOut {
     Event(Answers<()>),
@@ -113,7 +116,7 @@ impl FanOut {
                     is_done: true,
                 };
             };
-            bytes = bytes + answer.response.len();
+            bytes += answer.response.len();
             wait = Duration::ZERO;
             answers.push(answer);
         }
@@ -197,8 +200,8 @@ pub(super) fn serve(backend: &Arc<Backend>) -> Serving {
     })
 }
 
-/// Executes a forwarded request. An `Err` goes to the calling agent, whereas the command's own error is encoded as a
-/// response for that agent's client.
+/// Executes a forwarded request. An `Err` goes to the calling agent, whereas the command's own
+/// error is encoded as a response for that agent's client.
 async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let mut decoder = RequestDecoder::new();
     decoder.push(request);
@@ -211,7 +214,8 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     let response = match ThaneRequest::try_from(request) {
         Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
         Err(Request::Query(query)) => whole_query(&mut caller, query).await,
-        // Clients expect a body even when `stats` fails, so its error response cannot be only a header.
+        // Clients expect a body even when `stats` fails, so its error response cannot be only a
+        // header.
         Err(_stats) => Ok(response(Some(ResponseBody::Stats(
             caller.call(ReadStats).await?,
         )))),

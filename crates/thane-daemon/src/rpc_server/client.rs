@@ -17,15 +17,15 @@ use super::outbox::Outbox;
 use super::writer::{WRITE_TIMEOUT, Writer};
 use crate::connection_limiter::Activity;
 
-/// Maximum size of a request. The largest legitimate ones, a join with many addresses or a set of tags, take a few
-/// kilobytes.
+/// Maximum size of a request. The largest legitimate ones, a join with many addresses or a set of
+/// tags, take a few kilobytes.
 const REQUEST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
 /// The size of the read buffer.
 const READ_BYTES: usize = 4096;
 
-/// How long a lock request runs before a closed connection cancels it. This lets a client that has only shut down its
-/// sending side still get a free lock.
+/// How long a lock request runs before a closed connection cancels it. This lets a client that has
+/// only shut down its sending side still get a free lock.
 const HANG_UP_GRACE: Duration = Duration::from_millis(250);
 
 /// Serves a connection until either side closes it.
@@ -108,7 +108,8 @@ async fn read_requests(
                 Err(reason) => {
                     error!(
                         target: "agent.ipc",
-                        "Failed to evaluate request: decode failed: {reason}; connection of client {client} closed"
+                        "Failed to evaluate request: decode failed: {reason}; connection of client \
+                         {client} closed"
                     );
                     return;
                 }
@@ -117,7 +118,8 @@ async fn read_requests(
         if unfinished_bytes > REQUEST_BYTES_MAX {
             warn!(
                 target: "agent.ipc",
-                "Client {client} sent a request of more than {REQUEST_BYTES_MAX} bytes; closing its connection"
+                "Client {client} sent a request of more than {REQUEST_BYTES_MAX} bytes; closing \
+                 its connection"
             );
             return;
         }
@@ -135,8 +137,9 @@ enum Step {
     Closes,
 }
 
-/// Handles the next request, if it has arrived. Responses are flushed when no more requests are buffered, or when a
-/// request blocks, so that a pipelining client gets its responses in few writes.
+/// Handles the next request, if it has arrived. Responses are flushed when no more requests are
+/// buffered, or when a request blocks, so that a pipelining client gets its responses in few
+/// writes.
 async fn next_step(
     decoder: &mut RequestDecoder,
     session: &mut Session,
@@ -164,7 +167,8 @@ async fn next_step(
     if matches!(request, Request::Handshake { .. }) {
         session.use_typed_errors(decoder.wants_typed_errors());
     }
-    // A client that has exited must leave the queue. Otherwise it would get the lock, and hold it until its lease expires.
+    // A client that has exited must leave the queue. Otherwise it would get the lock, and hold it
+    // until its lease expires.
     let waits_for_lock = request.command().name() == TakeLock::NAME;
     let next = {
         let handled = session.handle(seq, request);

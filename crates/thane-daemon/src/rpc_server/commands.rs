@@ -58,12 +58,14 @@ pub(super) struct Session {
     pending: Arc<PendingQueries>,
     /// The queries that this client started. They are canceled when the connection closes.
     queries: JoinSet<()>,
-    /// Tasks that close the connection when the principal of a stream or the monitor changes. Each is keyed by the
-    /// sequence number of its stream or monitor.
+    /// Tasks that close the connection when the principal of a stream or the monitor changes. Each
+    /// is keyed by the sequence number of its stream or monitor.
     watchdogs: BTreeMap<u64, JoinSet<()>>,
-    /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request for the members.
+    /// Whether the previous request was a diagnosis, which `thane doctor` follows with a request
+    /// for the members.
     is_diagnosing: bool,
-    /// Whether this client has requested a join, which `thane join` follows with requests for the statistics.
+    /// Whether this client has requested a join, which `thane join` follows with requests for the
+    /// statistics.
     has_joined: bool,
     sources: u64,
 }
@@ -152,7 +154,8 @@ impl Session {
         !self.pipeline.is_empty()
     }
 
-    /// Waits for the oldest write, and responds to it and to the next writes that have finished too. Cancel-safe.
+    /// Waits for the oldest write, and responds to it and to the next writes that have finished
+    /// too. Cancel-safe.
     pub(super) async fn finish_writes(&mut self) {
         let mut finished = self.pipeline.next().await;
         while let Some((seq, response)) = finished {
@@ -169,7 +172,8 @@ impl Session {
         self.has_writes() && !self.pipeline.admits(request)
     }
 
-    /// Responds to a request that is not [held back](Self::is_held_back), or starts it if it is a write.
+    /// Responds to a request that is not [held back](Self::is_held_back), or starts it if it is a
+    /// write.
     pub(super) async fn handle(&mut self, seq: u64, request: Request) -> Next {
         let command = request.command();
         if let Some(metrics) = self.shared.backend.metrics() {
@@ -179,8 +183,9 @@ impl Session {
             self.refuse_without_handshake(seq, &command);
             return Next::Close;
         }
-        // Serf's protocol rejects even unknown commands this way, and sends no body with the error. A write that
-        // follows others is checked as it starts, so that its error does not overtake their responses.
+        // Serf's protocol rejects even unknown commands this way, and sends no body with the error.
+        // A write that follows others is checked as it starts, so that its error does not overtake
+        // their responses.
         if !matches!(
             command,
             Command::Handshake | Command::Auth | Command::Thane(CheckReady::NAME)
@@ -216,7 +221,8 @@ impl Session {
                     .await;
                 Ok(())
             }
-            // Boxed, because this future is moved for every request, and theirs take several kilobytes.
+            // Boxed, because this future is moved for every request, and theirs take several
+            // kilobytes.
             Ok(request) => Box::pin(self.thane_command(seq, request)).await,
             Err(request) => Box::pin(self.serf_command(seq, request)).await,
         };
@@ -282,7 +288,8 @@ impl Session {
                     contacted: i32::try_from(contacted).unwrap_or(i32::MAX),
                 })
             }
-            // Differs from Serf, which closes the connection without a response if an expression is invalid.
+            // Differs from Serf, which closes the connection without a response if an expression is
+            // invalid.
             Request::MembersFiltered { tags, status, name } => {
                 let found = self
                     .call(FindMembers(MemberFilter {
@@ -409,7 +416,8 @@ impl Session {
         while self.queries.try_join_next().is_some() {}
         if self.queries.len() >= QUERIES_MAX {
             return Err(Error::overloaded(format!(
-                "This connection has {QUERIES_MAX} queries in progress; wait for some of them to finish"
+                "This connection has {QUERIES_MAX} queries in progress; wait for some of them to \
+                 finish"
             )));
         }
         let principal = self.dispatcher.caller.principal()?;
@@ -445,7 +453,8 @@ impl Session {
         }
         if self.streams.len() >= STREAMS_MAX {
             return Err(Error::overloaded(format!(
-                "This connection has reached the limit of {STREAMS_MAX} streams; stop one or open another connection"
+                "This connection has reached the limit of {STREAMS_MAX} streams; stop one or open \
+                 another connection"
             )));
         }
         let principal = self.dispatcher.caller.principal()?;
@@ -559,8 +568,9 @@ impl Session {
     }
 }
 
-/// Whether a stopping agent waits for this request, as it does for the writes in the pipeline. Changes to sessions are
-/// safe to repeat, and are served until the end so that leases do not run out.
+/// Whether a stopping agent waits for this request, as it does for the writes in the pipeline.
+/// Changes to sessions are safe to repeat, and are served until the end so that leases do not run
+/// out.
 fn is_short_write(request: &ThaneRequest) -> bool {
     matches!(
         request,
@@ -581,7 +591,8 @@ fn origin(outbox: &Outbox) -> Origin {
     }
 }
 
-/// Closes the connection when a principal changes, because Serf's protocol has no way to end a single stream.
+/// Closes the connection when a principal changes, because Serf's protocol has no way to end a
+/// single stream.
 async fn watchdog(principal: Principal, outbox: Arc<Outbox>) {
     principal.changed().await;
     info!(target: "agent.ipc", "Closing the connection of client {}: its token or its rules have changed", outbox.client);
@@ -594,7 +605,8 @@ fn encoded(response: &Response) -> Bytes {
     bytes.into()
 }
 
-/// Returns the body that follows an error. Serf's clients read a body whether or not the command failed.
+/// Returns the body that follows an error. Serf's clients read a body whether or not the command
+/// failed.
 fn empty_body(command: &Command) -> Option<ResponseBody> {
     Some(match command {
         Command::Join => ResponseBody::Join { contacted: 0 },

@@ -43,10 +43,13 @@ impl Service<CheckReady> for Dispatcher {
 impl Service<AskCells> for Dispatcher {
     async fn call(&mut self, request: AskCells) -> Result<CellAnswers, Error> {
         let mut fan_out = match self.fan_out.take() {
-            _ if !request.command.is_empty() => Box::pin(FanOut::begin(&mut self.caller, request)).await?,
+            _ if !request.command.is_empty() => {
+                Box::pin(FanOut::begin(&mut self.caller, request)).await?
+            }
             begun => begun.ok_or_else(|| {
                 Error::invalid(
-                    "this connection has no request to other cells in progress; set Command to start one",
+                    "this connection has no request to other cells in progress; set Command to \
+                     start one",
                 )
             })?,
         };

@@ -43,7 +43,8 @@ impl ReadHalf<'_> {
         }
     }
 
-    /// Waits until a read would not block, and returns whether it would yield data. It consumes nothing.
+    /// Waits until a read would not block, and returns whether it would yield data. It consumes
+    /// nothing.
     pub(super) async fn has_data(&mut self) -> bool {
         let peeked = match self {
             Self::Tcp(half) => half.peek(&mut [0]).await,

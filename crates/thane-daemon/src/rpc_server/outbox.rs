@@ -12,12 +12,12 @@ use tokio::sync::Notify;
 use crate::drop_counters::{self, NoticeLimit};
 use crate::logging::RING_LINES;
 
-/// Maximum number of queued records per stream or monitor. Beyond this, the newest are dropped. (Serf: `ipc.go`, 512
-/// for both.)
+/// Maximum number of queued records per stream or monitor. Beyond this, the newest are dropped.
+/// (Serf: `ipc.go`, 512 for both.)
 pub(super) const RECORDS_MAX: usize = 512;
 
-/// Maximum number of bytes queued for one client. Beyond this, records are dropped. Responses are never dropped, but
-/// the client's next request has to wait.
+/// Maximum number of bytes queued for one client. Beyond this, records are dropped. Responses are
+/// never dropped, but the client's next request has to wait.
 const BYTES_MAX: usize = 4 << 20;
 
 /// Maximum number of bytes batched into one write.
@@ -32,8 +32,8 @@ const BUFFER_RETAINED: usize = 8 << 10;
 // A monitor's initial backlog must fit into its queue.
 const _: () = assert!(RING_LINES <= RECORDS_MAX);
 
-/// Identifies the stream or monitor that a record belongs to. Unlike sequence numbers, these IDs are never reused
-/// within a connection.
+/// Identifies the stream or monitor that a record belongs to. Unlike sequence numbers, these IDs
+/// are never reused within a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source(pub(super) u64);
 
@@ -50,7 +50,8 @@ pub(super) enum Pushed {
     Gone,
 }
 
-/// The queue of one client. Any task can add to it without blocking, and the task that owns the socket drains it.
+/// The queue of one client. Any task can add to it without blocking, and the task that owns the
+/// socket drains it.
 pub(super) struct Outbox {
     /// The client's address, for the log.
     pub(super) client: SocketAddr,
@@ -137,8 +138,8 @@ impl Outbox {
     }
 
     /// Adds a response, in one or more parts. Responses are never dropped;
-    /// [`responses_written`](Self::responses_written) instead throttles a client that does not read. The caller must
-    /// flush the response.
+    /// [`responses_written`](Self::responses_written) instead throttles a client that does not
+    /// read. The caller must flush the response.
     pub(super) fn respond(&self, parts: impl IntoIterator<Item = Bytes>) {
         let mut queue = self.lock();
         if queue.state == State::Open {

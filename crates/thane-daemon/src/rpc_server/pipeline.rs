@@ -1,9 +1,9 @@
-//! The writes of one connection that wait for the voters, so that a client that does not wait for each response gets
-//! them committed in one batch.
+//! The writes of one connection that wait for the voters, so that a client that does not wait for
+//! each response gets them committed in one batch.
 //!
-//! Only writes to the same destination are in flight together, because different destinations may belong to different
-//! Raft groups. Every other request waits until the pipeline is empty. Requests therefore take effect, and are answered,
-//! in the order in which they were sent.
+//! Only writes to the same destination are in flight together, because different destinations may
+//! belong to different Raft groups. Every other request waits until the pipeline is empty. Requests
+//! therefore take effect, and are answered, in the order in which they were sent.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,8 @@ use thane_wire::rpc::{Request, ResponseHeader, RpcCommand, ThaneRequest};
 
 use crate::operations::{Caller, Outcome, Pipelined, Start, Started};
 
-/// Maximum number of writes in flight, and their maximum size. At either limit, the connection is not read.
+/// Maximum number of writes in flight, and their maximum size. At either limit, the connection is
+/// not read.
 const WRITES_MAX: usize = 1024;
 const BYTES_MAX: usize = 4 << 20;
 /// Enough space for a typical response.
@@ -26,7 +27,8 @@ pub(super) struct Pipeline {
     bytes: usize,
     /// The topic of the writes, or `None` for the consistent keys.
     topic: Option<String>,
-    /// Whether the last write runs only when it is awaited, so that a later write would overtake it.
+    /// Whether the last write runs only when it is awaited, so that a later write would overtake
+    /// it.
     is_blocked: bool,
 }
 

@@ -11,8 +11,8 @@ use crate::operations::queries::VisibleReplies;
 /// Maximum number of concurrent queries per client.
 pub(super) const QUERIES_MAX: usize = 256;
 
-/// Forwards the replies to the client, followed by the final record. A client that does not read them delays only
-/// itself.
+/// Forwards the replies to the client, followed by the final record. A client that does not read
+/// them delays only itself.
 pub(super) async fn forward(
     mut replies: Option<VisibleReplies>,
     seq: u64,

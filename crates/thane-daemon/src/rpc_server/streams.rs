@@ -26,8 +26,8 @@ pub(super) struct EventStream {
 }
 
 impl EventStream {
-    /// Creates a stream of the events that match `filters`. Its records carry `seq`, the sequence number of the
-    /// request.
+    /// Creates a stream of the events that match `filters`. Its records carry `seq`, the sequence
+    /// number of the request.
     pub(super) fn new(
         filters: Vec<EventFilter>,
         principal: Principal,

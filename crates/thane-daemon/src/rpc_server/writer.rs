@@ -1,7 +1,7 @@
 //! Writes a client's outbox to its socket.
 //!
-//! A response is written immediately after its request. If the socket does not accept all of it, [`Writer::run`] waits
-//! for the socket, and writes the rest of the outbox.
+//! A response is written immediately after its request. If the socket does not accept all of it,
+//! [`Writer::run`] waits for the socket, and writes the rest of the outbox.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use super::halves::WriteHalf;
 use super::outbox::{Batch, Outbox, Supply};
 
-/// Maximum time that a client may go without reading pending output. Differs from Serf, which waits forever and buffers
-/// the output.
+/// Maximum time that a client may go without reading pending output. Differs from Serf, which waits
+/// forever and buffers the output.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Writes to one client.
@@ -54,7 +54,8 @@ impl<'a> Writer<'a> {
     /// Writes everything until the outbox ends.
     ///
     /// # Errors
-    /// Any socket error, or [`ErrorKind::TimedOut`] if the client reads nothing for [`WRITE_TIMEOUT`].
+    /// Any socket error, or [`ErrorKind::TimedOut`] if the client reads nothing for
+    /// [`WRITE_TIMEOUT`].
     pub(super) async fn run(&self) -> io::Result<()> {
         loop {
             match self.write()? {

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::query::Transport;
 
-/// The outcomes of a request. The first six are in the order of their response codes (RFC 1035, section 4.1.1).
+/// The outcomes of a request. The first six are in the order of their response codes (RFC 1035,
+/// section 4.1.1).
 const OUTCOMES: [&str; 8] = [
     "noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped",
 ];
@@ -13,7 +14,8 @@ const OTHER: usize = 6;
 const DROPPED: usize = 7;
 const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
 
-/// Counters of the requests that a [`Server`](super::Server) has handled since it started. Clones share the counters.
+/// Counters of the requests that a [`Server`](super::Server) has handled since it started. Clones
+/// share the counters.
 #[derive(Debug, Clone, Default)]
 pub struct RequestCounts(Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>);
 
@@ -23,7 +25,8 @@ pub struct RequestCounts(Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>);
 pub struct RequestCount {
     /// `udp` or `tcp`.
     pub transport: &'static str,
-    /// The response code in the header, in lowercase (`nxdomain`), `other` for a code above 5, or `dropped` if there was no response.
+    /// The response code in the header, in lowercase (`nxdomain`), `other` for a code above 5, or
+    /// `dropped` if there was no response.
     pub outcome: &'static str,
     /// The number of requests.
     pub requests: u64,
@@ -47,7 +50,8 @@ impl RequestCounts {
             })
     }
 
-    /// Reads the code from the encoded response, because responses from recursors and other cells are forwarded without being decoded.
+    /// Reads the code from the encoded response, because responses from recursors and other cells
+    /// are forwarded without being decoded.
     pub(super) fn answered(&self, transport: Transport, response: &[u8]) {
         let code = response
             .get(3)

@@ -1,4 +1,5 @@
-//! Each cell is a datacenter: a query for `web.service.NAME.consul` is served by a contact in that cell.
+//! Each cell is a datacenter: a query for `web.service.NAME.consul` is served by a contact in that
+//! cell.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use crate::zone::{Settings, SettingsError, Zone};
 /// Long enough to open a link with a round trip of 3 s. A call to an unreachable cell fails sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Forwards the query unchanged, prefixed by a byte for its transport, which determines the maximum response size.
+/// Forwards the query unchanged, prefixed by a byte for its transport, which determines the maximum
+/// response size.
 pub(super) async fn ask(
     cells: &Cells,
     cell: &str,
@@ -32,7 +34,8 @@ pub(super) async fn ask(
     answer.ok().map(Vec::from)
 }
 
-/// Serves the queries that other cells forward, until the returned handle is dropped. No socket is needed.
+/// Serves the queries that other cells forward, until the returned handle is dropped. No socket is
+/// needed.
 ///
 /// # Errors
 /// If the settings are invalid.

@@ -1,7 +1,8 @@
 //! A UDP socket that replies from the address that was queried.
 //!
-//! On a wildcard address, the kernel would choose the source of a reply by the route to the client. Resolvers discard a reply from any
-//! address but the one that they queried, so a second or floating address would not work.
+//! On a wildcard address, the kernel would choose the source of a reply by the route to the client.
+//! Resolvers discard a reply from any address but the one that they queried, so a second or
+//! floating address would not work.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +12,8 @@ use socket2::{Domain, MsgHdr, SockAddr, SockRef};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// The level and type of the control messages that set the source address, on Linux. See ip(7) and ipv6(7).
+/// The level and type of the control messages that set the source address, on Linux. See ip(7) and
+/// ipv6(7).
 const IP_PKTINFO: [i32; 2] = [0, 8];
 const IPV6_PKTINFO: [i32; 2] = [41, 50];
 
@@ -88,7 +90,8 @@ impl PacketSocket {
                     .with_control(&control);
                 SockRef::from(&self.socket).sendmsg(&message, 0)
             };
-            // This fails for a broadcast address, and for a floating address that has just moved away.
+            // This fails for a broadcast address, and for a floating address that has just moved
+            // away.
             if self.socket.async_io(Interest::WRITABLE, send).await.is_ok() {
                 return Ok(());
             }
@@ -97,7 +100,8 @@ impl PacketSocket {
     }
 }
 
-/// Encodes the control message that sets the source address of a packet, and leaves the interface to the routing table. See cmsg(3).
+/// Encodes the control message that sets the source address of a packet, and leaves the interface
+/// to the routing table. See cmsg(3).
 #[expect(
     clippy::host_endian_bytes,
     reason = "the local kernel reads this in native byte order"
@@ -107,7 +111,8 @@ fn source_message(source: IpAddr) -> Vec<u8> {
     let ([level, kind], data) = match source {
         // `in_pktinfo`: interface, source, unused.
         IpAddr::V4(ip) => (IP_PKTINFO, [&[0; 4][..], &ip.octets(), &[0; 4]].concat()),
-        // `in6_pktinfo`: source, interface. A dual-stack socket also takes IPv4-mapped addresses in this form.
+        // `in6_pktinfo`: source, interface. A dual-stack socket also takes IPv4-mapped addresses in
+        // this form.
         IpAddr::V6(ip) => (IPV6_PKTINFO, [&ip.octets()[..], &[0; 4]].concat()),
     };
     let length = HEADER_BYTES + data.len();

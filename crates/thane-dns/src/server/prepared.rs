@@ -28,8 +28,8 @@ pub(super) fn client_subnet(question: &[u8]) -> Option<IpAddr> {
     Some(subnet.addr())
 }
 
-/// Executes a prepared query. Returns the reply, and the zone to encode it with. That zone has the query's TTL, and
-/// puts node names under the datacenter in which the instances were found.
+/// Executes a prepared query. Returns the reply, and the zone to encode it with. That zone has the
+/// query's TTL, and puts node names under the datacenter in which the instances were found.
 pub(super) async fn reply(
     queries: &PreparedQueries,
     name: &str,

@@ -122,7 +122,8 @@ impl Responder {
         if let Some(cells) = self.cells.as_ref().filter(|cells| cells.own().is_some())
             && let Some(cell) = other_datacenter(&query.name, &self.zone)
         {
-            // Check this before looking up the cell, because the directory may finish loading between the two calls.
+            // Check this before looking up the cell, because the directory may finish loading
+            // between the two calls.
             let is_loaded = cells.ensure_loaded().is_ok();
             if cells.get(&cell).is_some() {
                 let question = question.to_vec();
@@ -157,7 +158,8 @@ impl Responder {
                     self.turns.next(&query),
                 )
             }
-            // The agent may be the machine's only resolver, and other domains do not depend on the catalog.
+            // The agent may be the machine's only resolver, and other domains do not depend on the
+            // catalog.
             _ if QueryName::read(&query.name, query.rtype, &self.zone) == QueryName::Elsewhere => {
                 lookup::reply(
                     &query,
@@ -177,8 +179,8 @@ impl Responder {
                 }));
             }
         };
-        // Prepared queries are not in the catalog, so look for one only after NXDOMAIN. Successful lookups then skip
-        // this check.
+        // Prepared queries are not in the catalog, so look for one only after NXDOMAIN. Successful
+        // lookups then skip this check.
         if reply.rcode == Rcode::NXDOMAIN
             && let Some(queries) = &self.queries
             && let QueryName::Prepared(name) = QueryName::read(&query.name, query.rtype, &self.zone)
@@ -319,8 +321,8 @@ impl Responder {
     }
 }
 
-/// Counts the queries for each name, so that successive clients get a different address first. Names occasionally share a
-/// counter.
+/// Counts the queries for each name, so that successive clients get a different address first.
+/// Names occasionally share a counter.
 #[derive(Debug)]
 struct Turns([AtomicUsize; TURNS]);
 

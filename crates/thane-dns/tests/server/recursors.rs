@@ -16,7 +16,8 @@ use super::{service, start};
 /// How a mock recursor handles each query.
 #[derive(Debug, Clone, Copy)]
 enum Manner {
-    /// Responds with this many addresses behind a CNAME. Over UDP, it truncates responses that exceed 512 bytes.
+    /// Responds with this many addresses behind a CNAME. Over UDP, it truncates responses that
+    /// exceed 512 bytes.
     Answers(u8),
     Fails(Rcode),
     Silent,

@@ -42,7 +42,8 @@ async fn a_client_that_sends_garbage_is_dropped_and_others_are_served() {
         .send(&Question::new("web.service.consul", Rtype::A).bytes())
         .await;
     assert!(connection.receive().await.is_some());
-    // Packets that are not queries are ignored, so the next response belongs to the query that follows them.
+    // Packets that are not queries are ignored, so the next response belongs to the query that
+    // follows them.
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(server.addr()).await.unwrap();
     let question = Question::new("web.service.consul", Rtype::A).bytes();

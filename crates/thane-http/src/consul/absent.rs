@@ -1,5 +1,5 @@
-//! Consul features that Thane will not support. A list endpoint returns an empty list where that is accurate. All other
-//! requests get an error that suggests an alternative.
+//! Consul features that Thane will not support. A list endpoint returns an empty list where that is
+//! accurate. All other requests get an error that suggests an alternative.
 
 use axum::Router;
 use axum::http::Method;
@@ -24,7 +24,8 @@ const ABSENT: [(&str, &str); 4] = [
     ),
     (
         "operator",
-        "only the Raft configuration and its health can be read here: see thane voters and thane keys",
+        "only the Raft configuration and its health can be read here: see thane voters and thane \
+         keys",
     ),
 ];
 

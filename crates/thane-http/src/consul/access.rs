@@ -154,8 +154,8 @@ async fn own_token(
     }))
 }
 
-/// Sets [`FILTERED`] if the handler has filtered out any results. As in Consul, a client without a token never gets
-/// this header.
+/// Sets [`FILTERED`] if the handler has filtered out any results. As in Consul, a client without a
+/// token never gets this header.
 pub(crate) fn report_filtering(principal: &Principal, response: &mut Response) {
     if principal.is_anonymous() {
         response.headers_mut().remove(FILTERED);

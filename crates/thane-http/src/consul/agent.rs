@@ -49,7 +49,8 @@ fn wants_text(params: &Params, headers: &HeaderMap) -> bool {
         .map_or_else(accepts_text, |format| format == "text")
 }
 
-/// Converts a member to Consul's format. Some of Consul's tags carry settings that are cluster-wide in Thane.
+/// Converts a member to Consul's format. Some of Consul's tags carry settings that are cluster-wide
+/// in Thane.
 fn member_entry(api: &Api, member: &Member, voters: &[String]) -> serde_json::Value {
     let settings = api.settings();
     let mut tags = member.tags();
@@ -242,7 +243,8 @@ async fn reload(State(api): State<Api>) -> Result<(), ApiError> {
 async fn leader(State(api): State<Api>) -> Result<Response, ApiError> {
     match api.settings().keys {
         KeysFrom::Order => status::leader(api.node()).await,
-        // The eventually consistent store has no leader, but clients wait until this route reports a leader.
+        // The eventually consistent store has no leader, but clients wait until this route reports
+        // a leader.
         KeysFrom::Store => blocking::json(&api.node().advertise_addr().to_string()),
     }
 }

@@ -1,7 +1,9 @@
-//! Blocking queries: a request with `index=N&wait=T` returns once its response differs from the response that had index N.
+//! Blocking queries: a request with `index=N&wait=T` returns once its response differs from the
+//! response that had index N.
 //!
-//! An index holds the time at which this member learned of the last change, and a few bits of the response's hash. Members with the same
-//! data compute the same hash, so a client behind a load balancer neither misses a change nor polls in a tight loop.
+//! An index holds the time at which this member learned of the last change, and a few bits of the
+//! response's hash. Members with the same data compute the same hash, so a client behind a load
+//! balancer neither misses a change nor polls in a tight loop.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -26,26 +28,30 @@ use crate::{ApiError, JSON, Params};
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 /// Maximum wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// Each wait is extended by a varying amount, up to the wait divided by this number, so that clients do not all return
-/// together.
+/// Each wait is extended by a varying amount, up to the wait divided by this number, so that
+/// clients do not all return together.
 const SPREAD: u32 = 16;
-/// Minimum time between two wakeups of a client. An isolated change is delivered immediately, but a burst of changes,
-/// such as a rollout, is combined into a few responses, because clients often do expensive work after each response.
+/// Minimum time between two wakeups of a client. An isolated change is delivered immediately, but a
+/// burst of changes, such as a rollout, is combined into a few responses, because clients often do
+/// expensive work after each response.
 const RESPONSE_INTERVAL: Duration = Duration::from_millis(50);
-/// The pause after a notification that did not change the response. It bounds the cost of re-evaluating the query.
+/// The pause after a notification that did not change the response. It bounds the cost of
+/// re-evaluating the query.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The delay for a response that the client probably already has, because its index comes from a member that is ahead.
-/// Without this delay, a client that alternates between members would poll in a tight loop for as long as they differ.
+/// The delay for a response that the client probably already has, because its index comes from a
+/// member that is ahead. Without this delay, a client that alternates between members would poll in
+/// a tight loop for as long as they differ.
 const CATCH_UP: Duration = Duration::from_millis(500);
-/// Maximum wait if the client's index matches the hash but is older than the last change, because the hash bits may have collided.
+/// Maximum wait if the client's index matches the hash but is older than the last change, because
+/// the hash bits may have collided.
 const DOUBTFUL_WAIT: Duration = Duration::from_secs(1);
 
 /// A response that clients can block on.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) payload: Payload,
-    /// A hash of the contents that is equal on all members. It excludes details that should not wake clients, such as a
-    /// check's output.
+    /// A hash of the contents that is equal on all members. It excludes details that should not
+    /// wake clients, such as a check's output.
     pub(crate) hash: u64,
     /// When this member learned of the last change, in milliseconds since 1970.
     pub(crate) changed: u64,
@@ -100,12 +106,14 @@ impl Answer {
         index(self.changed, self.hash)
     }
 
-    /// Returns an index that is greater than the client's index, which may come from a member whose clock is ahead.
+    /// Returns an index that is greater than the client's index, which may come from a member whose
+    /// clock is ahead.
     fn index_after(&self, known: u64) -> u64 {
         index_after(known, self.changed, self.hash)
     }
 
-    /// Returns whether the client probably has this response, or a newer version, from another member.
+    /// Returns whether the client probably has this response, or a newer version, from another
+    /// member.
     fn is_old_for(&self, index: u64) -> bool {
         has_hash(index, self.hash) || time_of(index) >= self.changed
     }
@@ -177,15 +185,16 @@ pub(crate) fn wait(params: &Params) -> Result<Duration, ApiError> {
     })
 }
 
-/// Parses a duration in a request: `300000ms`, `1m30s`, `15.0s`. Microseconds are `us` or `µs` with the micro sign, not the Greek letter.
+/// Parses a duration in a request: `300000ms`, `1m30s`, `15.0s`. Microseconds are `us` or `µs` with
+/// the micro sign, not the Greek letter.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
     duration::parse_unsigned(text)
         .ok()
         .filter(|_| !text.contains('\u{3bc}'))
 }
 
-/// Responds immediately, or waits for a change if the client already has the current response. No response body is kept
-/// in memory during the wait.
+/// Responds immediately, or waits for a change if the client already has the current response. No
+/// response body is kept in memory during the wait.
 ///
 /// # Errors
 /// If the parameters are malformed, or `evaluate` fails.
@@ -215,7 +224,8 @@ pub(crate) async fn respond(
         };
         return Ok(answer.payload.with_index(index));
     }
-    // The index may come from a member that learned of this change earlier, or it may belong to the previous change.
+    // The index may come from a member that learned of this change earlier, or it may belong to the
+    // previous change.
     let is_doubtful = time_of(known) < answer.changed;
     let wait = if is_doubtful {
         wait.min(DOUBTFUL_WAIT)
@@ -312,7 +322,8 @@ mod tests {
     }
 
     proptest! {
-        /// A client switches between members whose clocks differ, and which learned of the change at different times.
+        /// A client switches between members whose clocks differ, and which learned of the change
+        /// at different times.
         #[test]
         fn a_client_waits_at_any_member_once_it_knows_the_answer(
             hash: u64,
@@ -359,7 +370,8 @@ mod tests {
         );
     }
 
-    /// Returns the virtual time until a waiting client gets a change, if the previous change happened at `previous`.
+    /// Returns the virtual time until a waiting client gets a change, if the previous change
+    /// happened at `previous`.
     async fn delay_after(previous: u64) -> Duration {
         let (hash, changes) = tokio::sync::watch::channel(1);
         let params = Params::parse(&format!("index={}", answer(1, previous).index()));

@@ -1,4 +1,5 @@
-//! Recent responses, so that clients with the same request share one body and the work of building it.
+//! Recent responses, so that clients with the same request share one body and the work of building
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -9,10 +10,11 @@ use super::blocking::Answer;
 
 /// Maximum number of cached responses.
 const ENTRIES_MAX: usize = 4096;
-/// Maximum total size of the cached requests and bodies. A single response above this limit is still cached, as the
-/// only entry, because large responses benefit most from sharing.
+/// Maximum total size of the cached requests and bodies. A single response above this limit is
+/// still cached, as the only entry, because large responses benefit most from sharing.
 const BYTES_MAX: usize = 32 << 20;
-/// Minimum body size for caching a response whose version is unknown. Such an entry saves memory, but no work.
+/// Minimum body size for caching a response whose version is unknown. Such an entry saves memory,
+/// but no work.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
 /// The latest response to each request, with the version `V` of the data that it was built from.
@@ -32,8 +34,8 @@ impl<V: Copy + PartialEq> Cache<V> {
         (*cached == Some(version)).then(|| answer.clone())
     }
 
-    /// Stores a response, whose version may be unknown. If the cached body is identical, the returned response shares
-    /// the cached body.
+    /// Stores a response, whose version may be unknown. If the cached body is identical, the
+    /// returned response shares the cached body.
     pub(crate) fn share(
         &self,
         request: &str,

@@ -181,8 +181,8 @@ async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response
         };
         let mut hash = digest_of_node(node);
         let mut services = BTreeMap::new();
-        // Clients expect only the services that were registered on a node. In Consul, the built-in `consul` service
-        // appears only on servers.
+        // Clients expect only the services that were registered on a node. In Consul, the built-in
+        // `consul` service appears only on servers.
         for instance in index
             .on_node(node)
             .filter(|instance| !instance.service.is_agent_api())

@@ -1,4 +1,5 @@
-//! The query parameters that Consul accepts on every route: the datacenter, the namespace and the consistency mode.
+//! The query parameters that Consul accepts on every route: the datacenter, the namespace and the
+//! consistency mode.
 
 use axum::http::HeaderValue;
 use axum::response::Response;

@@ -1,8 +1,8 @@
-//! `/v1/kv`, `/v1/session` and `/v1/txn` when keys are replicated with Raft, which enables locks, compare-and-set and
-//! transactions.
+//! `/v1/kv`, `/v1/session` and `/v1/txn` when keys are replicated with Raft, which enables locks,
+//! compare-and-set and transactions.
 //!
-//! A read either sees every acknowledged write or fails. The exception is a `stale` read, which is served straight from
-//! this member's replica.
+//! A read either sees every acknowledged write or fails. The exception is a `stale` read, which is
+//! served straight from this member's replica.
 
 mod keys;
 mod sessions;
@@ -38,7 +38,8 @@ async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
     api.node().consistent_kv().await.map_err(undecided)
 }
 
-/// The error for a request on which the voters did not reach a decision. Consul clients recognize its prefix and retry.
+/// The error for a request on which the voters did not reach a decision. Consul clients recognize
+/// its prefix and retry.
 fn undecided(error: ConsistentError) -> ApiError {
     match error.refusal() {
         Some(Why::NoSession(id)) => ApiError::internal(format!("invalid session \"{id}\"")),
@@ -57,8 +58,8 @@ fn undecided(error: ConsistentError) -> ApiError {
 /// How current a response has to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// The response reflects every acknowledged write. Consul has a cheaper default mode and a stricter `consistent`
-    /// mode; Thane serves both with one round trip.
+    /// The response reflects every acknowledged write. Consul has a cheaper default mode and a
+    /// stricter `consistent` mode; Thane serves both with one round trip.
     Linearizable,
     /// The response comes from the local replica, unless the replica is older than `max_stale`.
     Stale { age_max: Duration },
@@ -84,8 +85,8 @@ impl Mode {
         })
     }
 
-    /// Returns the time since the last contact with the leader, if the replica may be read without confirmation from
-    /// the leader.
+    /// Returns the time since the last contact with the leader, if the replica may be read without
+    /// confirmation from the leader.
     fn accepts(self, kv: &ConsistentKv) -> Option<Duration> {
         let Self::Stale { age_max } = self else {
             return None;
@@ -94,10 +95,12 @@ impl Mode {
     }
 }
 
-/// Responds to a read immediately, or once something in its scope has changed after the client's index.
+/// Responds to a read immediately, or once something in its scope has changed after the client's
+/// index.
 ///
-/// The index of a response is the revision of the last change in its scope, as Patroni expects. A blocking query that is not `stale` fails when
-/// the agent loses the leader, because that is how Consul's clients learn that their lock may be gone.
+/// The index of a response is the revision of the last change in its scope, as Patroni expects. A
+/// blocking query that is not `stale` fails when the agent loses the leader, because that is how
+/// Consul's clients learn that their lock may be gone.
 ///
 /// Reads with the same `request` share one body.
 async fn respond(
@@ -119,26 +122,28 @@ async fn respond(
             kv.catch_up().await.map_err(undecided)?;
         }
         let is_ahead = || known > kv.read(ConsistentStore::revision);
-        // The index may come from a member whose replica is ahead, and only the leader can rule that out.
+        // The index may come from a member whose replica is ahead, and only the leader can rule
+        // that out.
         let is_unissued = is_ahead()
             && (last_contact.is_none()
                 || kv.freshness() == Freshness::Current
                     && kv.catch_up().await.is_ok()
                     && is_ahead());
         let is_over = changes.is_none() || Instant::now() >= until;
-        // A non-blocking query needs no index yet, and finding the index of a prefix means visiting every key.
+        // A non-blocking query needs no index yet, and finding the index of a prefix means visiting
+        // every key.
         let (is_lost, changed) = if known > 0 {
             kv.read_scope(&scope, |store| store.skips(known))
         } else {
             (false, 0)
         };
-        // After a restore, the current data can be older than the client's data. Clients start over when an index
-        // decreases.
+        // After a restore, the current data can be older than the client's data. Clients start over
+        // when an index decreases.
         let is_new = changed > known || (is_lost || is_unissued) && changed.max(1) != known;
         if let Some(changes) = changes.as_mut().filter(|_| !is_new && !is_over) {
             is_confirmed = tokio::select! {
-                // A change that arrives during the wait is newer than the leader's confirmation at the start of the
-                // query, so a current replica needs no second confirmation.
+                // A change that arrives during the wait is newer than the leader's confirmation at
+                // the start of the query, so a current replica needs no second confirmation.
                 () = changes.next() => last_contact.is_none() && kv.freshness() == Freshness::Current,
                 () = kv.not_current(), if mode == Mode::Linearizable => false,
                 () = sleep_until(until) => false,
@@ -188,7 +193,8 @@ fn read_shared(
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
 ) -> Result<Answer, ApiError> {
     let cache = &api.keys().answers;
-    // A restore changes the revision of every prefix, but can change a single key's contents without changing its revision.
+    // A restore changes the revision of every prefix, but can change a single key's contents
+    // without changing its revision.
     let is_versioned = matches!(scope, Scope::Prefix(_));
     if is_versioned && let Some(cached) = cache.get(request, kv.read_scope(scope, |_| ()).1) {
         return Ok(cached);
@@ -197,8 +203,8 @@ fn read_shared(
     Ok(cache.share(request, is_versioned.then_some(answer.changed), answer))
 }
 
-/// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has confirmed the
-/// response.
+/// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has
+/// confirmed the response.
 fn add_freshness(
     headers: &mut HeaderMap,
     kv: &ConsistentKv,

@@ -1,4 +1,5 @@
-//! `/v1/coordinate/…`: the members' network coordinates, whose distances estimate round-trip times. `consul rtt` uses them.
+//! `/v1/coordinate/…`: the members' network coordinates, whose distances estimate round-trip times.
+//! `consul rtt` uses them.
 
 use std::time::Duration;
 

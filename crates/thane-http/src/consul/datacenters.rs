@@ -1,4 +1,5 @@
-//! Consul clients see each cell as a datacenter: a request with `?dc=NAME` is served by a contact in that cell.
+//! Consul clients see each cell as a datacenter: a request with `?dc=NAME` is served by a contact
+//! in that cell.
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ use super::consistent::ensure_session_names_node;
 use crate::server::{Declaration, declarations};
 use crate::{Api, ApiError, KeysFrom, Params};
 
-/// The timeout of a forwarded request, which is longer than any blocking query. An unresponsive cell is still detected
-/// within seconds.
+/// The timeout of a forwarded request, which is longer than any blocking query. An unresponsive
+/// cell is still detected within seconds.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(660);
 /// The paths on which Consul ignores `dc`, even if the datacenter does not exist.
 const AGENT_LOCAL: [&str; 4] = [
@@ -152,7 +153,8 @@ impl Api {
             .filter(|name| *name != self.settings().datacenter)
     }
 
-    /// Waits for the directory of cells to load, if a request names a datacenter that the directory does not list yet.
+    /// Waits for the directory of cells to load, if a request names a datacenter that the directory
+    /// does not list yet.
     pub(crate) async fn find_datacenter(&self, params: &Params) -> Result<(), ApiError> {
         let Some(name) = self.named_datacenter(params) else {
             return Ok(());
@@ -201,7 +203,8 @@ impl Api {
         request: &Parts,
         body: Body,
     ) -> Result<Response, ApiError> {
-        // A client that this agent would refuse must not gain access through the other cell's anonymous policy.
+        // A client that this agent would refuse must not gain access through the other cell's
+        // anonymous policy.
         principal.require_policy()?;
         let body = to_bytes(body, BODY_BYTES_MAX)
             .await
@@ -233,18 +236,21 @@ impl Api {
         let service = ClientService::HTTP
             .repeatable(request.method.is_safe())
             .for_locks(self.is_consistent(request.uri.path()));
-        let answer =
-            cells.call_as(principal, cell, service, message, FORWARD_TIMEOUT).await.map_err(
-                |error| match error {
-                    CallError::Unreached(reason) => {
-                        ApiError::internal(format!("No path to datacenter: {reason}"))
-                    }
-                    CallError::Failed(reason) if reason == UNKNOWN_TO_OLDER_RELEASE => ApiError::internal(
-                        format!("Datacenter {cell} runs an older release that cannot serve this request; upgrade its agents"),
-                    ),
-                    other => ApiError::internal(format!("Datacenter {cell}: {other}")),
-                },
-            )?;
+        let answer = cells
+            .call_as(principal, cell, service, message, FORWARD_TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                CallError::Unreached(reason) => {
+                    ApiError::internal(format!("No path to datacenter: {reason}"))
+                }
+                CallError::Failed(reason) if reason == UNKNOWN_TO_OLDER_RELEASE => {
+                    ApiError::internal(format!(
+                        "Datacenter {cell} runs an older release that cannot serve this \
+                                 request; upgrade its agents"
+                    ))
+                }
+                other => ApiError::internal(format!("Datacenter {cell}: {other}")),
+            })?;
         let (ResponseHead { status, headers }, body) =
             decode(&answer).map_err(ApiError::internal)?;
         let response = headers

@@ -25,10 +25,11 @@ use super::blocking::{self, Changes};
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError};
 
-/// How long a query waits for the event that its index refers to, if that event has not reached this member. The delay
-/// also keeps a client that alternates between members from spinning.
+/// How long a query waits for the event that its index refers to, if that event has not reached
+/// this member. The delay also keeps a client that alternates between members from spinning.
 const CATCH_UP: Duration = Duration::from_secs(1);
-/// The event with which `consul exec` starts a job. That command reports success if no agent responds to the event.
+/// The event with which `consul exec` starts a job. That command reports success if no agent
+/// responds to the event.
 const REMOTE_EXEC: &str = "_rexec";
 
 pub(crate) fn routes() -> Router<Api> {
@@ -65,7 +66,8 @@ async fn fire(
     ensure_given(&name, "name")?;
     principal.require(Need::send_event(&name))?;
     if name == REMOTE_EXEC {
-        let text = "Thane has no remote execution: to run a command on other members, use thane query with an event handler";
+        let text = "Thane has no remote execution: to run a command on other members, use thane \
+                    query with an event handler";
         return Err(ApiError::not_implemented(text));
     }
     let target = Target::read(&params)?;
@@ -82,7 +84,8 @@ async fn fire(
     blocking::json(&fired(&sent_name, &sent, ltime))
 }
 
-/// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use [`blocking::respond`].
+/// Unlike other indexes, an event's index is fixed by its [ID](id), so this query does not use
+/// [`blocking::respond`].
 async fn list(
     ApiRequest {
         api,

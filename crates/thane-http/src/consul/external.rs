@@ -1,8 +1,9 @@
 //! `catalog/register` and `catalog/deregister`.
 //!
-//! Any agent can directly change external services and the records of failed members. Only a live member itself can
-//! change its records, so two kinds of requests are forwarded to it: new tags for one of its services, and changes to
-//! an external node that it announces because it runs an earlier release.
+//! Any agent can directly change external services and the records of failed members. Only a live
+//! member itself can change its records, so two kinds of requests are forwarded to it: new tags for
+//! one of its services, and changes to an external node that it announces because it runs an
+//! earlier release.
 
 use std::time::Duration;
 
@@ -129,11 +130,12 @@ async fn handle(
     match (action, member) {
         (Action::Register, Some(Member::Failed)) => {
             return Err(ApiError::internal(format!(
-                "{name} is a member that has failed; deregister the node before you use its name for an external one"
+                "{name} is a member that has failed; deregister the node before you use its name \
+                 for an external one"
             )));
         }
         (Action::Register, Some(Member::Live)) if name != node.name() => {
-            announcers = vec![name.to_owned()]
+            announcers = vec![name.to_owned()];
         }
         (Action::Register, None) if !is_external && !announcers.is_empty() => {}
         _ => apply(node, api.registry(), action, change.clone()).await?,
@@ -148,14 +150,15 @@ async fn handle(
                 && changes.changed().await.is_ok()
             {}
         };
-        // The change has been applied even if this times out. A later change may already have replaced it.
+        // The change has been applied even if this times out. A later change may already have
+        // replaced it.
         _ = tokio::time::timeout(ARRIVAL_TIMEOUT, arrived).await;
     }
     blocking::json(&true)
 }
 
-/// A change needs `node` write. A registration also needs `service` write on every service that it adds or replaces, or
-/// whose checks it changes.
+/// A change needs `node` write. A registration also needs `service` write on every service that it
+/// adds or replaces, or whose checks it changes.
 fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'static>> {
     let Registration {
         node,
@@ -163,7 +166,8 @@ fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'sta
         checks,
         ..
     } = &change.registration;
-    // The catalog ignores case but ACL rules do not, so check both the requested and the registered spelling.
+    // The catalog ignores case but ACL rules do not, so check both the requested and the registered
+    // spelling.
     let (registered, _) = index.as_registered(&node.name, &Part::Node);
     let mut needs = vec![
         Need::write(Kind::Node, node.name.clone()),
@@ -333,9 +337,9 @@ async fn forward(
     }
 }
 
-/// Applies the catalog changes that other members forward to this one, until the node stops. An agent runs this task
-/// even if it does not serve HTTP: other members may change the tags of its services, and earlier releases forward
-/// changes of external services to it.
+/// Applies the catalog changes that other members forward to this one, until the node stops. An
+/// agent runs this task even if it does not serve HTTP: other members may change the tags of its
+/// services, and earlier releases forward changes of external services to it.
 pub async fn answer_members(node: thane::Node, registry: Registry) {
     let mut calls = node.answer_calls(CATALOG_SERVICE);
     while let Some(call) = calls.next().await {

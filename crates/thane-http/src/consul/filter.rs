@@ -1,6 +1,7 @@
 //! The language of `filter`: `Service.Meta.v == 1 and not "old" in Service.Tags`.
 //!
-//! A filter is validated against the fields of the response when it is parsed, so evaluation cannot fail.
+//! A filter is validated against the fields of the response when it is parsed, so evaluation cannot
+//! fail.
 
 pub(crate) mod fields;
 mod parser;
@@ -85,7 +86,8 @@ impl Filter {
             .is_none_or(|condition| condition.fits(element))
     }
 
-    /// Removes the elements that do not match from a response, which is a list or an object keyed by ID.
+    /// Removes the elements that do not match from a response, which is a list or an object keyed
+    /// by ID.
     pub(crate) fn keep(&self, answer: &mut Value) {
         match answer {
             Value::Array(elements) => elements.retain(|element| self.fits(element)),

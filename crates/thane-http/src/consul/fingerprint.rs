@@ -1,6 +1,7 @@
 //! Hashes of response contents. They are the same on all members, regardless of the Rust version.
 
-/// The hash of a sequence of strings and numbers: FNV-1a, with the `MurmurHash3` finalizer so that all bits are well mixed.
+/// The hash of a sequence of strings and numbers: FNV-1a, with the `MurmurHash3` finalizer so that
+/// all bits are well mixed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fingerprint(u64);
 

@@ -104,7 +104,8 @@ async fn service(
     read.respond(&api, &[Subject::service(&name)], find).await
 }
 
-/// Pairs each check with a hash of its contents. The output is excluded, because it may contain a timestamp.
+/// Pairs each check with a hash of its contents. The output is excluded, because it may contain a
+/// timestamp.
 fn with_digests<'a>(
     entries: impl Iterator<Item = CheckEntry<'a>>,
     checks: &'a [thane::services::Check],

@@ -1,12 +1,16 @@
-//! The layout of an index: the millisecond of the last change, followed by a few bits of the response's hash.
+//! The layout of an index: the millisecond of the last change, followed by a few bits of the
+//! response's hash.
 //!
-//! Lua prints a number with at most 14 digits, so clients such as APISIX cannot send a longer index back. The time
-//! needs millisecond precision to keep consecutive writes in order, which leaves seven bits for the hash.
+//! Lua prints a number with at most 14 digits, so clients such as APISIX cannot send a longer index
+//! back. The time needs millisecond precision to keep consecutive writes in order, which leaves
+//! seven bits for the hash.
 //!
-//! Agents of earlier releases use a longer layout. A client that sends such an index gets its response in the same
-//! layout, so its index does not decrease during an upgrade, and the client can block at old and new agents alike.
+//! Agents of earlier releases use a longer layout. A client that sends such an index gets its
+//! response in the same layout, so its index does not decrease during an upgrade, and the client
+//! can block at old and new agents alike.
 
-/// Maximum difference between members' clocks in milliseconds, including the time that a change takes to reach them.
+/// Maximum difference between members' clocks in milliseconds, including the time that a change
+/// takes to reach them.
 pub(super) const CLOCKS_DIFFER_MAX: u64 = 10_000;
 
 /// How a time and a hash are packed into an index.
@@ -48,12 +52,14 @@ impl Layout {
     }
 }
 
-/// Returns the index of a response with this hash that last changed at this Unix time in milliseconds. It is at least 1.
+/// Returns the index of a response with this hash that last changed at this Unix time in
+/// milliseconds. It is at least 1.
 pub(crate) fn index(changed: u64, hash: u64) -> u64 {
     Layout::SHORT.pack(changed, hash)
 }
 
-/// Like [`index`], but the result is greater than the client's index, which may come from a member whose clock is ahead.
+/// Like [`index`], but the result is greater than the client's index, which may come from a member
+/// whose clock is ahead.
 pub(super) fn index_after(known: u64, changed: u64, hash: u64) -> u64 {
     let layout = Layout::of(known);
     let time = changed.max(time_of(known));
@@ -65,7 +71,8 @@ pub(super) fn index_after(known: u64, changed: u64, hash: u64) -> u64 {
     }
 }
 
-/// Returns the Unix time in milliseconds at which a member learned of the change that has this index.
+/// Returns the Unix time in milliseconds at which a member learned of the change that has this
+/// index.
 pub(super) const fn time_of(index: u64) -> u64 {
     let layout = Layout::of(index);
     (index >> layout.hash_bits) + layout.begin

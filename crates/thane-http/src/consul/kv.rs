@@ -1,6 +1,7 @@
 //! `/v1/kv/…`: the keys of the store, which is always writable.
 //!
-//! Operations that need consensus, such as locks, are rejected with a one-sentence error that clients display.
+//! Operations that need consensus, such as locks, are rejected with a one-sentence error that
+//! clients display.
 
 pub(super) mod flags;
 mod indexes;
@@ -67,7 +68,8 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Returns the node's store once it has loaded. Reading it earlier would make keys appear to be missing.
+    /// Returns the node's store once it has loaded. Reading it earlier would make keys appear to be
+    /// missing.
     async fn store(&self, api: &Api) -> Result<Kv, ApiError> {
         let store = api.node().kv();
         if !self.has_store.load(Ordering::Relaxed) {
@@ -163,7 +165,8 @@ pub(crate) fn authorize_deletion(
     Ok(principal.require(Need::write(access::Kind::Key, key))?)
 }
 
-/// Whether a request for key names that finds no visible key returns an empty list instead of a 404, as in Consul.
+/// Whether a request for key names that finds no visible key returns an empty list instead of a
+/// 404, as in Consul.
 pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool {
     prefix.is_empty() && principal.is_restricted()
 }
@@ -191,8 +194,8 @@ async fn read(
     blocking::respond(&params, waiting, || {
         // A member that started alone returns to the loading state when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
-        // The version can lag behind a write. A watcher is woken when the version catches up, but a plain read must see
-        // the write immediately.
+        // The version can lag behind a write. A watcher is woken when the version catches up, but a
+        // plain read must see the write immediately.
         let version = if waits {
             keys.waiting.version(&key)
         } else {
@@ -245,7 +248,8 @@ pub(super) struct PairDocument<'a> {
     pub(super) modify_index: u64,
 }
 
-/// Converts a value to bytes, which are all that Consul clients support. The store's other types become JSON.
+/// Converts a value to bytes, which are all that Consul clients support. The store's other types
+/// become JSON.
 fn shown(value: &Value) -> Result<Bytes, ApiError> {
     let json = match value {
         Value::Register(bytes) => return Ok(bytes.clone()),
@@ -284,7 +288,8 @@ fn pair<'a>(entry: &'a Entry, value: &[u8], flags: u64) -> PairDocument<'a> {
         key: &entry.key,
         flags,
         value: (!value.is_empty()).then(|| STANDARD.encode(value)),
-        // The store does not record when a key was created, and clients only expect the creation index to be stable.
+        // The store does not record when a key was created, and clients only expect the creation
+        // index to be stable.
         create_index: 1,
         modify_index: blocking::index(entry.time, hash),
     }
@@ -351,7 +356,8 @@ pub(crate) fn names<'a>(
     names
 }
 
-/// Returns the visible entries that have this prefix, in key order, excluding the keys that store flags.
+/// Returns the visible entries that have this prefix, in key order, excluding the keys that store
+/// flags.
 fn entries(store: &Kv, principal: &Principal, prefix: &str) -> impl Iterator<Item = Entry> {
     store.list(prefix).filter(|entry| {
         !flags::is_companion(&entry.key) && principal.sees(access::Kind::Key, &entry.key)
@@ -477,7 +483,8 @@ async fn write(
     let kind = store.get(&key).map_or(Kind::Register, |it| it.value.kind());
     if kind != Kind::Register {
         let text = format!(
-            "{key} is a {kind}, which only \"thane kv\" can change; delete it first to write a value"
+            "{key} is a {kind}, which only \"thane kv\" can change; delete it first to write a \
+             value"
         );
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }

@@ -1,4 +1,5 @@
-//! The description of Consul's API in `/openapi.json`. Tests compare it with the routes and with real responses.
+//! The description of Consul's API in `/openapi.json`. Tests compare it with the routes and with
+//! real responses.
 
 mod endpoints;
 mod prepared;
@@ -9,16 +10,19 @@ use crate::openapi::schema::{boolean, duration, integer, list, one_of, string};
 
 pub(crate) fn describe(api: &mut Document) {
     api.introduce(
-        "The agent serves the parts of Consul's HTTP API that cover service discovery, health checks, prepared queries, events, keys, sessions and \
-         locks, so Consul clients work unmodified.",
+        "The agent serves the parts of Consul's HTTP API that cover service discovery, health \
+         checks, prepared queries, events, keys, sessions and locks, so Consul clients work \
+         unmodified.",
     );
     api.introduce(
-        "Errors are plain text. Names and keys at the end of a path may contain slashes. If the agent has a token or \
-         enforces ACLs, requests must carry a token. For `text/event-stream` responses, the schema describes the JSON in the `data` of each event.",
+        "Errors are plain text. Names and keys at the end of a path may contain slashes. If the \
+         agent has a token or enforces ACLs, requests must carry a token. For `text/event-stream` \
+         responses, the schema describes the JSON in the `data` of each event.",
     );
     api.introduce(
-        "`x-undescribed-paths` lists paths that are routed but are not part of the API: the web UI's files, Consul's ACL \
-         routes, which respond with 401 unless ACLs are enforced, and Consul features that Thane does not have, which respond with 501.",
+        "`x-undescribed-paths` lists paths that are routed but are not part of the API: the web \
+         UI's files, Consul's ACL routes, which respond with 401 unless ACLs are enforced, and \
+         Consul features that Thane does not have, which respond with 501.",
     );
     parameters(api);
     errors(api);
@@ -45,7 +49,11 @@ fn parameters(api: &mut Document) {
         one_of("default"),
         "The admin partition. Only the default partition exists.",
     );
-    api.presence_flag("stale", "Read from this agent's local state. This is the default, except for keys and sessions with `-http-kv=order`.");
+    api.presence_flag(
+        "stale",
+        "Read from this agent's local state. This is the default, except for keys and sessions \
+         with `-http-kv=order`.",
+    );
     api.parameter(
         "max_stale",
         string(),
@@ -53,7 +61,8 @@ fn parameters(api: &mut Document) {
     );
     api.presence_flag(
         "consistent",
-        "Make the read linearizable. Only keys and sessions with `-http-kv=order` support this, and it is their default.",
+        "Make the read linearizable. Only keys and sessions with `-http-kv=order` support this, \
+         and it is their default.",
     );
     api.presence_flag(
         "cached",

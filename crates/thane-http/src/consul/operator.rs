@@ -75,7 +75,8 @@ async fn health(State(api): State<Api>) -> Result<Response, ApiError> {
         entry["SerfStatus"] = json!(serf_status);
         entry["Healthy"] = json!(server.is_healthy);
         entry["Version"] = json!(api.settings().consul_version);
-        // The voters do not report these three. A negative duration is Consul's value for an unknown contact.
+        // The voters do not report these three. A negative duration is Consul's value for an
+        // unknown contact.
         entry["LastContact"] = json!(if server.is_healthy { "0s" } else { "-1ns" });
         entry["LastTerm"] = json!(0);
         entry["StableSince"] = json!("0001-01-01T00:00:00Z");
@@ -90,8 +91,8 @@ async fn health(State(api): State<Api>) -> Result<Response, ApiError> {
     Ok(response)
 }
 
-/// Returns the fields that both routes have, and the member's status. As in `status/peers`, the name stands in for an
-/// unknown address.
+/// Returns the fields that both routes have, and the member's status. As in `status/peers`, the
+/// name stands in for an unknown address.
 async fn describe(api: &Api, server: &RaftServer) -> (Value, String) {
     let member = api.node().member(&server.name).await;
     let entry = json!({

@@ -107,7 +107,8 @@ async fn delete(
     queries(&api).delete(&id).await.map_err(ApiError::internal)
 }
 
-/// Checks that a client may replace or delete a query, and that it also has the permission `other`, if given.
+/// Checks that a client may replace or delete a query, and that it also has the permission `other`,
+/// if given.
 async fn require_write(
     api: &Api,
     principal: &Principal,
@@ -117,8 +118,8 @@ async fn require_write(
     if !principal.is_checked() {
         return Ok(());
     }
-    // A query that is unknown here may be replicated before the write runs, and could have any name. So require write
-    // access to all queries.
+    // A query that is unknown here may be replicated before the write runs, and could have any
+    // name. So require write access to all queries.
     let Some(current) = queries(api).get(id).await.map_err(ApiError::internal)? else {
         return Ok(principal.require(Need::prefix(Kind::Query, "", Level::Write))?);
     };
@@ -256,7 +257,8 @@ async fn execute(
     let queries = queries(&api);
     let mut query = queries.resolve(&name).await.map_err(lookup_error)?;
     query.definition.service.connect |= params.flag("connect")?.unwrap_or(false);
-    // As in Consul, anyone who knows the name may execute a query. The audit log still records the request.
+    // As in Consul, anyone who knows the name may execute a query. The audit log still records the
+    // request.
     principal.require(Need::list(Kind::Service, &query.definition.service.name))?;
     let reader = query.definition.principal_for(&principal)?;
     let outcome = queries
@@ -292,8 +294,8 @@ fn limit(params: &Params) -> Result<Option<usize>, ApiError> {
     Ok(usize::try_from(limit).ok().filter(|limit| *limit > 0))
 }
 
-/// Returns the address of the client behind a proxy. The address affects only the order of instances, so a forged
-/// header is harmless.
+/// Returns the address of the client behind a proxy. The address affects only the order of
+/// instances, so a forged header is harmless.
 fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
     headers
         .get("x-forwarded-for")?
@@ -306,7 +308,8 @@ fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
         .ok()
 }
 
-/// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block in Consul.
+/// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block
+/// in Consul.
 fn unblockable(api: &Api, body: &impl Serialize) -> Result<Response, ApiError> {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);

@@ -1,5 +1,5 @@
-//! Reads of the catalog. Clients with the same request and the same access rules share one response until the parts of
-//! the catalog that it depends on (its subjects) change.
+//! Reads of the catalog. Clients with the same request and the same access rules share one response
+//! until the parts of the catalog that it depends on (its subjects) change.
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
@@ -40,7 +40,8 @@ const KEY_CAPACITY: usize = 160;
 pub(crate) struct Read {
     pub(crate) params: Params,
     pub(crate) principal: Principal,
-    /// The cache key. It is equal for all requests with the same response, and `None` if the response cannot be shared.
+    /// The cache key. It is equal for all requests with the same response, and `None` if the
+    /// response cannot be shared.
     key: Option<String>,
 }
 
@@ -71,7 +72,8 @@ impl FromRequestParts<Api> for Read {
 #[derive(Debug)]
 pub(crate) struct Found {
     body: Bytes,
-    /// A hash that does not depend on the order of the elements, so that reordering wakes no client.
+    /// A hash that does not depend on the order of the elements, so that reordering wakes no
+    /// client.
     hash: u64,
     /// Whether the response says that nothing matches.
     is_empty: bool,
@@ -149,7 +151,8 @@ impl Read {
         self.key = None;
     }
 
-    /// Responds with the result of `find`, immediately or after a change. That result must depend only on `subjects`.
+    /// Responds with the result of `find`, immediately or after a change. That result must depend
+    /// only on `subjects`.
     pub(crate) async fn respond(
         &self,
         api: &Api,
@@ -204,8 +207,8 @@ impl Read {
 
 /// Reports the age of a stale catalog in `X-Consul-LastContact`.
 ///
-/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards leaderless responses
-/// would lose the instances that it can still reach in a partition.
+/// `X-Consul-KnownLeader` stays `true`. The catalog needs no leader, and a client that discards
+/// leaderless responses would lose the instances that it can still reach in a partition.
 pub(crate) fn with_age(response: Response, catalog: &Catalog) -> Response {
     with_freshness(response, catalog.freshness())
 }

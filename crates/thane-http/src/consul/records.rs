@@ -122,7 +122,8 @@ pub(crate) struct AddressEntry<'a> {
 
 type Addresses<'a> = BTreeMap<&'a str, AddressEntry<'a>>;
 
-/// Returns the tagged addresses, including the LAN and WAN entries derived from the service's main address.
+/// Returns the tagged addresses, including the LAN and WAN entries derived from the service's main
+/// address.
 fn tagged_addresses(service: &Service) -> Addresses<'_> {
     let names = match service.address.parse() {
         Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"][..],
@@ -250,8 +251,8 @@ impl<'a> ServiceEntry<'a> {
         let modify_index = index(instance.changed, 0);
         let mut own = Self::own(&instance.service);
         let is_given = |name: &str| instance.service.tagged_addresses.contains_key(name);
-        // Add derived tagged addresses only for services of members. For an external service, Terraform would report
-        // them as an unexpected change.
+        // Add derived tagged addresses only for services of members. For an external service,
+        // Terraform would report them as an unexpected change.
         own.tagged_addresses
             .retain(|name, _| instance.node.is_member() || is_given(name));
         Self {
@@ -292,7 +293,8 @@ pub(crate) struct CheckEntry<'a> {
 }
 
 impl<'a> CheckEntry<'a> {
-    /// Builds the entry for a node check, or for a check of this service. `changed` is in milliseconds since 1970.
+    /// Builds the entry for a node check, or for a check of this service. `changed` is in
+    /// milliseconds since 1970.
     pub(crate) fn new(
         check: &'a Check,
         node: &'a str,
@@ -375,7 +377,8 @@ impl<'a> HealthEntry<'a> {
         }
     }
 
-    /// Builds the entry for a result of a prepared query, which may come from the catalog of another cell.
+    /// Builds the entry for a result of a prepared query, which may come from the catalog of
+    /// another cell.
     pub(crate) fn of_match(
         Match {
             instance, external, ..

@@ -1,8 +1,8 @@
 //! Passes notifications from the catalog on to blocking queries.
 //!
-//! The catalog changes on the node's thread, and waking a task on another thread costs a system call. Waking thousands
-//! of queries directly would delay both the queries and gossip. So all queries for the same subjects share one relay
-//! task, which wakes them from the server's thread.
+//! The catalog changes on the node's thread, and waking a task on another thread costs a system
+//! call. Waking thousands of queries directly would delay both the queries and gossip. So all
+//! queries for the same subjects share one relay task, which wakes them from the server's thread.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,8 +17,8 @@ use super::blocking::Changes;
 /// Maximum number of subjects that one response depends on.
 const SUBJECTS_MAX: usize = 3;
 
-/// The running relays, keyed by their subjects. Each relay counts the changes that it has passed on, and stops when its
-/// last query ends.
+/// The running relays, keyed by their subjects. Each relay counts the changes that it has passed
+/// on, and stops when its last query ends.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Relays(Arc<Mutex<BySubjects>>);
 

@@ -10,7 +10,8 @@ use thane::services::{Instance, catalog};
 use super::reads::Read;
 use crate::{Api, Params};
 
-/// The tags and metadata that the elements of a response must have, and the principal that must be allowed to read them.
+/// The tags and metadata that the elements of a response must have, and the principal that must be
+/// allowed to read them.
 #[derive(Debug)]
 pub(crate) struct Selection {
     /// In lowercase.
@@ -88,7 +89,8 @@ impl Near {
         Self(Some(api.node().round_trips(&from).await))
     }
 
-    /// Sorts the nearest nodes first. Nodes at an unknown distance come last, in their original order.
+    /// Sorts the nearest nodes first. Nodes at an unknown distance come last, in their original
+    /// order.
     pub(crate) fn sort<T>(&self, found: &mut [T], node: impl Fn(&T) -> &catalog::Node) {
         if let Some(round_trips) = &self.0 {
             found.sort_by_key(|element| {

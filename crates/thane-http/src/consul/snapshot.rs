@@ -1,5 +1,5 @@
-//! `/v1/snapshot`, which `consul snapshot save` and `restore` use. The application that hosts the node provides the
-//! backups.
+//! `/v1/snapshot`, which `consul snapshot save` and `restore` use. The application that hosts the
+//! node provides the backups.
 
 use axum::Router;
 use axum::body::Body;
@@ -55,11 +55,13 @@ async fn restore(
     api.control().restore_snapshot(file).await
 }
 
-/// Backups are too large to forward to another cell, and ignoring `dc` would overwrite the wrong cluster.
+/// Backups are too large to forward to another cell, and ignoring `dc` would overwrite the wrong
+/// cluster.
 fn require_own_datacenter(api: &Api, params: &Params) -> Result<(), ApiError> {
     match api.named_datacenter(params) {
         Some(name) => Err(ApiError::bad_request(format!(
-            "Snapshots are not forwarded to datacenter {name:?}; send the request to one of its agents"
+            "Snapshots are not forwarded to datacenter {name:?}; send the request to one of its \
+             agents"
         ))),
         None => Ok(()),
     }

@@ -8,8 +8,8 @@ use crate::JSON;
 /// An operation: one HTTP method on one path. Calls to its builder methods can be chained.
 ///
 /// [`returns`](Self::returns), [`returns_as`](Self::returns_as), [`streams`](Self::streams) and
-/// [`returns_header`](Self::returns_header) describe the response with status 200, or the response most recently
-/// started with [`status`](Self::status).
+/// [`returns_header`](Self::returns_header) describe the response with status 200, or the response
+/// most recently started with [`status`](Self::status).
 #[derive(Debug)]
 pub struct Operation {
     method: &'static str,
@@ -82,7 +82,8 @@ impl Operation {
         self
     }
 
-    /// Adds query parameters that [`Document::parameter`](super::Document::parameter) defines. Separate the names with spaces.
+    /// Adds query parameters that [`Document::parameter`](super::Document::parameter) defines.
+    /// Separate the names with spaces.
     pub fn params(&mut self, names: &str) -> &mut Self {
         self.shared_parameters
             .extend(names.split_whitespace().map(str::to_owned));
@@ -149,8 +150,8 @@ impl Operation {
         self
     }
 
-    /// Adds error responses that [`Document::error`](super::Document::error) defines. Separate the names with spaces. A response
-    /// that the operation describes itself takes precedence.
+    /// Adds error responses that [`Document::error`](super::Document::error) defines. Separate the
+    /// names with spaces. A response that the operation describes itself takes precedence.
     pub fn errors(&mut self, names: &str) -> &mut Self {
         self.shared_errors
             .extend(names.split_whitespace().map(str::to_owned));

@@ -144,7 +144,8 @@ fn handler_source(directory: &Path) -> String {
         .collect()
 }
 
-/// Consul's handlers ignore unknown parameters, so only their source code shows which parameters they read.
+/// Consul's handlers ignore unknown parameters, so only their source code shows which parameters
+/// they read.
 #[test]
 fn the_document_has_the_query_parameters_that_handlers_read() {
     let source = handler_source(Path::new(concat!(
@@ -182,7 +183,7 @@ async fn an_application_describes_its_own_routes() {
     let api = Agent::start().await.api;
     let routes = api.router_with(|api| {
         api.group("jobs", "Background jobs.", |operation| {
-            _ = operation.errors("forbidden")
+            _ = operation.errors("forbidden");
         });
         api.get("/jobs/{id}", "Get a job").returns(named("Job"));
         api.schema("Job", object());

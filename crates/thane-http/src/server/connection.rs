@@ -1,9 +1,11 @@
-//! The byte stream between a client and hyper. It adds lenient request targets, a write timeout and support for half-closed connections.
+//! The byte stream between a client and hyper. It adds lenient request targets, a write timeout and
+//! support for half-closed connections.
 //!
-//! `nc` and `socat` shut down their sending side after the request, and still expect the response. A client that
-//! abandons a blocking query closes its socket. The server reads the same end of file in both cases, and only a write
-//! can tell them apart: a closed socket responds with a reset. So if a response is slow, its first byte is sent early
-//! as a probe. That byte is always the `H` of `HTTP/1.1`.
+//! `nc` and `socat` shut down their sending side after the request, and still expect the response.
+//! A client that abandons a blocking query closes its socket. The server reads the same end of file
+//! in both cases, and only a write can tell them apart: a closed socket responds with a reset. So
+//! if a response is slow, its first byte is sent early as a probe. That byte is always the `H` of
+//! `HTTP/1.1`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -24,7 +26,8 @@ use super::stall_budget::StallBudget;
 const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 /// The first byte of every response.
 const PROBE: &[u8] = b"H";
-/// Time from the end of the client's input to the probe. Most responses are faster, and arrive in one piece.
+/// Time from the end of the client's input to the probe. Most responses are faster, and arrive in
+/// one piece.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
 /// Time between checks for a reset.
 const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,7 +56,8 @@ pub(super) struct Connection<T> {
     framing: Framing,
     /// Escaped input that hyper has not read yet.
     escaped: Bytes,
-    /// The timer for the next liveness check, for a client that closed its sending side before receiving the response.
+    /// The timer for the next liveness check, for a client that closed its sending side before
+    /// receiving the response.
     liveness_check: Option<Pin<Box<Sleep>>>,
     /// Whether the next byte that hyper writes was already sent as the probe.
     is_probe_sent: bool,
@@ -82,7 +86,8 @@ impl<T: Transport> Connection<T> {
         self.has_timed_out
     }
 
-    /// Hides the end of the input while the client may still want a response, because hyper would cancel the request.
+    /// Hides the end of the input while the client may still want a response, because hyper would
+    /// cancel the request.
     fn poll_end_of_input(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let phase = self.exchange.phase();
         if phase == Phase::Idle || !self.framing.is_between_requests() {
@@ -100,8 +105,8 @@ impl<T: Transport> Connection<T> {
             ready!(check.as_mut().poll(context));
             match phase {
                 _ if self.budget.is_waiting() => {}
-                // An event stream has already sent its first byte, so no probe is possible. As in Go, the stream ends
-                // when the client closes its sending side.
+                // An event stream has already sent its first byte, so no probe is possible. As in
+                // Go, the stream ends when the client closes its sending side.
                 Phase::Streaming => return Poll::Ready(Ok(())),
                 Phase::Handling | Phase::WaitingToWrite if !self.is_probe_sent => {
                     // hyper flushes the transport after every read.

@@ -1,4 +1,5 @@
-//! The permission that each route requires. Only the root token can use a route that has no declaration.
+//! The permission that each route requires. Only the root token can use a route that has no
+//! declaration.
 
 use axum::http::Method;
 use thane::access::{Kind, Level, Need, Principal};
@@ -11,7 +12,8 @@ use crate::{Api, ApiError};
 pub enum Declaration {
     /// The route needs no token even if ACLs are enforced, and an invalid token is ignored.
     Open,
-    /// The route needs this permission. If the permission applies to a name, it is checked for this member's name.
+    /// The route needs this permission. If the permission applies to a name, it is checked for this
+    /// member's name.
     Needs(Kind, Level),
     /// The route returns a list of resources of this kind, which the handler filters.
     Lists(Kind),
@@ -21,8 +23,8 @@ pub enum Declaration {
     Constant,
 }
 
-/// A method, a path and their access rule. The method `*` matches every method, and a final `*` in the path matches any
-/// remainder.
+/// A method, a path and their access rule. The method `*` matches every method, and a final `*` in
+/// the path matches any remainder.
 pub type DeclaredRoute = (&'static str, &'static str, Declaration);
 
 /// Returns the first declaration that matches a request.
@@ -59,7 +61,8 @@ impl Api {
                 },
                 level,
             ),
-            // A list is never refused, so the check only matters for the audit log, which records anonymous reads.
+            // A list is never refused, so the check only matters for the audit log, which records
+            // anonymous reads.
             Some(Declaration::Lists(_)) if !principal.is_anonymous() => return Ok(()),
             Some(Declaration::Lists(kind)) => Need::list(kind, path),
             None if method.is_safe() => Need::root(path).routine(),

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// The time that a busy client gets to send its next request, and to learn from the response that the server is stopping.
+/// The time that a busy client gets to send its next request, and to learn from the response that
+/// the server is stopping.
 const NOTICE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,7 +21,8 @@ enum Stage {
     Rejecting,
 }
 
-/// Tracks the writes in flight on any number of servers, so that they can finish before the node stops. Clones share it.
+/// Tracks the writes in flight on any number of servers, so that they can finish before the node
+/// stops. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Drain(Arc<Shared>);
 
@@ -51,7 +53,8 @@ impl Drain {
         self.0.has_had_writes.store(true, Ordering::Relaxed);
         if *self.0.stage.borrow() == Stage::Rejecting {
             // Earlier clients recognize the first words, and wait for the restart.
-            let problem = "the node has shut down, so this write was not started; retry at another agent or after the restart";
+            let problem = "the node has shut down, so this write was not started; retry at another \
+                           agent or after the restart";
             return Err(thane::Error::coded(thane::ErrorCode::Stopped, problem));
         }
         Ok(write)
@@ -72,7 +75,8 @@ impl Drain {
             .await;
     }
 
-    /// Turns clients away, and waits up to `limit` for the writes in flight. Returns the number that did not finish.
+    /// Turns clients away, and waits up to `limit` for the writes in flight. Returns the number
+    /// that did not finish.
     pub async fn run(&self, limit: Duration) -> usize {
         let Shared {
             stage,

@@ -1,4 +1,5 @@
-//! The forms in which a client can request a response: indented with `?pretty`, and compressed with gzip.
+//! The forms in which a client can request a response: indented with `?pretty`, and compressed with
+//! gzip.
 
 use std::io::Write;
 use std::sync::{Arc, OnceLock};
@@ -17,7 +18,8 @@ pub(crate) const COMPRESSED_BYTES_MIN: usize = 1400;
 /// Maximum size of a body to indent or compress. A longer one would delay other requests.
 const ENCODED_BYTES_MAX: usize = 16 << 20;
 
-/// The encoded forms of one body, which clones share. Each form is computed when a client first needs it.
+/// The encoded forms of one body, which clones share. Each form is computed when a client first
+/// needs it.
 ///
 /// A route that sends the same body to many clients adds this to the extensions of each response.
 #[derive(Debug, Clone, Default)]

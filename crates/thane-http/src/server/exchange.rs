@@ -21,8 +21,8 @@ pub(super) enum Phase {
     Idle,
     /// A handler is running.
     Handling,
-    /// A handler is waiting to make a change, such as acquiring a lock. The handler must be canceled if the client
-    /// disconnects.
+    /// A handler is waiting to make a change, such as acquiring a lock. The handler must be
+    /// canceled if the client disconnects.
     WaitingToWrite,
     /// hyper is reading a response body.
     Sending,
@@ -80,8 +80,8 @@ impl Exchange {
     }
 }
 
-/// Whether a client stopped responding, rather than closing its connection. It is an extension of each request from
-/// another machine that both writes and asks for an event stream.
+/// Whether a client stopped responding, rather than closing its connection. It is an extension of
+/// each request from another machine that both writes and asks for an event stream.
 #[derive(Debug, Clone, Default)]
 pub struct Silence(Arc<AtomicBool>);
 
@@ -132,7 +132,8 @@ impl Drop for Outgoing {
     }
 }
 
-/// The content type of server-sent events. Without the charset, some clients decode them as Latin-1.
+/// The content type of server-sent events. Without the charset, some clients decode them as
+/// Latin-1.
 pub const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 
 pub(super) fn is_event_stream(headers: &HeaderMap) -> bool {

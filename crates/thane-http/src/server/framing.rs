@@ -1,8 +1,10 @@
 //! Percent-encodes the characters that Go's server accepts in a request target and hyper rejects.
 //!
-//! `curl 'localhost:8500/v1/agent/services?filter=Service=="web"'` sends its quotes unescaped. hyper has no option to accept them, so we
-//! encode them before hyper reads them. To find each target on a persistent connection without altering any body, we track the framing of
-//! the requests. hyper still decides what is valid: after any unexpected input, bytes pass through unchanged.
+//! `curl 'localhost:8500/v1/agent/services?filter=Service=="web"'` sends its quotes unescaped.
+//! hyper has no option to accept them, so we encode them before hyper reads them. To find each
+//! target on a persistent connection without altering any body, we track the framing of the
+//! requests. hyper still decides what is valid: after any unexpected input, bytes pass through
+//! unchanged.
 
 /// Maximum number of bytes to keep from a header line or a chunk size line.
 const LINE_BYTES_MAX: usize = 64;
@@ -76,7 +78,8 @@ impl Framing {
         self.state == State::BetweenRequests
     }
 
-    /// Consumes the next bytes from the client. Returns their replacement, or `None` if they need no change.
+    /// Consumes the next bytes from the client. Returns their replacement, or `None` if they need
+    /// no change.
     pub(super) fn escape(&mut self, input: &[u8]) -> Option<Vec<u8>> {
         let mut escaped = Vec::new();
         let mut copied = 0;
@@ -94,7 +97,8 @@ impl Framing {
         (copied > 0).then(|| [&escaped, &input[copied..]].concat())
     }
 
-    /// Consumes input up to the next change of state or the next byte to escape, and returns its length.
+    /// Consumes input up to the next change of state or the next byte to escape, and returns its
+    /// length.
     fn advance(&mut self, input: &[u8]) -> usize {
         let find = |wanted: u8| memchr::memchr(wanted, input);
         let unfinished = (input.len(), self.state);
@@ -144,8 +148,8 @@ impl State {
             }
             Self::Headers(BodyLength::Known(left)) if is_empty => Self::Body { left },
             Self::Headers(BodyLength::Chunked) if is_empty => Self::ChunkSize,
-            // hyper closes the connection unless the last transfer encoding is `chunked`. If it is `chunked`, hyper
-            // ignores any `Content-Length`.
+            // hyper closes the connection unless the last transfer encoding is `chunked`. If it is
+            // `chunked`, hyper ignores any `Content-Length`.
             Self::Headers(_) if value_of(line, b"transfer-encoding:").is_some() => {
                 Self::Headers(BodyLength::Chunked)
             }
@@ -219,7 +223,8 @@ mod tests {
                 " HTTP/1.1\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n{chunks}\r\n"
             ),
             format!(
-                " HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}A: \"b\"\r\n\r\n"
+                " HTTP/1.1\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}A: \
+                 \"b\"\r\n\r\n"
             ),
             " HTTP/1.0\nX-Content-Length: 9\n\n".to_owned(),
         ];

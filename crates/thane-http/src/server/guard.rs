@@ -1,7 +1,8 @@
 //! Access control: the token, the `Host` header and the `Origin` header.
 //!
-//! Without a token, a web page could reach a loopback agent by DNS rebinding: its author points a public name at 127.0.0.1. So `Host` must
-//! be a name that such an author cannot control. With or without a token, pages of other origins may not write.
+//! Without a token, a web page could reach a loopback agent by DNS rebinding: its author points a
+//! public name at 127.0.0.1. So `Host` must be a name that such an author cannot control. With or
+//! without a token, pages of other origins may not write.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -106,24 +107,27 @@ impl Api {
         let principal = match caller.authenticate(authorizer, &secret) {
             Err(error) if error.kind() == ErrorKind::Denied && !authorizer.is_enforcing() => {
                 Err(forbidden(
-                    "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer token in Authorization",
+                    "Permission denied: send this agent's token in X-Consul-Token, or as a Bearer \
+                     token in Authorization",
                 ))
             }
             result => result.map_err(ApiError::from),
         }?;
         match host {
-            // A page that uses DNS rebinding has no token, so the host is checked only for anonymous requests.
+            // A page that uses DNS rebinding has no token, so the host is checked only for
+            // anonymous requests.
             Some(host) if principal.is_anonymous() && !self.is_trusted_host(host) => {
                 Err(forbidden(format!(
-                    "{host:?} is not a name of this agent. To allow it, add it to http_hosts in the configuration"
+                    "{host:?} is not a name of this agent. To allow it, add it to http_hosts in \
+                     the configuration"
                 )))
             }
             _ => Ok(principal),
         }
     }
 
-    /// Returns the token of a request, or an empty string. If the request has several tokens, the root token wins.
-    /// Otherwise the first token in Consul's order of precedence wins.
+    /// Returns the token of a request, or an empty string. If the request has several tokens, the
+    /// root token wins. Otherwise the first token in Consul's order of precedence wins.
     pub(crate) fn secret<'a>(&self, request: &'a Parts) -> Cow<'a, str> {
         let mut given = secrets(request);
         let first = given.next().unwrap_or_default();
@@ -132,7 +136,8 @@ impl Api {
             .unwrap_or(first)
     }
 
-    /// Returns whether a path belongs to the web UI's static files, which reveal nothing about the cluster.
+    /// Returns whether a path belongs to the web UI's static files, which reveal nothing about the
+    /// cluster.
     fn is_public_file(&self, path: &str) -> bool {
         let page = self.settings().page;
         page.is_some_and(|page| {
@@ -140,7 +145,8 @@ impl Api {
         })
     }
 
-    /// Returns whether a `Host` header cannot be the result of DNS rebinding. The port does not matter.
+    /// Returns whether a `Host` header cannot be the result of DNS rebinding. The port does not
+    /// matter.
     fn is_trusted_host(&self, host: &str) -> bool {
         let name = without_port(host).trim_end_matches('.');
         let settings = self.settings();
@@ -179,7 +185,8 @@ fn forbidden(text: impl Into<String>) -> ApiError {
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
-    // The placeholder for an invalid header contains a dot, so that it is not trusted as a single-label host name.
+    // The placeholder for an invalid header contains a dot, so that it is not trusted as a
+    // single-label host name.
     headers
         .get(name)
         .map(|value| value.to_str().unwrap_or("\u{fffd}.\u{fffd}"))

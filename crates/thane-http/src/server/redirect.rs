@@ -1,9 +1,9 @@
-//! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and a name, and
-//! from `/v1/kv` to `/v1/kv/`.
+//! Redirects from paths with `//`, `.` or `..`, which templates produce when they join a prefix and
+//! a name, and from `/v1/kv` to `/v1/kv/`.
 //!
-//! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the path is first taken
-//! literally. The client is redirected only if the result is a 404, or a 403 because its access rule covers only the
-//! canonical path.
+//! Go's router always redirects such a path. Here, keys and IDs may contain these sequences, so the
+//! path is first taken literally. The client is redirected only if the result is a 404, or a 403
+//! because its access rule covers only the canonical path.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -35,7 +35,8 @@ impl Redirect {
                 .into_iter()
                 .flat_map(|query| ["?", query]),
         );
-        // Differs from Consul: after its 301, Go's client repeats a write as a GET, and the write is silently lost.
+        // Differs from Consul: after its 301, Go's client repeats a write as a GET, and the write
+        // is silently lost.
         let status = if request.method == Method::GET {
             StatusCode::MOVED_PERMANENTLY
         } else {
@@ -53,7 +54,8 @@ impl Redirect {
     ) -> Response {
         let is_missing = request.method == Method::GET
             && (NEVER_NOT_FOUND.iter().any(|prefix| self.location.starts_with(prefix))
-                // A blocking query must not wait for a key that only exists under the canonical path.
+                // A blocking query must not wait for a key that only exists under the canonical
+                // path.
                 || match without_blocking(&request) {
                     Some(lookup) => names_nothing(&route(lookup, Body::empty()).await),
                     None => false,

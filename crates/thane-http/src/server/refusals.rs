@@ -1,4 +1,5 @@
-//! The reasons for which the server rejects or disconnects a client, and a rate-limited log of them.
+//! The reasons for which the server rejects or disconnects a client, and a rate-limited log of
+//! them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +18,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub enum Refusal {
     /// The server has reached [`Limits::connections`](super::Limits::connections).
     Connections,
-    /// The client's address has reached [`Limits::connections_per_address`](super::Limits::connections_per_address).
+    /// The client's address has reached
+    /// [`Limits::connections_per_address`](super::Limits::connections_per_address).
     ConnectionsPerAddress,
     /// The request body did not arrive in time.
     ReadTimeout,
@@ -54,7 +56,8 @@ impl Refusal {
     }
 }
 
-/// A rate-limited log of refusals. For each reason, it holds the time of the last line and the number of refusals since then.
+/// A rate-limited log of refusals. For each reason, it holds the time of the last line and the
+/// number of refusals since then.
 #[derive(Debug, Default)]
 pub(super) struct RefusalLog(Mutex<BTreeMap<Refusal, (Option<Instant>, u64)>>);
 

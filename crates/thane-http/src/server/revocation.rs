@@ -1,4 +1,5 @@
-//! Ends blocking queries and streams when the client's principal (its identity and permissions) changes.
+//! Ends blocking queries and streams when the client's principal (its identity and permissions)
+//! changes.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -22,7 +23,8 @@ pub(super) async fn unless_changed(
     }
 }
 
-/// Ends a body of unknown length when the principal changes. A client that still has access can reconnect.
+/// Ends a body of unknown length when the principal changes. A client that still has access can
+/// reconnect.
 pub(super) fn limit_stream(principal: &Principal, response: Response) -> Response {
     if response.body().size_hint().exact().is_some() {
         return response;
@@ -59,7 +61,8 @@ impl HttpBody for LimitedBody {
             return Pin::new(body).poll_frame(context);
         }
         self.live = None;
-        // An error aborts the connection, so that the client cannot mistake a partial document for a complete one.
+        // An error aborts the connection, so that the client cannot mistake a partial document for
+        // a complete one.
         Poll::Ready(
             (!self.is_event_stream)
                 .then(|| Err(axum::Error::new("the client's access has changed"))),

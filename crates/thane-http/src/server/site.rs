@@ -1,4 +1,5 @@
-//! The steps that every request goes through: the guard, common parameters, routing, the size limit and encoding.
+//! The steps that every request goes through: the guard, common parameters, routing, the size limit
+//! and encoding.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -38,7 +39,8 @@ pub struct Site {
 }
 
 impl Api {
-    /// Puts routes behind the guard, typically [`Api::router`] merged with the application's routes.
+    /// Puts routes behind the guard, typically [`Api::router`] merged with the application's
+    /// routes.
     pub fn guard(&self, routes: Router) -> Site {
         Site {
             served: Arc::new((self.clone(), routes)),
@@ -51,7 +53,8 @@ impl Api {
 }
 
 impl Site {
-    /// Reports every request that [`serve`](super::serve) passes to this site, including those that the guard rejects.
+    /// Reports every request that [`serve`](super::serve) passes to this site, including those that
+    /// the guard rejects.
     #[must_use]
     pub fn observed_by(self, observer: Arc<dyn Observer>) -> Self {
         Self {
@@ -60,14 +63,16 @@ impl Site {
         }
     }
 
-    /// Lets a [`Drain`] close the listeners of [`serve`](super::serve), and wait for this site's writes.
+    /// Lets a [`Drain`] close the listeners of [`serve`](super::serve), and wait for this site's
+    /// writes.
     #[must_use]
     pub fn drained_by(self, drain: Drain) -> Self {
         Self { drain, ..self }
     }
 
-    /// Declares what the application's own routes need if ACLs are enforced. Only the root token can use a route that
-    /// has no declaration. Handlers find the [`Principal`] in the request's extensions.
+    /// Declares what the application's own routes need if ACLs are enforced. Only the root token
+    /// can use a route that has no declaration. Handlers find the [`Principal`] in the request's
+    /// extensions.
     #[must_use]
     pub fn declaring(self, declarations: &'static [DeclaredRoute]) -> Self {
         Self {
@@ -135,8 +140,8 @@ impl Site {
         }
     }
 
-    /// Runs a blocking query. If its principal changes, responds immediately with the result of the non-blocking
-    /// request `plain_read` under the new rules.
+    /// Runs a blocking query. If its principal changes, responds immediately with the result of the
+    /// non-blocking request `plain_read` under the new rules.
     async fn block(
         &self,
         principal: &Principal,
@@ -208,8 +213,8 @@ impl Site {
         // Free the parameters now, because a blocking query can wait for minutes.
         drop(params);
         if is_api && method == Method::HEAD {
-            // Substitute a method that no route has, so that the response lists the allowed methods. Otherwise axum
-            // would treat HEAD like GET.
+            // Substitute a method that no route has, so that the response lists the allowed
+            // methods. Otherwise axum would treat HEAD like GET.
             parts.method = Method::TRACE;
         }
         if parts.uri.path() == openapi::PATH {

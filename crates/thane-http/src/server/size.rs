@@ -1,4 +1,5 @@
-//! The limit on the size of a response that is held in memory. Streamed responses are limited by the write timeout instead.
+//! The limit on the size of a response that is held in memory. Streamed responses are limited by
+//! the write timeout instead.
 
 use std::io;
 

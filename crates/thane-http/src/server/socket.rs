@@ -39,8 +39,8 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Waits for a connection, and returns it with the client's address. The clients of a Unix socket have no address,
-    /// and appear as `127.0.0.1:0`. Cancel-safe.
+    /// Waits for a connection, and returns it with the client's address. The clients of a Unix
+    /// socket have no address, and appear as `127.0.0.1:0`. Cancel-safe.
     ///
     /// # Errors
     /// Any error from the operating system.
@@ -96,7 +96,8 @@ impl Socket {
         either!(self, stream => stream.take_error())
     }
 
-    /// Makes the kernel drop unsent data when the socket is closed. A Unix socket has no unsent data.
+    /// Makes the kernel drop unsent data when the socket is closed. A Unix socket has no unsent
+    /// data.
     pub(super) fn set_zero_linger(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_zero_linger(),

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Minimum average rate of a transfer. Without it, an occasional byte would hold a connection forever.
+/// Minimum average rate of a transfer. Without it, an occasional byte would hold a connection
+/// forever.
 const BYTES_PER_SECOND_MIN: u32 = 1024;
 
-/// A time budget for waiting on a client. Waiting drains the budget, and transferring bytes refills it.
+/// A time budget for waiting on a client. Waiting drains the budget, and transferring bytes refills
+/// it.
 #[derive(Debug)]
 pub(super) struct StallBudget {
     stall_max: Duration,

@@ -71,7 +71,8 @@ impl Tls {
     }
 }
 
-/// Reads the validity of an X.509 certificate (RFC 5280, section 4.1), which rustls does not expose.
+/// Reads the validity of an X.509 certificate (RFC 5280, section 4.1), which rustls does not
+/// expose.
 fn validity(mut der: &[u8]) -> Option<Range<SystemTime>> {
     let mut fields = take_value(&mut take_value(&mut der)?)?;
     // The serial number, the algorithm and the issuer come first.

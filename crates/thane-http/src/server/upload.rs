@@ -1,7 +1,8 @@
-//! Request bodies: the read timeout for every route, and the draining of any bytes that a route has left unread.
+//! Request bodies: the read timeout for every route, and the draining of any bytes that a route has
+//! left unread.
 //!
-//! A connection can only be reused once the body has been read, even if the request was rejected. Python clients send the body in a separate
-//! packet, which may arrive after the response is ready.
+//! A connection can only be reused once the body has been read, even if the request was rejected.
+//! Python clients send the body in a separate packet, which may arrive after the response is ready.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,5 @@
-//! The parts of `/v1/txn` that the recorded Consul version does not support, or that are too large to record.
+//! The parts of `/v1/txn` that the recorded Consul version does not support, or that are too large
+//! to record.
 
 use serde_json::{Value, json};
 

@@ -1,8 +1,10 @@
-//! Access control for Raft requests: only the group's voters may request votes, replicate a log or claim leadership.
+//! Access control for Raft requests: only the group's voters may request votes, replicate a log or
+//! claim leadership.
 //!
-//! Raft itself accepts requests from servers that are not in its configuration, because a new voter may learn of its
-//! own election before the others do (section 4.1 of Ongaro's dissertation). If a caller is missing from the local
-//! configuration, this voter therefore asks the other voters in that configuration about the caller.
+//! Raft itself accepts requests from servers that are not in its configuration, because a new voter
+//! may learn of its own election before the others do (section 4.1 of Ongaro's dissertation). If a
+//! caller is missing from the local configuration, this voter therefore asks the other voters in
+//! that configuration about the caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -19,8 +21,8 @@ use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
 use crate::types::VoterRequest;
 
-/// How long a voter may keep calling after it has been removed from the configuration. A leader that removes itself
-/// still has to commit that change.
+/// How long a voter may keep calling after it has been removed from the configuration. A leader
+/// that removes itself still has to commit that change.
 const ADMITTED: Duration = Duration::from_secs(10);
 /// How long a caller is rejected before the other voters are consulted again.
 const REFUSED: Duration = Duration::from_millis(500);
@@ -37,8 +39,8 @@ impl Callers {
         self.known().insert(name.to_owned(), (is_admitted, until));
     }
 
-    /// Returns the cached decision for a caller. On a miss, the caller is cached as rejected until the voters respond,
-    /// which limits the number of requests that it can trigger.
+    /// Returns the cached decision for a caller. On a miss, the caller is cached as rejected until
+    /// the voters respond, which limits the number of requests that it can trigger.
     fn known_or_asked(&self, name: &str) -> Option<bool> {
         let known = self.known();
         let is_admitted = known.get(name).map(|(is_admitted, _)| *is_admitted);
@@ -116,8 +118,9 @@ impl<M: Member> RaftGroup<M> {
 
 /// Whether a member is a voter according to the configurations of these other voters.
 ///
-/// If those voters have all left the group or are gone, the cluster's gossiped list of voters decides. If there is no
-/// such list either, this disk is new, and joins the first group that invites it.
+/// If those voters have all left the group or are gone, the cluster's gossiped list of voters
+/// decides. If there is no such list either, this disk is new, and joins the first group that
+/// invites it.
 pub(crate) async fn is_voter_elsewhere<M: Member>(
     member: &M,
     group: u32,

@@ -1,7 +1,8 @@
 //! Replaces a leader that can call the other voters, but that they cannot call.
 //!
-//! A firewall that blocks only incoming connections has this effect. Raft sees nothing wrong, because the leader
-//! opens all of its connections, but no other member's request reaches the leader.
+//! A firewall that blocks only incoming connections has this effect. Raft sees nothing wrong,
+//! because the leader opens all of its connections, but no other member's request reaches the
+//! leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +16,13 @@ use super::{REACHABLE_FOR, RaftGroup};
 use crate::member::Member;
 use crate::types::{DiskId, VoterRequest, VoterResponse};
 
-/// How often the leader asks one follower to call it. The connection stays open for longer than this.
+/// How often the leader asks one follower to call it. The connection stays open for longer than
+/// this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of the follower's call, which may have to open a connection.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay after the followers have failed to elect a successor, because each attempt pauses the leader's own writes.
+/// The delay after the followers have failed to elect a successor, because each attempt pauses the
+/// leader's own writes.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 impl<M: Member> RaftGroup<M> {
@@ -44,8 +47,10 @@ impl<M: Member> RaftGroup<M> {
                 continue;
             }
             let successor = blocked.swap_remove(0);
-            tracing::warn!(target: "thane::order", kind = "order_leader_unreachable", "the other voters cannot connect to this leader, so it hands over to {successor}; allow incoming TCP connections to its gossip port");
-            // The successor cannot reach this voter either, so the transfer reports a failure even if it has succeeded.
+            tracing::warn!(target: "thane::order", kind = "order_leader_unreachable", "the other voters cannot connect to this leader, so it hands over to {successor}; \
+                 allow incoming TCP connections to its gossip port");
+            // The successor cannot reach this voter either, so the transfer reports a failure even
+            // if it has succeeded.
             _ = self.change(Change::Lead(successor)).await;
             sleep(CHECK_INTERVAL).await;
             if self.leads(&self.metrics()) {
@@ -54,8 +59,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Returns the followers that cannot call this leader. If one of them can, there are none, because that follower
-    /// relays the members' requests.
+    /// Returns the followers that cannot call this leader. If one of them can, there are none,
+    /// because that follower relays the members' requests.
     async fn blocked(&self, followers: &[(DiskId, String)]) -> Vec<String> {
         let mut calls = JoinSet::new();
         let mut blocked = Vec::new();
@@ -80,8 +85,9 @@ impl<M: Member> RaftGroup<M> {
         blocked
     }
 
-    /// Reports whether this follower can call the leader, which rejects the empty request immediately. The call uses the same
-    /// connection as relayed requests, so it also keeps that connection open if the leader accepts no new ones.
+    /// Reports whether this follower can call the leader, which rejects the empty request
+    /// immediately. The call uses the same connection as relayed requests, so it also keeps that
+    /// connection open if the leader accepts no new ones.
     pub(super) async fn call_back(&self, leader: &str) -> VoterResponse {
         let response = self
             .member

@@ -13,7 +13,8 @@ use crate::types::LogCommand;
 
 /// How long a leader that has lost its quorum waits for the result of a write.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum time that a leader with a quorum may go without committing anything while writes are pending.
+/// Maximum time that a leader with a quorum may go without committing anything while writes are
+/// pending.
 const STALL: Duration = Duration::from_secs(30);
 
 /// Why a write has no result.
@@ -89,8 +90,8 @@ impl<M: Member> RaftGroup<M> {
         self.leads(metrics) && reached > voters / 2
     }
 
-    /// Restarts the group if writes are pending and a quorum is responding, but nothing is being replicated. Another
-    /// voter is elected in the meantime.
+    /// Restarts the group if writes are pending and a quorum is responding, but nothing is being
+    /// replicated. Another voter is elected in the meantime.
     pub(super) fn detect_stall(&self, metrics: &Metrics, progress: &mut CommitProgress) {
         let applied = metrics.last_applied.map_or(0, |it| it.index);
         let replicated = metrics

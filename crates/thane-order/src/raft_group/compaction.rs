@@ -16,17 +16,20 @@ use crate::types::{DiskId, VoterRequest};
 /// The log is compacted when it exceeds this many entries or bytes.
 const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 const LOG_BYTES_MAX: usize = 16 << 20;
-/// The log's limits scale with the size of the consistent keys: each time the keys grow by this many bytes, the limits
-/// grow by their base value.
+/// The log's limits scale with the size of the consistent keys: each time the keys grow by this
+/// many bytes, the limits grow by their base value.
 const STATE_BYTES: usize = 16 << 20;
-/// The entries and bytes retained after compaction, so that slightly lagging followers do not need a snapshot.
+/// The entries and bytes retained after compaction, so that slightly lagging followers do not need
+/// a snapshot.
 const LOG_ENTRIES_RETAINED: usize = LOG_ENTRIES_MAX / 8;
 const LOG_BYTES_RETAINED: usize = 4 << 20;
 /// How often the limits are computed again, because the keys may have shrunk.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
-/// The size of the keys from which voters take turns with their snapshots. The journal covers a shorter one.
+/// The size of the keys from which voters take turns with their snapshots. The journal covers a
+/// shorter one.
 const TURNS_FROM_BYTES: usize = 4 * STATE_BYTES;
-/// Voters that want to save a snapshot at the same moment start this far apart, so that each sees the one before it.
+/// Voters that want to save a snapshot at the same moment start this far apart, so that each sees
+/// the one before it.
 const TURN_GAP: Duration = Duration::from_millis(200);
 /// Maximum time that a voter waits for the others to save their snapshots.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -34,8 +37,8 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 impl<M: Member> RaftGroup<M> {
-    /// Compacts the log as soon as it is too long. An entry that is purged in time never moves from the journal to the
-    /// database.
+    /// Compacts the log as soon as it is too long. An entry that is purged in time never moves from
+    /// the journal to the database.
     pub(super) async fn keep_log_short(self: Arc<Self>) {
         loop {
             let mut retry = RETRY;
@@ -48,8 +51,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Maximum number of entries and bytes. Each snapshot contains all consistent keys, so large snapshots are written less
-    /// often.
+    /// Maximum number of entries and bytes. Each snapshot contains all consistent keys, so large
+    /// snapshots are written less often.
     fn log_limits(&self) -> (usize, usize) {
         let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
         (scale * LOG_ENTRIES_MAX, scale * LOG_BYTES_MAX)
@@ -68,13 +71,14 @@ impl<M: Member> RaftGroup<M> {
             && self.shared.upload().is_empty()
     }
 
-    /// Maximum size to which the log grows for a follower that is catching up. A follower that has more than half of
-    /// its link to spare receives a snapshot before that much is written.
+    /// Maximum size to which the log grows for a follower that is catching up. A follower that has
+    /// more than half of its link to spare receives a snapshot before that much is written.
     pub(super) fn held_bytes_max(&self) -> usize {
         2 * LOG_BYTES_MAX + 3 * self.shared.replica.read(ConsistentStore::bytes)
     }
 
-    /// The first entry that a follower is going to need, unless keeping it would make the log too long.
+    /// The first entry that a follower is going to need, unless keeping it would make the log too
+    /// long.
     fn first_needed(&self, metrics: &Metrics) -> Option<u64> {
         let contact = &self.network.last_contact;
         let followers = metrics
@@ -92,7 +96,8 @@ impl<M: Member> RaftGroup<M> {
         first.filter(|_| self.log.size().1 <= self.held_bytes_max())
     }
 
-    /// Waits until no other voter is saving a large snapshot. That can stall a disk, and the rest must remain a majority.
+    /// Waits until no other voter is saving a large snapshot. That can stall a disk, and the rest
+    /// must remain a majority.
     async fn wait_for_turn(&self, metrics: &Metrics) {
         if self.shared.replica.read(ConsistentStore::bytes) < TURNS_FROM_BYTES {
             return;

@@ -1,7 +1,8 @@
-//! Confirms that this voter's replica is current, with Raft's read index (section 6.4 of Ongaro's dissertation).
+//! Confirms that this voter's replica is current, with Raft's read index (section 6.4 of Ongaro's
+//! dissertation).
 //!
-//! Concurrent callers share a round. A follower sends one request to the leader for all its members, and the leader
-//! contacts a quorum once for all voters.
+//! Concurrent callers share a round. A follower sends one request to the leader for all its
+//! members, and the leader contacts a quorum once for all voters.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,8 +16,8 @@ use tokio::time::{Instant, timeout};
 use super::RaftGroup;
 use crate::member::{Member, PlantedBug};
 
-/// The timeout of a request to the leader. Members wait longer for this voter, so that they receive its error instead
-/// of timing out.
+/// The timeout of a request to the leader. Members wait longer for this voter, so that they receive
+/// its error instead of timing out.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum time for a round of heartbeats, or for applying the confirmed commands.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -78,7 +79,8 @@ impl<M: Member> RaftGroup<M> {
         result
     }
 
-    /// Returns the last confirmation if it is recent enough, and otherwise obtains a new confirmation.
+    /// Returns the last confirmation if it is recent enough, and otherwise obtains a new
+    /// confirmation.
     pub(super) async fn confirmed_within(self: &Arc<Self>, age_max: Duration) -> Confirmed {
         let last = lock(&self.confirmations.last_success).clone();
         match last.filter(|confirmation| confirmation.age() <= age_max) {
@@ -132,7 +134,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Whether a quorum confirms in time that this voter leads, and it has applied everything that was committed before.
+    /// Whether a quorum confirms in time that this voter leads, and it has applied everything that
+    /// was committed before.
     pub(super) async fn is_up_to_date(&self, time_limit: Duration) -> bool {
         matches!(
             timeout(
@@ -148,8 +151,8 @@ impl<M: Member> RaftGroup<M> {
         if !self.is_up_to_date(ROUND_TIMEOUT).await {
             return Err(Answer::Led(None));
         }
-        // After a restore, only a new epoch distinguishes the restored history from the lost history. No epoch is
-        // needed if the keys were never used.
+        // After a restore, only a new epoch distinguishes the restored history from the lost
+        // history. No epoch is needed if the keys were never used.
         if self.highest_revision() > 0
             && let Some(refusal) = self.cannot_decide()
         {

@@ -19,13 +19,13 @@ use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
 use crate::types::{CAPACITIES, COMMANDS, LogCommand, VoterRequest, VoterResponse};
 
-/// How long a leader waits after its own start before it starts an epoch. If the leader was restored from a backup, the
-/// delay lets members report the higher revisions that they have seen.
+/// How long a leader waits after its own start before it starts an epoch. If the leader was
+/// restored from a backup, the delay lets members report the higher revisions that they have seen.
 const REPORTS_DUE: Duration = Duration::from_secs(2);
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader caches the reason that it cannot start an epoch. It then checks again, because the voter may have
-/// been upgraded.
+/// How long a leader caches the reason that it cannot start an epoch. It then checks again, because
+/// the voter may have been upgraded.
 const PROBLEM_TTL: Duration = Duration::from_millis(200);
 
 /// The state of the consistent keys that is not replicated.
@@ -53,7 +53,8 @@ impl History {
 impl<M: Member> RaftGroup<M> {
     /// Records the highest revision that a member has seen.
     pub(super) fn note_reported(&self, revision: u64) {
-        // Ignore excessive revisions: no epoch could start above them, so the leader would retry forever.
+        // Ignore excessive revisions: no epoch could start above them, so the leader would retry
+        // forever.
         if revision < REVISION_JUMP_MAX - GAP_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
             self.keys.reported.fetch_max(revision, Ordering::Relaxed);
         }
@@ -71,7 +72,8 @@ impl<M: Member> RaftGroup<M> {
             && self.keys.reported.load(Ordering::Relaxed) <= self.shared.replica.revision()
     }
 
-    /// Returns why this leader does not accept commands for the consistent keys yet. If it has no epoch, starts one.
+    /// Returns why this leader does not accept commands for the consistent keys yet. If it has no
+    /// epoch, starts one.
     pub(super) fn cannot_decide(self: &Arc<Self>) -> Option<Answer> {
         if self.group > 0 {
             return Some(Answer::Refused(
@@ -151,7 +153,8 @@ impl<M: Member> RaftGroup<M> {
         is_committed
     }
 
-    /// Fails unless every voter and every listed member supports a capacity other than the first one.
+    /// Fails unless every voter and every listed member supports a capacity other than the first
+    /// one.
     async fn ensure_resizable(&self) -> Result<(), Error> {
         let mut older = self.member.members_with_fixed_capacity().await;
         match self.support_for(CAPACITIES).await {
@@ -168,8 +171,8 @@ impl<M: Member> RaftGroup<M> {
         }
         let names: Vec<_> = older.iter().take(5).map(String::as_str).collect();
         Err(Error::conflict(format!(
-            "the capacity cannot change while members run an earlier release: {} ({} in total); upgrade them, or remove \
-             those that are gone with 'thane force-leave -prune'",
+            "the capacity cannot change while members run an earlier release: {} ({} in total); \
+             upgrade them, or remove those that are gone with 'thane force-leave -prune'",
             names.join(", "),
             older.len()
         )))
@@ -191,13 +194,15 @@ impl<M: Member> RaftGroup<M> {
         let _one_at_a_time = self.keys.begins.lock().await;
         if !self.has_epoch(term) {
             return Err(Error::unavailable(
-                "the consistent keys are not available yet; check 'thane voters status', and try again",
+                "the consistent keys are not available yet; check 'thane voters status', and try \
+                 again",
             ));
         }
         let used = self.shared.replica.read(ConsistentStore::bytes);
         if used > bytes {
             return Err(Error::conflict(format!(
-                "the consistent keys already take {} MiB; delete keys first, or choose a larger capacity",
+                "the consistent keys already take {} MiB; delete keys first, or choose a larger \
+                 capacity",
                 used.div_ceil(1 << 20)
             )));
         }
@@ -210,8 +215,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Describes a voter that may not support consistent keys, if there is one. The first command requires support from
-    /// all voters.
+    /// Describes a voter that may not support consistent keys, if there is one. The first command
+    /// requires support from all voters.
     async fn earlier_voter(&self) -> Option<String> {
         let hello = VoterRequest::Hello {
             joins: false,
@@ -225,13 +230,14 @@ impl<M: Member> RaftGroup<M> {
                 }) => {}
                 Ok(_) => {
                     return Some(format!(
-                        "{name} runs a version of thane without locks and consistent keys; upgrade it"
+                        "{name} runs a version of thane without locks and consistent keys; upgrade \
+                         it"
                     ));
                 }
                 Err(_) => {
                     return Some(format!(
-                        "all voters must be reachable to create the first lock or consistent key, and {name} \
-                         cannot be reached"
+                        "all voters must be reachable to create the first lock or consistent key, \
+                         and {name} cannot be reached"
                     ));
                 }
             }

@@ -25,8 +25,8 @@ struct LoggedState {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Campaigns after an election timeout. A pre-vote comes first, so that a voter that returns from a partition does not
-    /// depose a working leader.
+    /// Campaigns after an election timeout. A pre-vote comes first, so that a voter that returns
+    /// from a partition does not depose a working leader.
     pub(super) async fn run_elections(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -102,7 +102,8 @@ impl<M: Member> RaftGroup<M> {
             && self.since.elapsed() > REACHABLE_FOR;
         if std::mem::replace(&mut logged.is_cut_off, is_cut_off) != is_cut_off {
             if is_cut_off {
-                tracing::warn!(target: "thane::order", kind = "order_no_quorum", "no quorum, so this voter cannot order writes: {reached} of {voters} voters{group} can be reached");
+                tracing::warn!(target: "thane::order", kind = "order_no_quorum", "no quorum, so this voter cannot order writes: {reached} of {voters} \
+                     voters{group} can be reached");
             } else {
                 tracing::info!(target: "thane::order", kind = "order_quorum", "{reached} of {voters} voters{group} can be reached again");
             }
@@ -130,7 +131,8 @@ impl<M: Member> RaftGroup<M> {
 
     /// Whether this voter grants a pre-vote to a candidate whose log ends here.
     pub(super) async fn would_vote(&self, last: Option<LogId>) -> Result<bool, Error> {
-        // Raft's lease does not cover the heartbeats of an earlier release, or a vote that was just granted.
+        // Raft's lease does not cover the heartbeats of an earlier release, or a vote that was just
+        // granted.
         if self.network.last_contact.leader_silence() < PRE_VOTE_SILENCE || !self.may_vote_for(last)
         {
             return Ok(false);

@@ -1,4 +1,5 @@
-//! The check that members' requests must pass until the log is first used. See [`crate::predecessor`].
+//! The check that members' requests must pass until the log is first used. See
+//! [`crate::predecessor`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use super::RaftGroup;
 use crate::member::{Lineage, Member};
 use crate::predecessor::SUPERSEDED;
 
-/// Maximum time that a request waits while this voter compares signing keys with the sender, which takes one round
-/// trip. After that, the sender has to retry.
+/// Maximum time that a request waits while this voter compares signing keys with the sender, which
+/// takes one round trip. After that, the sender has to retry.
 const COMPARISON_WAIT: Duration = Duration::from_millis(100);
 const COMPARISON_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -27,8 +28,8 @@ impl<M: Member> RaftGroup<M> {
                 // Without a key, the group accepts no requests.
                 return Lineage::First;
             }
-            // The state machine does this too, but possibly later. Until then, the group's key would look like a
-            // predecessor's.
+            // The state machine does this too, but possibly later. Until then, the group's key
+            // would look like a predecessor's.
             if self
                 .member
                 .tell_topics(Request::Keys {
@@ -59,7 +60,7 @@ impl<M: Member> RaftGroup<M> {
                     return Some(Answer::Refused(SUPERSEDED.to_owned()));
                 }
                 Lineage::Unknown if Instant::now() < deadline => {
-                    sleep(COMPARISON_CHECK_INTERVAL).await
+                    sleep(COMPARISON_CHECK_INTERVAL).await;
                 }
                 Lineage::HasPredecessor | Lineage::Unknown => return Some(Answer::Led(None)),
             }

@@ -1,5 +1,5 @@
-//! Serves the members that follow this voter. A voter that cannot confirm that its replica is current rejects those
-//! members, so that they switch to a different voter.
+//! Serves the members that follow this voter. A voter that cannot confirm that its replica is
+//! current rejects those members, so that they switch to a different voter.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,17 +15,20 @@ use super::RaftGroup;
 use crate::member::Member;
 use crate::network::PART_BYTES;
 
-/// Maximum time that a poll is held. Earlier releases request a longer wait, and would be slow to notice a lost quorum.
+/// Maximum time that a poll is held. Earlier releases request a longer wait, and would be slow to
+/// notice a lost quorum.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The age at which a confirmation is renewed, and the age at which it becomes too old to serve commands.
+/// The age at which a confirmation is renewed, and the age at which it becomes too old to serve
+/// commands.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(3);
-/// Approximate maximum size of a response to a poll. It is small, because members use a short timeout to detect a dead voter.
+/// Approximate maximum size of a response to a poll. It is small, because members use a short
+/// timeout to detect a dead voter.
 const POLL_BYTES: usize = 128 << 10;
 /// How long an encoded snapshot is kept after its last request.
 const SNAPSHOT_TTL: Duration = Duration::from_secs(30);
-/// Maximum number of encoded snapshots. A second snapshot lets downloads finish when a newcomer needs a more recent
-/// snapshot.
+/// Maximum number of encoded snapshots. A second snapshot lets downloads finish when a newcomer
+/// needs a more recent snapshot.
 const SNAPSHOTS_MAX: usize = 2;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -89,7 +92,8 @@ impl<M: Member> RaftGroup<M> {
         ))
     }
 
-    /// Responds to a poll with the commands after `position` once there are any, or with a snapshot.
+    /// Responds to a poll with the commands after `position` once there are any, or with a
+    /// snapshot.
     pub(super) async fn follow(
         self: &Arc<Self>,
         position: Position,
@@ -99,7 +103,8 @@ impl<M: Member> RaftGroup<M> {
         let replica = &self.shared.replica;
         self.ensure_can_follow(hints)?;
         if !self.can_continue(position) {
-            // The member may just be ahead of this voter, in which case a snapshot would roll it back.
+            // The member may just be ahead of this voter, in which case a snapshot would roll it
+            // back.
             let confirmation = self.confirm().await?;
             if !self.can_continue(position) {
                 let answer = if hints.can_share {
@@ -140,7 +145,8 @@ impl<M: Member> RaftGroup<M> {
         {
             replica.extend_retention();
         }
-        // An earlier release would refuse a large transaction that the voters have applied, so it loads the result instead.
+        // An earlier release would refuse a large transaction that the voters have applied, so it
+        // loads the result instead.
         let unreadable = commands
             .iter()
             .rfind(|decided| !hints.applies_large && Command::is_admitted(&decided.command));
@@ -151,7 +157,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(confirmation.assurance().after(&answer))
     }
 
-    /// Responds to a member's request for the last committed revision. `position` is the position of its replica.
+    /// Responds to a member's request for the last committed revision. `position` is the position
+    /// of its replica.
     pub(super) async fn confirm_for(self: &Arc<Self>, position: Position) -> Result<Bytes, Answer> {
         let confirmation = self.confirm().await?;
         let answer = Answer::Ends(vec![confirmation.revision + 1]);
@@ -180,8 +187,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Starts the download of a snapshot that includes `revision_min`. Members share the last snapshot for as long as this voter has the
-    /// commands that follow it.
+    /// Starts the download of a snapshot that includes `revision_min`. Members share the last
+    /// snapshot for as long as this voter has the commands that follow it.
     async fn first_part(&self, revision_min: u64) -> Answer {
         let _one_at_a_time = self.snapshots.encoding.lock().await;
         let replica = self.shared.replica.clone();

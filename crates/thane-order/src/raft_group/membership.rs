@@ -19,13 +19,15 @@ use crate::types::{
     ANY_DISK, CAPACITIES, COMMANDS, DiskId, LogCommand, TypeConfig, VoterRequest, VoterResponse,
 };
 
-/// How long to wait for a learner to catch up before reporting to the operator that it needs more time.
+/// How long to wait for a learner to catch up before reporting to the operator that it needs more
+/// time.
 const CATCH_UP: Duration = Duration::from_secs(25);
 /// The timeout for committing a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum time that a leader which has removed itself waits for the election of its successor.
 const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
-/// A learner has caught up when it replicates all new entries of a round within this time (section 4.2.1 of Ongaro's dissertation).
+/// A learner has caught up when it replicates all new entries of a round within this time (section
+/// 4.2.1 of Ongaro's dissertation).
 const ROUND: Duration = Duration::from_secs(1);
 
 impl<M: Member> RaftGroup<M> {
@@ -101,7 +103,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(true)
     }
 
-    /// Waits until one of these voters leads, so that the operator's next command does not run into the election.
+    /// Waits until one of these voters leads, so that the operator's next command does not run into
+    /// the election.
     async fn successor_elected(&self, voters: &[(DiskId, String)]) {
         for (_, name) in voters.iter().cycle() {
             let status = self
@@ -124,8 +127,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Invites a member to start as a voter, and returns its disk ID. Retries for a while, because the member may have
-    /// just started.
+    /// Invites a member to start as a voter, and returns its disk ID. Retries for a while, because
+    /// the member may have just started.
     async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, Error> {
         let hello = VoterRequest::Hello {
             joins: true,
@@ -154,7 +157,8 @@ impl<M: Member> RaftGroup<M> {
                     ..
                 }) if self.shared.replica.revision() > 0 => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a version of thane without locks and consistent keys, which are in use; upgrade it"
+                        "{name} runs a version of thane without locks and consistent keys, which \
+                         are in use; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello {
@@ -162,12 +166,14 @@ impl<M: Member> RaftGroup<M> {
                     ..
                 }) if self.shared.replica.read(ConsistentStore::is_resized) => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a release that does not support the capacity of this cluster's consistent keys; upgrade it"
+                        "{name} runs a release that does not support the capacity of this \
+                         cluster's consistent keys; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello { commands, .. }) if commands < self.log.version() => {
                     return Err(Error::conflict(format!(
-                        "{name} runs a release that cannot read the log of a restored backup or a large transaction; upgrade it"
+                        "{name} runs a release that cannot read the log of a restored backup or a \
+                         large transaction; upgrade it"
                     )));
                 }
                 Ok(VoterResponse::Hello { disk, .. }) => return Ok(disk),
@@ -181,8 +187,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay commits while it catches
-    /// up.
+    /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay
+    /// commits while it catches up.
     async fn add_learner(&self, disk: DiskId, name: &str, until: Instant) -> Result<(), Error> {
         let is_known = |metrics: &Metrics| {
             metrics
@@ -219,18 +225,20 @@ impl<M: Member> RaftGroup<M> {
                 begun = Instant::now();
             } else if Instant::now() >= until {
                 return Err(Error::unavailable(format!(
-                    "{name} is still catching up (entry {has} of {last}) and has no vote yet; repeat the command \
-                     later, or remove {name}"
+                    "{name} is still catching up (entry {has} of {last}) and has no vote yet; \
+                     repeat the command later, or remove {name}"
                 )));
             }
             tokio::time::sleep(TICK).await;
         }
     }
 
-    /// Waits for the membership change or leadership transfer that is in progress. A transfer would leave a change half done.
+    /// Waits for the membership change or leadership transfer that is in progress. A transfer would
+    /// leave a change half done.
     async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Error> {
         match timeout(CHANGE_TIMEOUT, self.membership_lock.lock()).await {
-            // Raft accepts no change until this leader has committed an entry, and a quorum has just responded.
+            // Raft accepts no change until this leader has committed an entry, and a quorum has
+            // just responded.
             Ok(guard) if self.is_up_to_date(CHANGE_TIMEOUT).await => Ok(guard),
             Ok(_) if self.leads(&self.metrics()) => {
                 Err(Error::unavailable("the leader has no quorum; try again"))
@@ -269,14 +277,14 @@ impl<M: Member> RaftGroup<M> {
         let replaced = ChangeMembers::ReplaceAllVoters(voters.clone());
         self.in_time(self.raft.change_membership(replaced, false))
             .await?;
-        // Announce immediately: this voter may fail next, and a voter that missed the change may have no other way to
-        // learn of the new voters. `maintain` retries on failure.
+        // Announce immediately: this voter may fail next, and a voter that missed the change may
+        // have no other way to learn of the new voters. `maintain` retries on failure.
         _ = self.announce_voters(&metrics, &voters).await;
         Ok(())
     }
 
-    /// Gossips the names of the voters to all members. All groups have the same voters, so only the first group does
-    /// this.
+    /// Gossips the names of the voters to all members. All groups have the same voters, so only the
+    /// first group does this.
     async fn announce_voters(
         &self,
         metrics: &Metrics,
@@ -298,7 +306,8 @@ impl<M: Member> RaftGroup<M> {
         };
         let announced = self.member.tell_topics(Request::Announce(card)).await;
         announced.map_err(|reason| Error::unavailable(reason.unwrap_or_default()))?;
-        // An agent that is its own only voter may still join a cluster while it has nothing to lose.
+        // An agent that is its own only voter may still join a cluster while it has nothing to
+        // lose.
         let created = self
             .shared
             .sequencer()
@@ -345,7 +354,8 @@ impl<M: Member> RaftGroup<M> {
             // A change of voters takes two entries, and the leader can fail between them.
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(Error::in_doubt(
-                    "the leader changed before the voters had agreed; check 'thane voters status', and try again",
+                    "the leader changed before the voters had agreed; check 'thane voters status', \
+                     and try again",
                 ))
             }
             Ok(Err(error)) => Err(Error::in_doubt(error.to_string())),
@@ -355,8 +365,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Completes joint consensus after the leader that started it has failed. Until then, each commit needs a majority
-    /// of both the old and the new voters.
+    /// Completes joint consensus after the leader that started it has failed. Until then, each
+    /// commit needs a majority of both the old and the new voters.
     ///
     /// If the new voters have no quorum, the change is undone.
     async fn finish_joint_consensus(&self, metrics: &Metrics) -> Result<(), Error> {
@@ -457,8 +467,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(())
     }
 
-    /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and then takes over the
-    /// old disk's vote.
+    /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and
+    /// then takes over the old disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
         let hello = VoterRequest::Hello {
             joins: true,
@@ -478,8 +488,8 @@ impl<M: Member> RaftGroup<M> {
             .is_some();
         if disk == old && self.network.last_contact.follower(old).is_reverted {
             return Err(Error::unavailable(format!(
-                "{name} was restored from an older copy of its disk, and its release cannot rejoin by itself; upgrade it, or \
-                 restart it without {}",
+                "{name} was restored from an older copy of its disk, and its release cannot rejoin \
+                 by itself; upgrade it, or restart it without {}",
                 crate::disk::FILE
             )));
         }

@@ -20,7 +20,8 @@ use crate::member::Member;
 use crate::sequencer::{Outcome, PROPOSAL_TOPICS_MAX};
 use crate::types::{LogCommand, Proposal};
 
-/// Maximum number of batches replicated concurrently (pipelining). Later proposals accumulate in the next batch.
+/// Maximum number of batches replicated concurrently (pipelining). Later proposals accumulate in
+/// the next batch.
 const BATCHES_MAX: usize = 2;
 /// Maximum time that a small batch delays the next batch.
 const OVERLAP_AFTER: Duration = Duration::from_millis(10);
@@ -28,8 +29,8 @@ const OVERLAP_AFTER: Duration = Duration::from_millis(10);
 const ENTRY_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 /// Maximum number of callers waiting for one proposal. Members retry when a response is late.
 const RETRIES_MAX: usize = 8;
-/// Once the log is this much larger than it should be, it accepts no proposals until this member's topics layer has
-/// persisted messages and the log can be compacted.
+/// Once the log is this much larger than it should be, it accepts no proposals until this member's
+/// topics layer has persisted messages and the log can be compacted.
 const LOG_BYTES_FULL: usize = 256 << 20;
 
 /// The purpose of a proposal.
@@ -58,8 +59,8 @@ impl<M: Member> RaftGroup<M> {
         lock(&self.waiting_callers)
     }
 
-    /// Queues a proposal. A retry joins the original attempt if that is still in progress, because a second copy would
-    /// waste bandwidth.
+    /// Queues a proposal. A retry joins the original attempt if that is still in progress, because
+    /// a second copy would waste bandwidth.
     fn accept(&self, proposal: Proposal, back: Respond) {
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
             return back(answer_of(outcome).encode());
@@ -150,7 +151,8 @@ impl<M: Member> RaftGroup<M> {
                 None => waiting.recv().await,
             };
             let Some(first) = first else { return };
-            // Proposals that arrive during a sync share the next one, unless this voter's disk is too slow to wait for.
+            // Proposals that arrive during a sync share the next one, unless this voter's disk is
+            // too slow to wait for.
             if self.disk.busy_for() < OVERLAP_AFTER {
                 _ = timeout(OVERLAP_AFTER, self.log.synced()).await;
             }

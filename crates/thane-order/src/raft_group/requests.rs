@@ -40,8 +40,9 @@ impl Drop for Undecided {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Makes a caller learn that the outcome is unknown if it gets no other response, for example because this voter's
-    /// disk has failed. A dropped call would otherwise get a busy response, which promises that nothing was accepted.
+    /// Makes a caller learn that the outcome is unknown if it gets no other response, for example
+    /// because this voter's disk has failed. A dropped call would otherwise get a busy response,
+    /// which promises that nothing was accepted.
     pub(super) fn in_doubt_if_dropped(&self, respond: Respond) -> Respond {
         if self.member.has_bug(PlantedBug::RejectsAppended) {
             return respond;
@@ -88,8 +89,8 @@ impl<M: Member> RaftGroup<M> {
                     continue;
                 }
             };
-            // A reported revision can raise the fencing tokens, so it is dropped unless the caller's role permits
-            // locks.
+            // A reported revision can raise the fencing tokens, so it is dropped unless the
+            // caller's role permits locks.
             let body =
                 if hints.highest_revision > 0 && roles::require(&by, role, Role::Locks).is_err() {
                     hints.highest_revision = 0;
@@ -186,8 +187,8 @@ impl<M: Member> RaftGroup<M> {
         })
     }
 
-    /// Returns the leader to relay to, if the request needs the leader and the member has reported that it cannot reach
-    /// the leader.
+    /// Returns the leader to relay to, if the request needs the leader and the member has reported
+    /// that it cannot reach the leader.
     fn relay_target(&self, question: &Question, hints: &Hints) -> Option<String> {
         let unreachable = hints.unreachable.as_ref()?;
         let needs_leader = matches!(
@@ -213,8 +214,8 @@ impl<M: Member> RaftGroup<M> {
             )
             .await
         {
-            // A leader on an earlier release rejects the relay envelope. Any other rejection recurs when the member
-            // contacts the leader directly.
+            // A leader on an earlier release rejects the relay envelope. Any other rejection recurs
+            // when the member contacts the leader directly.
             Ok(response) if matches!(Answer::decode(&response), Ok(Answer::Refused(_))) => {
                 respond(Answer::Led(Some(leader)).encode());
             }
@@ -224,7 +225,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Returns the encoded response. The error is a response too, for a request that this voter cannot serve.
+    /// Returns the encoded response. The error is a response too, for a request that this voter
+    /// cannot serve.
     async fn respond(self: &Arc<Self>, question: Question, hints: &Hints) -> Result<Bytes, Answer> {
         let require_leader = || self.cannot_lead().map_or(Ok(()), Err);
         Ok(match question {
@@ -237,8 +239,8 @@ impl<M: Member> RaftGroup<M> {
                 self.snapshot_part(revision, offset).await.encode()
             }
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {
-                // Voters do not send a position, so two voters that each believe the other is the leader never wait for
-                // each other.
+                // Voters do not send a position, so two voters that each believe the other is the
+                // leader never wait for each other.
                 if hints.replica.is_none() {
                     require_leader()?;
                 }
@@ -259,7 +261,8 @@ impl<M: Member> RaftGroup<M> {
                 require_leader()?;
                 match self.change(change).await {
                     Ok(()) => Answer::Done.encode(),
-                    // The member repeats the request at the new leader, which continues where this voter has stopped.
+                    // The member repeats the request at the new leader, which continues where this
+                    // voter has stopped.
                     Err(error)
                         if error.kind() == ErrorKind::Unavailable
                             && !self.leads(&self.metrics()) =>

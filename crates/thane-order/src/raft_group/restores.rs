@@ -13,7 +13,8 @@ use crate::member::Member;
 use crate::revisions::restore_floor;
 use crate::types::{LogCommand, RESTORES};
 
-/// Maximum revision that a restore can skip to. It leaves headroom below 2^53, where JavaScript loses precision.
+/// Maximum revision that a restore can skip to. It leaves headroom below 2^53, where JavaScript
+/// loses precision.
 const REVISION_MAX: u64 = 9_000_000_000_000_000;
 
 impl<M: Member> RaftGroup<M> {
@@ -64,7 +65,8 @@ impl<M: Member> RaftGroup<M> {
                 if offset.saturating_add(bytes.len() as u64) > self.capacity() =>
             {
                 Err(Error::invalid(format!(
-                    "the backup's consistent keys exceed the capacity of {} MiB; run 'thane voters resize' first",
+                    "the backup's consistent keys exceed the capacity of {} MiB; run 'thane voters \
+                     resize' first",
                     self.capacity() >> 20
                 )))
             }
@@ -78,9 +80,11 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Fails if a voter runs a release that cannot read a restore's log entries. Returns false if a live voter has not responded.
+    /// Fails if a voter runs a release that cannot read a restore's log entries. Returns false if a
+    /// live voter has not responded.
     ///
-    /// A voter that is down does not prevent a restore, which is most needed when things are broken.
+    /// A voter that is down does not prevent a restore, which is most needed when things are
+    /// broken.
     async fn all_voters_can_restore(&self) -> Result<bool, Error> {
         match self.support_for(RESTORES).await {
             Support::Complete => Ok(true),
@@ -99,13 +103,14 @@ impl<M: Member> RaftGroup<M> {
     fn restore_failure(&self, refusal: Option<Why>) -> Error {
         match refusal {
             Some(Why::Full) => Error::overloaded(format!(
-                "the backup and the keys that are held as locks exceed the capacity of {} MiB; release some locks, or \
-            run 'thane voters resize'",
+                "the backup and the keys that are held as locks exceed the capacity of {} MiB; \
+                 release some locks, or run 'thane voters resize'",
                 self.capacity() >> 20
             )),
             Some(_) => Error::invalid("the backup contains an invalid key"),
             None => Error::conflict(
-                "the voters discarded the upload, because it stalled or another restore has started",
+                "the voters discarded the upload, because it stalled or another restore has \
+                 started",
             ),
         }
     }

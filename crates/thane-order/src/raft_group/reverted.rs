@@ -1,12 +1,13 @@
 //! Voters whose disk was restored from an older copy.
 //!
-//! Such a voter has forgotten entries and votes, and could help a candidate that is missing committed entries to win. It
-//! cannot know that by itself, so two rules apply:
+//! Such a voter has forgotten entries and votes, and could help a candidate that is missing
+//! committed entries to win. It cannot know that by itself, so two rules apply:
 //!
-//! * After every start, a voter asks the others how long their logs are, and votes for no candidate that is behind them.
-//! * A leader that sees a follower lose an acknowledged entry makes it give up its disk ID. The follower then rejoins
-//!   like a voter that has lost its disk. A former leader has acknowledged nothing to its successor, so followers keep
-//!   track of the entries that their leader has synced.
+//! * After every start, a voter asks the others how long their logs are, and votes for no candidate
+//!   that is behind them.
+//! * A leader that sees a follower lose an acknowledged entry makes it give up its disk ID. The
+//!   follower then rejoins like a voter that has lost its disk. A former leader has acknowledged
+//!   nothing to its successor, so followers keep track of the entries that their leader has synced.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +24,11 @@ use crate::member::{Member, PlantedBug};
 use crate::recovery::REVERTED;
 use crate::types::{LogId, VoterRequest, VoterResponse};
 
-/// How often a voter that has not caught up since its start asks the others, and how often a follower asks a busy leader.
+/// How often a voter that has not caught up since its start asks the others, and how often a
+/// follower asks a busy leader.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long after its start a voter also respects entries that are not known to be committed. Their holder may be unable to
-/// win an election, so this cannot last.
+/// How long after its start a voter also respects entries that are not known to be committed. Their
+/// holder may be unable to win an election, so this cannot last.
 const UNCOMMITTED_FOR: Duration = Duration::from_secs(3);
 
 /// How far the logs of the other voters go.
@@ -37,7 +39,8 @@ pub(super) struct VotingFloor {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Queries the other voters until this voter has a leader, and everything that they have committed.
+    /// Queries the other voters until this voter has a leader, and everything that they have
+    /// committed.
     pub(super) async fn learn_voting_floor(self: Arc<Self>) {
         let mut committed = None;
         loop {
@@ -87,8 +90,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(progress)
     }
 
-    /// Records how far the leader's disk has come. The commit index does not show that, because followers alone can
-    /// commit an entry.
+    /// Records how far the leader's disk has come. The commit index does not show that, because
+    /// followers alone can commit an entry.
     pub(super) async fn track_leader_disk(self: Arc<Self>) {
         let mut queried_at = None;
         loop {
@@ -97,11 +100,15 @@ impl<M: Member> RaftGroup<M> {
             queried_at = self.log.committed();
             let metrics = self.metrics();
             let mut others = self.others(&metrics).into_iter();
-            let Some((leader, name)) = others.find(|(id, _)| Some(*id) == self.leader(&metrics)) else {
+            let Some((leader, name)) = others.find(|(id, _)| Some(*id) == self.leader(&metrics))
+            else {
                 continue;
             };
             let request = VoterRequest::Synced;
-            let response = self.network.call(&name, leader, &request, RPC_TIMEOUT).await;
+            let response = self
+                .network
+                .call(&name, leader, &request, RPC_TIMEOUT)
+                .await;
             if let Ok(VoterResponse::Progress { last, committed }) = response
                 && let Some(entry) = last.min(committed)
             {
@@ -110,7 +117,8 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Whether a candidate whose log ends here, which may be this voter, is as far as the others have reported.
+    /// Whether a candidate whose log ends here, which may be this voter, is as far as the others
+    /// have reported.
     pub(super) fn may_vote_for(&self, candidate: Option<LogId>) -> bool {
         let is_early = self.since.elapsed() < UNCOMMITTED_FOR;
         let is_enough = |floor: VotingFloor| {
@@ -131,8 +139,8 @@ impl<M: Member> RaftGroup<M> {
             .await
             .map_err(stopped)?;
         self.give_up(format!(
-            "its disk was restored from an older copy, and is missing entries that it had acknowledged to {leader}; it \
-             will rejoin as a new voter"
+            "its disk was restored from an older copy, and is missing entries that it had \
+             acknowledged to {leader}; it will rejoin as a new voter"
         ));
         Ok(VoterResponse::Yes)
     }
@@ -147,9 +155,9 @@ impl<M: Member> RaftGroup<M> {
             return Ok(());
         }
         let problem = format!(
-            "its log has committed entries that the leader {leader} does not have, so a majority of the voters was \
-             restored from older disks. To accept the loss, stop this agent, move {FILE} out of its data directory, \
-             and start it again"
+            "its log has committed entries that the leader {leader} does not have, so a majority \
+             of the voters was restored from older disks. To accept the loss, stop this agent, \
+             move {FILE} out of its data directory, and start it again"
         );
         self.give_up(problem.clone());
         Err(Error::conflict(problem))

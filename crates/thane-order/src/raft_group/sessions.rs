@@ -25,8 +25,8 @@ impl<M: Member> RaftGroup<M> {
             tokio::time::sleep(LOOK).await;
             let is_used = self.shared.replica.revision() > 0;
             if !is_used || self.cannot_lead().is_some() || self.cannot_decide().is_some() {
-                // A new leader restarts all timers. So does a leader after an outage, during which no session could be
-                // renewed.
+                // A new leader restarts all timers. So does a leader after an outage, during which
+                // no session could be renewed.
                 leases = Leases::default();
                 continue;
             }

@@ -1,4 +1,5 @@
-//! The group's status as this voter sees it, from which agents work out how many more voters may fail.
+//! The group's status as this voter sees it, from which agents work out how many more voters may
+//! fail.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,13 @@ use crate::types::{DiskId, VoterRequest};
 
 /// The interval at which a follower contacts the other voters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A follower reports a voter as reachable if it has responded within this time, so one slow probe does not count.
+/// A follower reports a voter as reachable if it has responded within this time, so one slow probe
+/// does not count.
 const PROBED_FOR: Duration = Duration::from_secs(4);
 
 impl<M: Member> RaftGroup<M> {
-    /// Tests the connections that an election would need. Raft itself does not use them while it has a leader.
+    /// Tests the connections that an election would need. Raft itself does not use them while it
+    /// has a leader.
     pub(super) async fn probe_voters(self: Arc<Self>) {
         let mut probes = JoinSet::new();
         loop {
@@ -34,7 +37,7 @@ impl<M: Member> RaftGroup<M> {
                     groups: self.setup.groups,
                 };
                 probes.spawn(Box::pin(async move {
-                    drop(network.call(&name, id, &hello, PROBED_FOR).await)
+                    drop(network.call(&name, id, &hello, PROBED_FOR).await);
                 }));
             }
         }
@@ -67,8 +70,9 @@ impl<M: Member> RaftGroup<M> {
             // A voter that needs a snapshot cannot take part in a quorum until it has one.
             let is_loading = self.network.last_contact.follower(*id).receiving.is_some();
             let is_reached = *id == self.own || self.network.last_contact.is_reached(*id, within);
-            // During a change, both configurations need a quorum. A voter that is in only one of them is counted
-            // if it is down, but not if it is up, so that the list is no more tolerant than either configuration.
+            // During a change, both configurations need a quorum. A voter that is in only one of
+            // them is counted if it is down, but not if it is up, so that the list is no more
+            // tolerant than either configuration.
             let mut memberships = members
                 .get_joint_config()
                 .iter()
@@ -97,7 +101,9 @@ impl<M: Member> RaftGroup<M> {
             sync: (median.as_micros() as u64, slowest.as_micros() as u64),
             disk: self.member.offload(move || disk.space()).await,
             problem: (self.was_reverted && members.nodes().next().is_none()).then(|| {
-                "its disk was restored from an older copy, so it is waiting for the other voters to re-add it".to_owned()
+                "its disk was restored from an older copy, so it is waiting for the other voters \
+                 to re-add it"
+                    .to_owned()
             }),
         }
     }

@@ -1,8 +1,8 @@
 //! Fencing of voters whose log is not the cluster's.
 //!
-//! Voters may return with their old disks after another voter was [recovered](crate::recover). Two of them would form a
-//! quorum, learn the recovered voter's term from its responses, and overwrite its log. A recovery skips so many terms that
-//! both sides can tell its log from the old one.
+//! Voters may return with their old disks after another voter was [recovered](crate::recover). Two
+//! of them would form a quorum, learn the recovered voter's term from its responses, and overwrite
+//! its log. A recovery skips so many terms that both sides can tell its log from the old one.
 //!
 //! A voter may also bring its log from another cluster, for example after it has run on its own.
 
@@ -19,7 +19,8 @@ pub(super) const fn is_superseded(term: u64, by: u64) -> bool {
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Stops this voter if one of these voters has been recovered without it. Returns whether it did.
+    /// Stops this voter if one of these voters has been recovered without it. Returns whether it
+    /// did.
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
         let statuses = self.statuses(voters).await;
         let own = self.metrics().current_term;
@@ -30,19 +31,21 @@ impl<M: Member> RaftGroup<M> {
             return false;
         };
         self.give_up(format!(
-            "its log is obsolete, because the voters were recovered without it and now include {name}; stop this agent, \
-             delete {} from its data directory, start it, and run 'thane voters add {}'",
+            "its log is obsolete, because the voters were recovered without it and now include \
+             {name}; stop this agent, delete {} from its data directory, start it, and run 'thane \
+             voters add {}'",
             crate::disk::FILE,
             self.member.name()
         ));
         true
     }
 
-    /// Stops serving members if the cluster uses unrelated voters that outnumber this group. Returns whether it did.
+    /// Stops serving members if the cluster uses unrelated voters that outnumber this group.
+    /// Returns whether it did.
     ///
-    /// Both leaders would otherwise keep announcing their own voters, and members would split their writes between two logs.
-    /// In a tie, neither side stops, because nothing shows which of them is the newcomer. `reported` has the other voters
-    /// that were last logged.
+    /// Both leaders would otherwise keep announcing their own voters, and members would split their
+    /// writes between two logs. In a tie, neither side stops, because nothing shows which of them
+    /// is the newcomer. `reported` has the other voters that were last logged.
     pub(super) async fn yields_to_other_voters(
         &self,
         metrics: &Metrics,
@@ -72,13 +75,16 @@ impl<M: Member> RaftGroup<M> {
         let theirs = card.voters.join(",");
         if rival.voters.iter().filter(|voter| voter.has_vote).count() <= nodes().count() {
             if std::mem::replace(reported, card.voters) != *reported {
-                tracing::error!(target: "thane::order", kind = "order_foreign_log", "members may split their writes between two logs, because the leader of {theirs} has the Raft log of another cluster; stop the voters that do not belong here, and move their data directories aside");
+                tracing::error!(target: "thane::order", kind = "order_foreign_log", "members may split their writes between two logs, because the leader of \
+                     {theirs} has the Raft log of another cluster; stop the voters that do not \
+                     belong here, and move their data directories aside");
             }
             return false;
         }
         let problem = format!(
-            "{} has the Raft log of another cluster, and this cluster's voters are {theirs}; if it belongs in this cluster, \
-             stop the agent, move its data directory aside, and start it again",
+            "{} has the Raft log of another cluster, and this cluster's voters are {theirs}; if it \
+             belongs in this cluster, stop the agent, move its data directory aside, and start it \
+             again",
             self.member.name()
         );
         tracing::error!(target: "thane::order", kind = "order_foreign_log", "this voter has stopped ordering writes: {problem}");

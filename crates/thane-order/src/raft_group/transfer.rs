@@ -1,8 +1,9 @@
 //! Leadership transfer (section 3.10 of Ongaro's dissertation).
 //!
-//! The leader asks its successor to campaign. The successor's requests name the transfer, so voters grant them although the
-//! leader's lease is still running. Openraft's own trigger is not used: it sends requests that earlier releases reject, and
-//! leaves a leader that accepts no writes if the transfer fails.
+//! The leader asks its successor to campaign. The successor's requests name the transfer, so voters
+//! grant them although the leader's lease is still running. Openraft's own trigger is not used: it
+//! sends requests that earlier releases reject, and leaves a leader that accepts no writes if the
+//! transfer fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::types::{ANY_DISK, DiskId, VoterRequest, VoterResponse};
 
 /// How often the leader checks the progress of a transfer.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A leader whose current sync has taken this long looks for a follower whose disk is [`FASTER_BY`] times as fast.
+/// A leader whose current sync has taken this long looks for a follower whose disk is [`FASTER_BY`]
+/// times as fast.
 const SLOW_SYNC: Duration = Duration::from_secs(2);
 const FASTER_BY: u32 = 4;
 /// The pause after such a handover, whether or not it has succeeded.
@@ -39,7 +41,8 @@ impl<M: Member> RaftGroup<M> {
             return Err(Error::in_doubt(format!("{name} does not respond")));
         }
         if self.shared.replica.revision() > 0 {
-            // Without a confirmation, a successor that has just restarted would pause writes to wait for reports.
+            // Without a confirmation, a successor that has just restarted would pause writes to
+            // wait for reports.
             let hints = Hints {
                 replica: Some(Position::default()),
                 ..Hints::default()
@@ -108,7 +111,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(VoterResponse::Yes)
     }
 
-    /// Ends this follower's lease, so that it can vote for a successor that does not mention the transfer.
+    /// Ends this follower's lease, so that it can vote for a successor that does not mention the
+    /// transfer.
     pub(super) async fn end_lease(&self, term: u64) -> Result<VoterResponse, Error> {
         let vote = self.with_metrics(|metrics| metrics.vote);
         if vote.leader_id.term == term {
@@ -122,7 +126,8 @@ impl<M: Member> RaftGroup<M> {
         Ok(VoterResponse::Yes)
     }
 
-    /// Returns the follower with the fastest disk, if this leader's disk is slow and a majority is much faster.
+    /// Returns the follower with the fastest disk, if this leader's disk is slow and a majority is
+    /// much faster.
     pub(super) fn faster_follower(&self, metrics: &Metrics) -> Option<String> {
         let busy = self.disk.busy_for();
         if busy < SLOW_SYNC {
@@ -132,7 +137,8 @@ impl<M: Member> RaftGroup<M> {
         let voters = others.len() + 1;
         let mut faster = Vec::new();
         for (disk, name) in others {
-            // An append from before this sync says nothing about a storage system that all voters share.
+            // An append from before this sync says nothing about a storage system that all voters
+            // share.
             if let Some((began, took)) = self.network.last_contact.follower(disk).last_append
                 && began.elapsed() < busy + POLL_INTERVAL
                 && took < busy / FASTER_BY

@@ -1,7 +1,7 @@
 //! Log entries that voters of earlier releases cannot read, and the check that precedes them.
 //!
-//! A voter that is down does not fail the check. If it returns with an earlier release, it rejects those entries and falls behind until it is
-//! upgraded. Its state therefore cannot diverge.
+//! A voter that is down does not fail the check. If it returns with an earlier release, it rejects
+//! those entries and falls behind until it is upgraded. Its state therefore cannot diverge.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl<M: Member> RaftGroup<M> {
                 Ok(VoterResponse::Hello { commands, .. }) if commands >= version => {}
                 Ok(VoterResponse::Hello { .. }) => return Support::MissingOn(name),
                 _ if self.network.last_contact.is_reached(disk, HELLO_TIMEOUT) => {
-                    support = Support::Unknown
+                    support = Support::Unknown;
                 }
                 _ => {}
             }
@@ -56,7 +56,8 @@ impl<M: Member> RaftGroup<M> {
         support
     }
 
-    /// Offers a proposal that has a large transaction. Unless it is [admitted](Command::admit) here, every replica refuses it.
+    /// Offers a proposal that has a large transaction. Unless it is [admitted](Command::admit)
+    /// here, every replica refuses it.
     pub(super) async fn offer_large(self: Arc<Self>, mut proposal: Proposal, respond: Respond) {
         if let Some(answer) = self.cannot_lead() {
             return respond(answer.encode());

@@ -1,5 +1,6 @@
-//! What a member can make a voter do: everything while identities are off, and only what its role allows once they are
-//! required. The member itself runs with `optional`, so that none of its own checks hold it back.
+//! What a member can make a voter do: everything while identities are off, and only what its role
+//! allows once they are required. The member itself runs with `optional`, so that none of its own
+//! checks hold it back.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};

@@ -140,7 +140,8 @@ impl SimDisk {
         self.state().content.clone()
     }
 
-    /// Replaces the contents. A write that the crashed host still had in flight must not reach them.
+    /// Replaces the contents. A write that the crashed host still had in flight must not reach
+    /// them.
     pub(super) fn restore(&self, backup: Content) {
         let mut state = self.state();
         state.content = backup;

@@ -1,5 +1,6 @@
-//! Scenarios in which a leader appends a proposal and loses its leadership before the proposal is committed. The member
-//! must report such a write as in doubt, because a later leader can still commit it.
+//! Scenarios in which a leader appends a proposal and loses its leadership before the proposal is
+//! committed. The member must report such a write as in doubt, because a later leader can still
+//! commit it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ async fn five_voters(bug: Bug) -> (Arc<World>, Publisher) {
     (world, publisher)
 }
 
-/// Lets only `b`, `c` and `d` run, so that `b` wins the election with its longer log. Returns the checker's findings.
+/// Lets only `b`, `c` and `d` run, so that `b` wins the election with its longer log. Returns the
+/// checker's findings.
 async fn commit_at_b(world: &Arc<World>, publisher: &Publisher) -> Vec<String> {
     for name in ["a", "e"] {
         world.crash(name);

@@ -1,4 +1,5 @@
-//! Scenarios for the members' views: how quickly they abandon an unusable voter, and what survives a restore.
+//! Scenarios for the members' views: how quickly they abandon an unusable voter, and what survives
+//! a restore.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +35,10 @@ fn a_member_leaves_a_useless_voter_before_a_lease_suffers() {
             world.cut(&VOTERS, &[voter]);
         }),
         ("cut from the members", |world, voter| {
-            world.cut(&NON_VOTERS, &[voter])
+            world.cut(&NON_VOTERS, &[voter]);
         }),
         ("unable to respond to the members", |world, voter| {
-            world.cut(&[voter], &NON_VOTERS)
+            world.cut(&[voter], &NON_VOTERS);
         }),
     ];
     for ((what, fault), voter) in faults

@@ -81,7 +81,8 @@ struct State {
     cut_off: Option<String>,
     /// Pairs of sender and receiver between which nothing arrives.
     cuts: BTreeSet<(String, String)>,
-    /// Pairs of caller and callee between which no connection can be opened. Calls in the other direction still work.
+    /// Pairs of caller and callee between which no connection can be opened. Calls in the other
+    /// direction still work.
     firewalled: BTreeSet<(String, String)>,
     loss: f64,
     /// The voters' names, as gossiped to all members.
@@ -205,7 +206,8 @@ impl World {
         self.state().cut_off = name.map(str::to_owned);
     }
 
-    /// Suspends a member's machine, as far as the others can tell: it exchanges no messages, and its disk does nothing.
+    /// Suspends a member's machine, as far as the others can tell: it exchanges no messages, and
+    /// its disk does nothing.
     pub(super) async fn suspend(&self, name: &str, duration: Duration) {
         self.cut_off(Some(name));
         self.disk(name).slow(duration);
@@ -310,7 +312,8 @@ impl World {
             .collect()
     }
 
-    /// The latency of a message, or `None` if it is lost. Large messages queue up, and small messages overtake them.
+    /// The latency of a message, or `None` if it is lost. Large messages queue up, and small
+    /// messages overtake them.
     fn way(&self, from: &str, to: &str, bytes: usize) -> Option<Duration> {
         let mut state = self.state();
         let is_cut = from != to
@@ -352,7 +355,8 @@ impl World {
             .cloned()
     }
 
-    /// Like [`World::ask`], but a lost message is never reported, as on a TCP connection to a machine that is powered off.
+    /// Like [`World::ask`], but a lost message is never reported, as on a TCP connection to a
+    /// machine that is powered off.
     pub(super) async fn ask_or_hang(
         self: &Arc<Self>,
         from: &str,
@@ -379,7 +383,8 @@ impl World {
         time_limit: Duration,
     ) -> Result<Bytes, CallError> {
         let (back, answer) = oneshot::channel::<Option<Bytes>>();
-        // A rejection promises that a proposal was not accepted, which relies on TCP delivering it only once.
+        // A rejection promises that a proposal was not accepted, which relies on TCP delivering it
+        // only once.
         let is_proposal =
             Question::author(relayed(&question).as_ref().unwrap_or(&question)).is_some();
         let is_doubled = self.state().rng.chance(0.02) && !is_proposal;

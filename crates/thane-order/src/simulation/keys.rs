@@ -1,4 +1,5 @@
-//! Simulated clients of the consistent keys. Each runs on a voter or a non-voter, and reads from that member's view.
+//! Simulated clients of the consistent keys. Each runs on a voter or a non-voter, and reads from
+//! that member's view.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,8 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 /// The key that all clients write, and the lock that they compete for.
 pub(super) const REGISTER: &str = "register";
 const LOCK: &str = "lock";
-/// The lease of a session, and the time that a client works with the lock before it renews the session.
+/// The lease of a session, and the time that a client works with the lock before it renews the
+/// session.
 const LEASE: Duration = Duration::from_secs(1);
 
 /// The members that clients run on.
@@ -36,8 +38,8 @@ pub(super) const HOMES: [&str; 4] = [VOTERS[0], VOTERS[1], NON_VOTERS[0], NON_VO
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) history: Vec<Operation>,
-    /// Each time that a client held the lock: its fencing token, and the start and end of the period in which it was
-    /// certain to hold it.
+    /// Each time that a client held the lock: its fencing token, and the start and end of the
+    /// period in which it was certain to hold it.
     pub(super) held: Vec<(u64, u64, u64)>,
     /// The number of restores that were acknowledged.
     pub(super) restores: usize,
@@ -87,8 +89,8 @@ impl Client {
         }
     }
 
-    /// Submits a command to the leader, and waits for its outcome on the client's member. Returns `None` if the command
-    /// was rejected, or its outcome is unknown.
+    /// Submits a command to the leader, and waits for its outcome on the client's member. Returns
+    /// `None` if the command was rejected, or its outcome is unknown.
     async fn decide(&mut self, command: &Command) -> Option<Outcome> {
         let verdict = self
             .writes
@@ -126,8 +128,8 @@ impl Client {
     }
 }
 
-/// Repeatedly takes a backup and restores it a few seconds later, until the simulation ends. For the register, a
-/// restore is a write of the saved value.
+/// Repeatedly takes a backup and restores it a few seconds later, until the simulation ends. For
+/// the register, a restore is a write of the saved value.
 pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
     let mut rng = SimRng::new(world.seed, "restores", 0);
     let mut seen = Seen::default();
@@ -186,7 +188,8 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
     }
 }
 
-/// Retries a step of a restore until the leader has accepted or rejected it. `None`: the outcome is unknown.
+/// Retries a step of a restore until the leader has accepted or rejected it. `None`: the outcome is
+/// unknown.
 async fn send_step(world: &Arc<World>, home: &str, step: &RestoreStep) -> Option<RestoreReply> {
     let request = Bytes::from(wire::encode(step));
     let reply = timeout(TIMEOUT, async {
@@ -259,8 +262,8 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
             }
             _ => (it.read().await.map(Action::Read), true),
         };
-        // A read without a response provides no information. A rejected write is left out, so that reading it is a
-        // violation.
+        // A read without a response provides no information. A rejected write is left out, so that
+        // reading it is a violation.
         if let Some(action) = action.filter(|_| is_known || !it.was_rejected) {
             let returned = is_known.then(|| world.now());
             seen.history.push(Operation {

@@ -15,7 +15,8 @@ use super::proposers::{Verdict, Writes};
 pub(super) struct Publisher {
     world: Arc<World>,
     writes: Writes,
-    /// The messages that were not rejected. The checker reports any other message that is delivered.
+    /// The messages that were not rejected. The checker reports any other message that is
+    /// delivered.
     pub(super) wanted: Vec<Wanted>,
 }
 
@@ -57,7 +58,8 @@ impl Publisher {
         are_acknowledged
     }
 
-    /// Publishes new messages with this prefix until one is acknowledged. Returns false if that takes too long.
+    /// Publishes new messages with this prefix until one is acknowledged. Returns false if that
+    /// takes too long.
     pub(super) async fn commits(&mut self, prefix: &str) -> bool {
         let began = Instant::now();
         while began.elapsed() < LEADS_WITHIN {

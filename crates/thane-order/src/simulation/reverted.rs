@@ -23,7 +23,8 @@ use crate::types::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Restores a disk to its current state after a while, and gives the voters time to notice before anything else fails.
+/// Restores a disk to its current state after a while, and gives the voters time to notice before
+/// anything else fails.
 pub(super) async fn revert_after(world: &Arc<World>, name: &str, duration: Duration) {
     let image = world.disk(name).backup();
     sleep(duration).await;
@@ -94,7 +95,8 @@ fn a_former_leader_gets_a_new_id_only_if_it_was_reverted() {
     assert!(!in_virtual_time(keeps_its_id(true)));
 }
 
-/// No leader remembers what the reverted voter has acknowledged, and the only voter with the entry cannot campaign yet.
+/// No leader remembers what the reverted voter has acknowledged, and the only voter with the entry
+/// cannot campaign yet.
 #[test]
 fn two_stale_voters_do_not_elect_each_other_while_a_third_has_more() {
     let findings = async |bug| {

@@ -13,8 +13,8 @@ use super::publishers::Publisher;
 use super::{PEACE, VOTERS, change, in_virtual_time, leader, three_voters};
 use crate::member::PlantedBug;
 
-/// Lets `a` send an entry while its disk hangs, calls `before_restart`, restarts `a` without the entry, and publishes
-/// another message. Returns the checker's findings.
+/// Lets `a` send an entry while its disk hangs, calls `before_restart`, restarts `a` without the
+/// entry, and publishes another message. Returns the checker's findings.
 async fn lose_power(
     bug: Bug,
     down: &[&str],

@@ -1,4 +1,5 @@
-//! The members' views of the consistent keys, which run the code of a real node, and the checkers that watch them.
+//! The members' views of the consistent keys, which run the code of a real node, and the checkers
+//! that watch them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -129,7 +130,8 @@ impl Views {
         self.state().wrong.iter().cloned().collect()
     }
 
-    /// Returns the members that are not up to date. Soon after the faults stop, the list must be empty.
+    /// Returns the members that are not up to date. Soon after the faults stop, the list must be
+    /// empty.
     pub(super) fn lagging(&self) -> Vec<String> {
         let state = self.state();
         let acknowledged = state
@@ -152,7 +154,8 @@ fn register(view: &View) -> Option<Bytes> {
         .read(|store| store.get(REGISTER).map(|pair| pair.value.clone()))
 }
 
-/// Watches the register with one subscription for the whole run of the member, and samples its view.
+/// Watches the register with one subscription for the whole run of the member, and samples its
+/// view.
 async fn watch(world: Arc<World>, name: String, view: View) {
     let mut changes = view.replica().changes(Scope::Key(REGISTER.to_owned()));
     world.views.state().watched.insert(name.clone(), None);

@@ -1,4 +1,5 @@
-//! A synchronous application: the node runs on a background thread, and any other thread can call it.
+//! A synchronous application: the node runs on a background thread, and any other thread can call
+//! it.
 //!
 //! ```text
 //! cargo run -p thane --example blocking
@@ -12,7 +13,8 @@ use thane::{Event, Node};
 use tokio::runtime::Builder;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // One worker is enough, but there must be one: a runtime without workers makes progress only inside `block_on`.
+    // One worker is enough, but there must be one: a runtime without workers makes progress only
+    // inside `block_on`.
     let runtime = Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

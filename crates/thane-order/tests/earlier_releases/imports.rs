@@ -1,4 +1,5 @@
-//! The names that `thane`, `thane-storage` and `thane-order` exported at commit 579248d5, with one scope for each module.
+//! The names that `thane`, `thane-storage` and `thane-order` exported at commit 579248d5, with one
+//! scope for each module.
 #![allow(unused_imports, reason = "the names only have to resolve")]
 
 const _: () = {

@@ -1,5 +1,5 @@
-//! Leader election for an application: one member leads, all members know which one, and another takes over when it
-//! resigns or fails.
+//! Leader election for an application: one member leads, all members know which one, and another
+//! takes over when it resigns or fails.
 //!
 //! ```sh
 //! cargo run -p thane-order --example leader

@@ -1,5 +1,6 @@
-//! Applications that were written for earlier releases must still compile. `blocking.rs`, `embedded.rs` and `leader.rs` are
-//! unmodified examples from commit 579248d5. If a change breaks this test, add an alias instead of editing these files.
+//! Applications that were written for earlier releases must still compile. `blocking.rs`,
+//! `embedded.rs` and `leader.rs` are unmodified examples from commit 579248d5. If a change breaks
+//! this test, add an alias instead of editing these files.
 #![allow(
     deprecated,
     dead_code,

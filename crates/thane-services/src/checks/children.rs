@@ -1,4 +1,5 @@
-//! Child processes whose exit codes are needed, whether started by script checks or by the host application.
+//! Child processes whose exit codes are needed, whether started by script checks or by the host
+//! application.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,9 +10,9 @@ use tokio::process::{Child, Command};
 
 static RUNNING: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
-/// Returns the IDs of the processes whose exit codes are awaited. An application that reaps orphans, as PID 1 in a
-/// container must, has to skip these processes and hold the guard while reaping. Otherwise it may consume the exit code of
-/// a check that has just started.
+/// Returns the IDs of the processes whose exit codes are awaited. An application that reaps
+/// orphans, as PID 1 in a container must, has to skip these processes and hold the guard while
+/// reaping. Otherwise it may consume the exit code of a check that has just started.
 pub fn running() -> MutexGuard<'static, BTreeSet<u32>> {
     lock(&RUNNING)
 }

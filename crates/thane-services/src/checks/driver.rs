@@ -17,7 +17,8 @@ use crate::registry::{RegistryError, Shared};
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum pause between two writes of renewed expiries.
 const SAVE_PAUSE_MIN: Duration = Duration::from_millis(250);
-/// The pause is also at least this many times the duration of the last write, so that a slow disk does not block checks and reports.
+/// The pause is also at least this many times the duration of the last write, so that a slow disk
+/// does not block checks and reports.
 const SAVE_PAUSE_FACTOR: u32 = 10;
 /// How long the driver sleeps when nothing is scheduled.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -122,7 +123,8 @@ impl Shared {
                 if let Some(reason) = outcome.reason_not_run()
                     && let Some(suppressed) = state.probes_not_run.record(now)
                 {
-                    tracing::warn!(target: "thane::services", suppressed, "could not run the check {check:?}, which fails if this continues: {reason}");
+                    tracing::warn!(target: "thane::services", suppressed, "could not run the check {check:?}, which fails if this continues: \
+                         {reason}");
                 }
                 if let Some((health, output)) =
                     state.schedule.probed(&check, generation, outcome, now)

@@ -35,7 +35,8 @@ const USER_AGENT: &str = "Consul Health Check";
 pub(super) enum Outcome {
     /// The state of the service, and the output that explains it.
     Result(Health, String),
-    /// The agent could not run the probe. Contains the reason, which says nothing about the service's health.
+    /// The agent could not run the probe. Contains the reason, which says nothing about the
+    /// service's health.
     NotRun(String),
     /// The probe timed out waiting for other probes to finish.
     Starved,
@@ -51,9 +52,9 @@ impl Outcome {
     }
 }
 
-/// Returns the maximum numbers of concurrent network probes and scripts, which together use at most a quarter of
-/// `files` descriptors. The agent's HTTP server leaves twice that many descriptors free. A script needs two
-/// descriptors.
+/// Returns the maximum numbers of concurrent network probes and scripts, which together use at most
+/// a quarter of `files` descriptors. The agent's HTTP server leaves twice that many descriptors
+/// free. A script needs two descriptors.
 fn concurrency(files: usize) -> (usize, usize) {
     (
         (files / 16 * 3).min(CONNECTIONS_MAX),
@@ -84,7 +85,8 @@ impl Probes {
         }
     }
 
-    /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves the queue.
+    /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves
+    /// the queue.
     pub(super) async fn run(&self, check: &CheckSpec, pace: &mut Pace) -> Outcome {
         let (slots, default_timeout) = match check.definition.probe {
             Probe::Script { .. } => (&self.scripts, SCRIPT_TIMEOUT),

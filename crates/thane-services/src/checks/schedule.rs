@@ -17,11 +17,13 @@ use crate::definition::check::INTERVAL_MIN;
 use crate::definition::{CheckSpec, Probe};
 use crate::registry::Defined;
 
-/// A new check first runs within this time, so that a service becomes discoverable soon after it is registered or the agent restarts.
+/// A new check first runs within this time, so that a service becomes discoverable soon after it is
+/// registered or the agent restarts.
 const SOON: Duration = Duration::from_secs(1);
 /// The delay before a probe that could not run is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum time between scheduler turns while there are TTL checks, so that a process pause is detected.
+/// Maximum time between scheduler turns while there are TTL checks, so that a process pause is
+/// detected.
 const PULSE: Duration = Duration::from_secs(1);
 /// A turn that is this late indicates that the process was paused or starved of CPU time.
 const LATE: Duration = Duration::from_secs(1);
@@ -48,7 +50,8 @@ struct Scheduled {
     generation: u64,
     /// When the next probe begins.
     probe_at: Option<Time>,
-    /// When the second probe begins. The time is random, which spreads the probes of all checks over their interval.
+    /// When the second probe begins. The time is random, which spreads the probes of all checks
+    /// over their interval.
     second_at: Option<Time>,
     probing: Option<AbortHandle>,
     pace: Pace,
@@ -171,7 +174,8 @@ impl Schedule {
         }
     }
 
-    /// Records the outcome of a probe. Returns the state and output to publish, if they should change.
+    /// Records the outcome of a probe. Returns the state and output to publish, if they should
+    /// change.
     pub(super) fn probed(
         &mut self,
         id: &str,

@@ -1,7 +1,8 @@
 //! Limits the number of concurrent probes, without letting hung probes starve the others.
 //!
-//! Slow probes get three quarters of the slots. A probe that turns out to be slow may borrow a slot outside that share,
-//! as long as at least one other slot is free. Otherwise it is canceled, and queued with the slow probes.
+//! Slow probes get three quarters of the slots. A probe that turns out to be slow may borrow a slot
+//! outside that share, as long as at least one other slot is free. Otherwise it is canceled, and
+//! queued with the slow probes.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -33,7 +34,8 @@ pub(super) struct Slots {
     all: Semaphore,
     /// The share of slow probes.
     slow: Semaphore,
-    /// The share of first probes, so that a flood of new checks does not queue ahead of those that are known to be quick.
+    /// The share of first probes, so that a flood of new checks does not queue ahead of those that
+    /// are known to be quick.
     unknown: Semaphore,
 }
 
@@ -47,7 +49,8 @@ impl Slots {
         }
     }
 
-    /// Runs a probe in a slot, and updates its `pace`. Returns `None` if no slot became free in time.
+    /// Runs a probe in a slot, and updates its `pace`. Returns `None` if no slot became free in
+    /// time.
     pub(super) async fn run<F: Future>(
         &self,
         pace: &mut Pace,

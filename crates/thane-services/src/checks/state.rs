@@ -1,4 +1,5 @@
-//! The state machine of one check: which results change its state, and what happens when no result arrives.
+//! The state machine of one check: which results change its state, and what happens when no result
+//! arrives.
 
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use thane::services::Health;
 use crate::definition::check::DEREGISTER_AFTER_MIN;
 use crate::definition::{CheckDefinition, CheckSpec, Probe};
 
-/// Maximum number of consecutive probes that may fail to run without counting as failures. A brief shortage in the agent should not take
-/// every service out of rotation, but an unconfirmed state must not last.
+/// Maximum number of consecutive probes that may fail to run without counting as failures. A brief
+/// shortage in the agent should not take every service out of rotation, but an unconfirmed state
+/// must not last.
 const NOT_RUN_MAX: u32 = 2;
 
 /// An event triggered by a timer.
@@ -34,11 +36,13 @@ pub(super) enum NotRun {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CheckState {
     health: Health,
-    /// Whether `health` is a result rather than the initial state. The first result ignores the thresholds.
+    /// Whether `health` is a result rather than the initial state. The first result ignores the
+    /// thresholds.
     has_result: bool,
     /// The current streak of consecutive failures or successes.
     streak: Streak,
-    /// Whether the warning state was caused by failed probes, in which case recovery takes `success_before_passing` successes.
+    /// Whether the warning state was caused by failed probes, in which case recovery takes
+    /// `success_before_passing` successes.
     is_degraded: bool,
     /// The number of consecutive probes that could not run.
     not_run: u32,
@@ -94,7 +98,8 @@ impl CheckState {
         }
     }
 
-    /// Records the result of a probe. Returns the state to publish with the probe's output, or `None` if a threshold is not yet reached.
+    /// Records the result of a probe. Returns the state to publish with the probe's output, or
+    /// `None` if a threshold is not yet reached.
     pub(super) fn probed(
         &mut self,
         check: &CheckSpec,
@@ -114,8 +119,8 @@ impl CheckState {
         NotRun::Failed(self.count(check, Health::Critical, now))
     }
 
-    /// Records that a probe timed out waiting for a slot. The state has been unconfirmed for a long time, so this
-    /// counts as an immediate failure.
+    /// Records that a probe timed out waiting for a slot. The state has been unconfirmed for a long
+    /// time, so this counts as an immediate failure.
     pub(super) fn starved(&mut self, check: &CheckSpec, now: Time) -> Option<Health> {
         self.not_run = NOT_RUN_MAX + 1;
         self.count(check, Health::Critical, now)
@@ -173,12 +178,14 @@ impl CheckState {
         self.health = health;
         self.has_result = true;
         let since = self.critical_since.unwrap_or(now);
-        // A service that cannot be probed may be healthy, and would stay deregistered after the agent's problem is fixed.
+        // A service that cannot be probed may be healthy, and would stay deregistered after the
+        // agent's problem is fixed.
         let is_seen_critical = health == Health::Critical && self.not_run <= NOT_RUN_MAX;
         self.critical_since = is_seen_critical.then_some(since);
     }
 
-    /// Records that the process was paused until now. Applications could not report during the pause, so they get a full TTL.
+    /// Records that the process was paused until now. Applications could not report during the
+    /// pause, so they get a full TTL.
     pub(super) fn resumed(&mut self, check: &CheckDefinition, paused: Duration, now: Time) {
         if self.ttl.expires().is_some() {
             self.ttl = Ttl::starting(check, now);
@@ -208,7 +215,8 @@ impl CheckState {
             .min()
     }
 
-    /// Returns an event that has become due. If the service still exists, its deregistration is requested again after the same delay.
+    /// Returns an event that has become due. If the service still exists, its deregistration is
+    /// requested again after the same delay.
     pub(super) fn poll(&mut self, check: &CheckDefinition, now: Time) -> Option<Due> {
         if self.ttl.expires().is_some_and(|at| at <= now) {
             self.ttl = Ttl::Expired;

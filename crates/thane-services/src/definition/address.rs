@@ -7,7 +7,8 @@ use super::decoder::shown;
 /// Maximum length of an address. This is the limit of a DNS name.
 const ADDRESS_BYTES_MAX: usize = 255;
 
-/// Punctuation that occurs in host names, IPv6 addresses with brackets or a zone, and paths of Unix sockets.
+/// Punctuation that occurs in host names, IPv6 addresses with brackets or a zone, and paths of Unix
+/// sockets.
 const PUNCTUATION: &str = ".-_:[]%/";
 
 /// The reason why [`validate_address`] rejected an address.
@@ -35,8 +36,9 @@ pub enum InvalidAddress {
 
 /// Checks the address of a service or a node, or a tagged address. An empty address is valid.
 ///
-/// Templates copy addresses into the configuration files of load balancers, so an address must be a single word in all of their formats: it
-/// cannot contain whitespace, quotes, semicolons, braces or anything else that no IP address, host name or socket path needs.
+/// Templates copy addresses into the configuration files of load balancers, so an address must be a
+/// single word in all of their formats: it cannot contain whitespace, quotes, semicolons, braces or
+/// anything else that no IP address, host name or socket path needs.
 ///
 /// ```
 /// use thane_services::definition::validate_address;

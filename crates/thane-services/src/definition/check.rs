@@ -74,7 +74,7 @@ const FIELDS: &[Field<Draft>] = &[
     field("notes", "Notes", stores!(text => notes)),
     either(field("service_id", "ServiceID", stores!(id => service_id))),
     field("status", "Status", |check, tree, from| {
-        health(tree, from, &mut check.initial)
+        health(tree, from, &mut check.initial);
     }),
     field("args", "Args", stores!(texts => args)),
     either(field("script_args", "ScriptArgs", stores!(texts => args))),
@@ -184,14 +184,15 @@ const FIELDS: &[Field<Draft>] = &[
     ignored("shell", "Shell"),
     ignored("output_max_size", "OutputMaxSize"),
     field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
     field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
 ];
 
-/// Rejects a key unless its value is empty. Some clients send an empty value for every key that they do not use.
+/// Rejects a key unless its value is empty. Some clients send an empty value for every key that
+/// they do not use.
 fn unsupported(tree: &Tree, from: &mut Decoder, advice: &str) {
     let mut value = String::new();
     from.text(tree, &mut value);
@@ -237,7 +238,8 @@ pub(super) fn read(from: &mut Decoder, tree: &Tree, owner: Owner) -> Option<Chec
     if is_script && from.source == Source::Request {
         from.forbidden(
             tree.at,
-            "script checks cannot be registered over HTTP: put this check in one of the agent's definition files",
+            "script checks cannot be registered over HTTP: put this check in one of the agent's \
+             definition files",
         );
     }
     let present = |text: String| Some(text).filter(|text| !text.is_empty());
@@ -273,7 +275,8 @@ impl Draft {
         let critical = self.failures_before_critical;
         if critical != 0 && warning > critical {
             return Err(Error::invalid(format!(
-                "failures_before_warning ({warning}) is greater than failures_before_critical ({critical}): lower it"
+                "failures_before_warning ({warning}) is greater than failures_before_critical \
+                 ({critical}): lower it"
             )));
         }
         let skip_verify = self.tls_skip_verify;
@@ -319,7 +322,8 @@ impl Draft {
             [kind] => kind,
             [] => {
                 return Err(Error::invalid(
-                    "the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or alias_service",
+                    "the check has no type: set args, http, tcp, udp, grpc, h2ping, ttl or \
+                     alias_service",
                 ));
             }
             _ => {

@@ -1,6 +1,7 @@
 //! Consul agent settings, which may appear alongside services in a definition file.
 
-/// The names of the Consul agent settings that a definition file may contain, sorted. They are ignored.
+/// The names of the Consul agent settings that a definition file may contain, sorted. They are
+/// ignored.
 pub const SETTINGS: &[&str] = &[
     "acl",
     "acl_agent_master_token",

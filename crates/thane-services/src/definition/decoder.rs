@@ -20,11 +20,13 @@ const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
 pub(super) enum Source {
     /// A file. Keys have underscores, and a duration is a string.
     File(Format),
-    /// The body of a request. Keys are in Pascal case, and a duration may be a number, in nanoseconds.
+    /// The body of a request. Keys are in Pascal case, and a duration may be a number, in
+    /// nanoseconds.
     Request,
 }
 
-/// Whether requests also accept a key's file spelling, and whether files also accept its request spelling.
+/// Whether requests also accept a key's file spelling, and whether files also accept its request
+/// spelling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Spelling {
     /// Neither.
@@ -57,7 +59,8 @@ pub(super) const fn field<T>(
     }
 }
 
-/// The reader of a key whose value one method of the [`Decoder`] stores in one field, as in `stores!(text => check.name)`.
+/// The reader of a key whose value one method of the [`Decoder`] stores in one field, as in
+/// `stores!(text => check.name)`.
 macro_rules! stores {
     ($method:ident $(($element:ident))? => $($field:ident).+) => {
         |into, tree, from| from.$method(tree, &mut into.$($field).+ $(, Decoder::$element)?)
@@ -202,7 +205,7 @@ impl Decoder {
         let field = fields.find(|field| field.is_called(&entry.name, self.source));
         if let Some(field) = field.filter(|_| entry.tree.value != Value::Null) {
             self.within(&entry.name, |decoder| {
-                (field.read)(into, &entry.tree, decoder)
+                (field.read)(into, &entry.tree, decoder);
             });
         }
         field.is_some()
@@ -304,7 +307,7 @@ impl Decoder {
         for (number, (element, text)) in elements.iter().zip(into).enumerate() {
             if element.value != Value::Null {
                 self.within(&format!("[{number}]"), |decoder| {
-                    decoder.text(element, text)
+                    decoder.text(element, text);
                 });
             }
         }
@@ -325,7 +328,7 @@ impl Decoder {
             let mut value = V::default();
             if entry.tree.value != Value::Null {
                 self.within(&entry.name, |decoder| {
-                    read(decoder, &entry.tree, &mut value)
+                    read(decoder, &entry.tree, &mut value);
                 });
             }
             into.insert(entry.name.clone(), value);

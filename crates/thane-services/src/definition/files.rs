@@ -1,4 +1,5 @@
-//! Definition files in the formats that Consul's agent reads: JSON, HCL and TOML, with any number of services and checks.
+//! Definition files in the formats that Consul's agent reads: JSON, HCL and TOML, with any number
+//! of services and checks.
 
 mod plain;
 
@@ -39,7 +40,8 @@ impl<T> Located<T> {
 pub struct Specs {
     /// Services with their checks. After [`Specs::merged`], their IDs are unique.
     pub services: Vec<Located<ServiceSpec>>,
-    /// Checks that are defined outside a service. Each belongs to the node, or to the service that it names.
+    /// Checks that are defined outside a service. Each belongs to the node, or to the service that
+    /// it names.
     pub checks: Vec<Located<CheckSpec>>,
     /// Warnings about definitions that are valid, but may not be intended.
     pub notes: Vec<Problem>,
@@ -84,21 +86,21 @@ impl Found {
 /// The keys at the top of a definition file.
 const TOP: &[Field<Found>] = &[
     field("service", "Service", |found, tree, from| {
-        from.one(tree, |from, tree| found.service(from, tree))
+        from.one(tree, |from, tree| found.service(from, tree));
     }),
     field("services", "Services", |found, tree, from| {
         from.several(tree, |from, tree| found.service(from, tree));
     }),
     field("check", "Check", |found, tree, from| {
-        from.one(tree, |from, tree| found.check(from, tree))
+        from.one(tree, |from, tree| found.check(from, tree));
     }),
     field("checks", "Checks", |found, tree, from| {
-        from.several(tree, |from, tree| found.check(from, tree))
+        from.several(tree, |from, tree| found.check(from, tree));
     }),
 ];
 
-/// Whether a document defines services or checks. If not, a JSON or TOML file contains agent settings. An HCL file never
-/// does.
+/// Whether a document defines services or checks. If not, a JSON or TOML file contains agent
+/// settings. An HCL file never does.
 pub fn has_definitions(tree: &Tree, format: Format) -> bool {
     let is_definition = |name| {
         TOP.iter()
@@ -197,7 +199,8 @@ pub fn read_specs(
     })
 }
 
-/// Converts byte offsets to positions. Ascending offsets take a single pass, which matters because a file may have thousands of services.
+/// Converts byte offsets to positions. Ascending offsets take a single pass, which matters because
+/// a file may have thousands of services.
 struct Places<'a> {
     file: &'a str,
     text: &'a str,
@@ -225,7 +228,8 @@ impl Places<'_> {
 }
 
 impl Specs {
-    /// Merges the definitions of several files. If two services have the same ID, the last wins, as in Consul.
+    /// Merges the definitions of several files. If two services have the same ID, the last wins, as
+    /// in Consul.
     pub fn merged(files: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
         for file in files {
@@ -239,7 +243,8 @@ impl Specs {
             if let Some(before) = last.insert(id.clone(), number) {
                 let before = &all.services[before].place;
                 let text = format!(
-                    "the service {} is defined again here, which overrides the definition at {before}",
+                    "the service {} is defined again here, which overrides the definition at \
+                     {before}",
                     shown(id)
                 );
                 all.notes.push(Problem {
@@ -364,7 +369,8 @@ fn examine(file: &Path) -> Result<Option<Specs>, Vec<Problem>> {
     }
 }
 
-/// Reads the definitions in a file's contents, or returns `None` if there are none. The file name determines the format.
+/// Reads the definitions in a file's contents, or returns `None` if there are none. The file name
+/// determines the format.
 ///
 /// # Errors
 /// All problems, in file order.
@@ -405,7 +411,8 @@ pub fn read_spec_contents(shown_file: &str, bytes: &[u8]) -> Result<Option<Specs
         .find(|entry| entry.name.eq_ignore_ascii_case("name"))
     {
         Some(name) => {
-            let text_of = "name: a service must be nested under its own key: write { \"service\": { \"name\": ... } }";
+            let text_of = "name: a service must be nested under its own key: write { \"service\": \
+                           { \"name\": ... } }";
             Err(problem(
                 place(shown_file, text, name.at),
                 text_of.to_owned(),

@@ -118,7 +118,7 @@ const REPORT: &[Field<(Option<Health>, String)>] = &[
         }
     }),
     field("output", "Output", |report, tree, from| {
-        from.text(tree, &mut report.1)
+        from.text(tree, &mut report.1);
     }),
 ];
 

@@ -44,7 +44,7 @@ const FIELDS: &[Field<Draft>] = &[
         |draft, tree, from| {
             let mut addresses = BTreeMap::new();
             from.map(tree, &mut addresses, |from, tree, address| {
-                from.fields(&[ADDRESS], tree, address)
+                from.fields(&[ADDRESS], tree, address);
             });
             if addresses.keys().any(|name| name.contains(char::is_control)) {
                 from.fault(tree.at, "a name cannot contain control characters");
@@ -84,17 +84,17 @@ const FIELDS: &[Field<Draft>] = &[
     }),
     field("checks", "Checks", |draft, tree, from| {
         from.several(tree, |from, tree| {
-            draft.checks.extend(check::read(from, tree, Owner::Service))
+            draft.checks.extend(check::read(from, tree, Owner::Service));
         });
     }),
     field("connect", "Connect", |_, tree, from| no_mesh(tree, from)),
     field("proxy", "Proxy", |_, tree, from| no_mesh(tree, from)),
     ignored("token", "Token"),
     field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
     field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
 ];
 
@@ -124,7 +124,7 @@ const WEIGHTS: &[Field<Weights>] = &[
 
 const LOCALITY: &[Field<(String, String)>] = &[
     field("region", "Region", |(region, _), tree, from| {
-        from.id(tree, region)
+        from.id(tree, region);
     }),
     field("zone", "Zone", |(_, zone), tree, from| from.id(tree, zone)),
 ];

@@ -1,7 +1,7 @@
 //! Definitions together with the options that [`CheckDefinition`] has no field for.
 //!
-//! Applications construct [`CheckDefinition`] with struct literals and match on [`Probe`] exhaustively, so neither can
-//! be extended. New settings belong in [`CheckOptions`].
+//! Applications construct [`CheckDefinition`] with struct literals and match on [`Probe`]
+//! exhaustively, so neither can be extended. New settings belong in [`CheckOptions`].
 
 use serde::{Deserialize, Serialize};
 use thane::services::Service;
@@ -72,11 +72,13 @@ impl CheckSpec {
 pub struct CheckOptions {
     /// How the address of a [`Probe::Tcp`] is probed.
     pub protocol: Protocol,
-    /// The name to send in the TLS handshake and to expect in the certificate, instead of the host of the address.
+    /// The name to send in the TLS handshake and to expect in the certificate, instead of the host
+    /// of the address.
     pub tls_server_name: Option<String>,
     /// Whether an HTTP check treats a redirect as the final response.
     pub disable_redirects: bool,
-    /// The number of consecutive failures that cause a warning, before `failures_before_critical` is reached.
+    /// The number of consecutive failures that cause a warning, before `failures_before_critical`
+    /// is reached.
     pub failures_before_warning: Option<u32>,
 }
 

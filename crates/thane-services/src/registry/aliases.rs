@@ -1,7 +1,8 @@
 //! Alias checks, which mirror the health of another service of this member.
 //!
-//! An alias has the worst state among the checks of its target and of the node. Aliases among those checks are traced back to the checks
-//! that they mirror, so that services that alias each other cannot keep a failure alive after its cause is gone.
+//! An alias has the worst state among the checks of its target and of the node. Aliases among those
+//! checks are traced back to the checks that they mirror, so that services that alias each other
+//! cannot keep a failure alive after its cause is gone.
 //!
 //! A change evaluates only the aliases that it can affect, each of them once.
 
@@ -38,7 +39,8 @@ impl Aliases {
         }
     }
 
-    /// Returns the aliases that depend directly on a service's checks. Every alias depends on the node's checks.
+    /// Returns the aliases that depend directly on a service's checks. Every alias depends on the
+    /// node's checks.
     fn depending_on<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a str> {
         let from_service = self.0.range((service.to_owned(), String::new())..);
         from_service
@@ -110,7 +112,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Finds the aliases that are new, or that depend directly or through other aliases on something that has changed.
+    /// Finds the aliases that are new, or that depend directly or through other aliases on
+    /// something that has changed.
     pub(super) fn stale_aliases(&self) -> BTreeMap<String, Stale> {
         let mut pending = Vec::new();
         let mut visited = BTreeSet::new();
@@ -167,7 +170,8 @@ impl Draft<'_> {
             .keys()
             .filter_map(|service| Some((*service, self.own_verdict(service, stale)?)))
             .collect();
-        // Propagate the worst verdicts first, so that the first verdict to reach a service is final.
+        // Propagate the worst verdicts first, so that the first verdict to reach a service is
+        // final.
         causes.sort_by_key(|(_, verdict)| verdict.rank());
         let mut verdicts = BTreeMap::new();
         for (origin, verdict) in causes {
@@ -182,7 +186,8 @@ impl Draft<'_> {
         verdicts
     }
 
-    /// Returns a service's verdict, ignoring its stale aliases. Its other aliases are up to date, so their targets need not be visited.
+    /// Returns a service's verdict, ignoring its stale aliases. Its other aliases are up to date,
+    /// so their targets need not be visited.
     fn own_verdict(&self, service: &str, stale: &BTreeMap<String, Stale>) -> Option<Verdict> {
         match self.entry(&RecordId::service(service)) {
             Some(entry) => Some(Verdict::of(
@@ -204,7 +209,8 @@ impl Draft<'_> {
     }
 }
 
-/// Everything about an entry that aliases depend on: the verdict on its ordinary checks, and its own aliases with their states.
+/// Everything about an entry that aliases depend on: the verdict on its ordinary checks, and its
+/// own aliases with their states.
 fn inputs(entry: &Entry) -> (Verdict, Vec<(&str, &Check)>) {
     let ordinary = entry
         .checks()

@@ -13,7 +13,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Counters {
     /// Probes that the agent could not run, for example because it had no free file descriptor.
     pub probes_not_run: u64,
-    /// Changes that were announced with shortened check outputs, because the full outputs exceeded a limit.
+    /// Changes that were announced with shortened check outputs, because the full outputs exceeded
+    /// a limit.
     pub outputs_cut: u64,
 }
 
@@ -30,7 +31,8 @@ impl Tally {
         self.total
     }
 
-    /// Counts an occurrence. If it should be logged, returns the number of occurrences that were suppressed since the last log line.
+    /// Counts an occurrence. If it should be logged, returns the number of occurrences that were
+    /// suppressed since the last log line.
     pub(crate) fn record(&mut self, now: Time) -> Option<u64> {
         self.total += 1;
         if self

@@ -123,7 +123,8 @@ impl<'a> Draft<'a> {
         for (check, spec) in ids.into_iter().zip(checks) {
             self.set_check(&record, &name, check, spec, source)?;
         }
-        // Rewrite a registration that has not reached the disk, so that a client that retries learns whether it is durable.
+        // Rewrite a registration that has not reached the disk, so that a client that retries
+        // learns whether it is durable.
         if self.state.behind.contains(&record) {
             self.rewritten.insert(record);
         }
@@ -208,8 +209,8 @@ impl<'a> Draft<'a> {
         self.set_check(&record, &name, id, spec, source)
     }
 
-    /// Sets a check of an existing entry. The check keeps its status unless its type changes, so that a healthy service
-    /// does not vanish because of a new interval.
+    /// Sets a check of an existing entry. The check keeps its status unless its type changes, so
+    /// that a healthy service does not vanish because of a new interval.
     fn set_check(
         &mut self,
         record: &RecordId,
@@ -221,7 +222,8 @@ impl<'a> Draft<'a> {
         check_id("check", &id)?;
         if id == MEMBER_CHECK {
             return Err(RegistryError::Invalid(format!(
-                "the check ID {id:?} is reserved for the health of the agent itself: choose another ID"
+                "the check ID {id:?} is reserved for the health of the agent itself: choose \
+                 another ID"
             )));
         }
         let definition = &mut spec.definition;
@@ -339,7 +341,8 @@ impl<'a> Draft<'a> {
             return;
         };
         entry.set_result(check, health, output);
-        // A status reported by a client would be lost on a restart, whereas all other checks simply run again.
+        // A status reported by a client would be lost on a restart, whereas all other checks simply
+        // run again.
         let defined = entry.defined.get(check);
         if defined.is_some_and(|defined| {
             defined.announced.is_some() && matches!(defined.spec.definition.probe, Probe::Ttl(_))

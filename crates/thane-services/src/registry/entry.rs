@@ -1,4 +1,5 @@
-//! The registry's state for one service or node: its announced record, plus private data that only this member stores.
+//! The registry's state for one service or node: its announced record, plus private data that only
+//! this member stores.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +19,13 @@ pub(super) struct Entry {
     pub(super) source: Source,
     /// The originally registered tags, if they have been overridden.
     pub(super) registered_tags: Option<Vec<String>>,
-    /// The check definitions, by check ID. Maintenance checks and external checks have no definition.
+    /// The check definitions, by check ID. Maintenance checks and external checks have no
+    /// definition.
     pub(super) defined: BTreeMap<String, Defined>,
 }
 
-/// The service or node that an entry describes. Its checks are sorted by ID, and have their latest outputs.
+/// The service or node that an entry describes. Its checks are sorted by ID, and have their latest
+/// outputs.
 #[derive(Debug, Clone)]
 pub(super) enum About {
     Node(Arc<NodeRecord>),
@@ -39,7 +42,8 @@ pub(crate) struct Defined {
     pub(crate) has_result: bool,
     /// The output that was last announced to other members. `None` if it equals the latest output.
     pub(super) announced: Option<String>,
-    /// The TTL expiry to persist. It is set once a TTL check has been healthy or has received a report.
+    /// The TTL expiry to persist. It is set once a TTL check has been healthy or has received a
+    /// report.
     pub(super) expiry: Option<Expiry>,
 }
 
@@ -86,7 +90,8 @@ impl Entry {
         self.checks().get(at)
     }
 
-    /// Returns the ID of the service that this check mirrors, or `None` if the check is not an alias.
+    /// Returns the ID of the service that this check mirrors, or `None` if the check is not an
+    /// alias.
     pub(super) fn alias_target(&self, check: &str) -> Option<&str> {
         self.defined.get(check)?.alias_target()
     }
@@ -112,8 +117,8 @@ impl Entry {
         self.checks_mut().retain(|existing| existing.id != id);
     }
 
-    /// Sets the result of a check. The output is announced only with the first result and with each status change. In
-    /// between, other members keep the previous output.
+    /// Sets the result of a check. The output is announced only with the first result and with each
+    /// status change. In between, other members keep the previous output.
     pub(super) fn set_result(&mut self, id: &str, health: Health, output: String) {
         let Some(before) = self.check(id) else { return };
         let has_other_state = before.health != health;
@@ -121,7 +126,8 @@ impl Entry {
         let Some(defined) = self.defined.get_mut(id) else {
             return;
         };
-        // Announce the first output, because other members do not yet know why the check is critical.
+        // Announce the first output, because other members do not yet know why the check is
+        // critical.
         let is_first = !std::mem::replace(&mut defined.has_result, true);
         let has_changed = has_other_state || is_first;
         if has_changed {
@@ -139,7 +145,8 @@ impl Entry {
         }
     }
 
-    /// Starts the TTL of each non-critical TTL check that has no expiry yet. Returns whether any TTL was started.
+    /// Starts the TTL of each non-critical TTL check that has no expiry yet. Returns whether any
+    /// TTL was started.
     pub(super) fn start_ttls(&mut self, now: SystemTime) -> bool {
         let healthy = self
             .checks()

@@ -1,7 +1,8 @@
 //! The expiry of TTL checks, in the form that survives a restart.
 //!
-//! A running agent measures TTLs on its monotonic clock. For the next process, it saves a wall-clock time that is slightly later than the
-//! true expiry, so that frequent reports do not each need a write.
+//! A running agent measures TTLs on its monotonic clock. For the next process, it saves a
+//! wall-clock time that is slightly later than the true expiry, so that frequent reports do not
+//! each need a write.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,7 +34,8 @@ impl Expiry {
         Self(u64::try_from(unix.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// Whether this expiry is still accurate for a TTL that starts now. If the clock has been set back, the expiry is too late.
+    /// Whether this expiry is still accurate for a TTL that starts now. If the clock has been set
+    /// back, the expiry is too late.
     pub(super) fn covers(self, ttl: Duration, now: SystemTime) -> bool {
         (Self::after(ttl, now)..=Self::new(ttl, now)).contains(&self)
     }

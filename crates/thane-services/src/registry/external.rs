@@ -1,4 +1,5 @@
-//! Services on machines without an agent. They belong to the cluster: see [`thane::services::external`].
+//! Services on machines without an agent. They belong to the cluster: see
+//! [`thane::services::external`].
 
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ impl From<External> for Registration {
         let mut registration = Self::new(ExternalNode::new(&node, ""));
         match about {
             Some(about) => {
-                (registration.node.address, registration.node.meta) = (about.address, about.meta)
+                (registration.node.address, registration.node.meta) = (about.address, about.meta);
             }
             None => registration.keeps_node = true,
         }
@@ -74,7 +75,8 @@ impl Registry {
     /// Registers a machine without an agent, or a service or checks on it, for the whole cluster.
     ///
     /// # Errors
-    /// If the machine is this member, if it is unknown and has no address, or if the change could not be written.
+    /// If the machine is this member, if it is unknown and has no address, or if the change could
+    /// not be written.
     pub async fn register_external(&self, external: External) -> Result<(), RegistryError> {
         let node = &self.0.shared.node;
         if external.node == node.name() {
@@ -106,14 +108,16 @@ impl Registry {
     }
 }
 
-/// Imports the external services that an earlier release has persisted, and starts the background work.
+/// Imports the external services that an earlier release has persisted, and starts the background
+/// work.
 ///
 /// A full disk must not keep the agent from starting, so a failed import is retried.
 pub(super) async fn start(external: ExternalServices) -> AbortHandle {
     let mut imported = external.import().await;
     let task = tokio::spawn(async move {
         while let Err(error) = imported {
-            tracing::warn!(target: "services", "cannot migrate this agent's external services to the cluster, retrying in {IMPORT_RETRY:?}: {error}");
+            tracing::warn!(target: "services", "cannot migrate this agent's external services to the cluster, retrying in \
+                 {IMPORT_RETRY:?}: {error}");
             tokio::time::sleep(IMPORT_RETRY).await;
             imported = external.import().await;
         }

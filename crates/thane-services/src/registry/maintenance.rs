@@ -18,7 +18,8 @@ pub(super) fn is_maintenance(check: &Check) -> bool {
     check.kind == KIND
 }
 
-/// Returns the ID of the service whose maintenance check has this ID. The result is empty for the node's check.
+/// Returns the ID of the service whose maintenance check has this ID. The result is empty for the
+/// node's check.
 pub(super) fn subject_of(check_id: &str) -> Option<&str> {
     if check_id == NODE_CHECK {
         Some("")
@@ -28,8 +29,8 @@ pub(super) fn subject_of(check_id: &str) -> Option<&str> {
 }
 
 impl Registry {
-    /// Enables or disables maintenance mode for a service, which excludes it from queries for healthy instances. An empty
-    /// reason is replaced by a default message.
+    /// Enables or disables maintenance mode for a service, which excludes it from queries for
+    /// healthy instances. An empty reason is replaced by a default message.
     ///
     /// # Errors
     /// When there is no such service, or the change could not be written.
@@ -49,8 +50,8 @@ impl Registry {
         .await
     }
 
-    /// Enables or disables maintenance mode for this member, which excludes all its services from queries for healthy
-    /// instances.
+    /// Enables or disables maintenance mode for this member, which excludes all its services from
+    /// queries for healthy instances.
     ///
     /// # Errors
     /// When the change could not be written.
@@ -81,7 +82,8 @@ impl Draft<'_> {
             (false, _) => reason,
             (true, Some(before)) => before,
             (true, None) => format!(
-                "Maintenance mode is enabled for this {what}, but no reason was provided. This is a default message."
+                "Maintenance mode is enabled for this {what}, but no reason was provided. This is \
+                 a default message."
             ),
         };
         let name = if what == "node" {

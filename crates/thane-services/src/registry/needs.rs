@@ -6,8 +6,8 @@ use super::{Registry, maintenance};
 use crate::definition::{CheckSpec, Probe, ServiceSpec};
 
 impl Registry {
-    /// The permission to change a service or its checks: `service` write on its name. An empty ID means the node, and needs `node` write.
-    /// An unknown ID stands for a service of that name.
+    /// The permission to change a service or its checks: `service` write on its name. An empty ID
+    /// means the node, and needs `node` write. An unknown ID stands for a service of that name.
     pub fn need_to_change_service(&self, id: &str) -> Need<'static> {
         if id.is_empty() {
             return Need::write(Kind::Node, self.0.shared.node.name().to_owned());
@@ -21,7 +21,8 @@ impl Registry {
         Some(self.need_to_change_service(&service_id))
     }
 
-    /// The permissions to register these services and checks, including those for everything that they would replace.
+    /// The permissions to register these services and checks, including those for everything that
+    /// they would replace.
     pub fn needs_to_register(
         &self,
         services: &[ServiceSpec],
@@ -62,8 +63,8 @@ impl Registry {
         needs
     }
 
-    /// The ID of a maintenance check belongs to its service or node even outside maintenance mode, because clients act
-    /// on the ID alone.
+    /// The ID of a maintenance check belongs to its service or node even outside maintenance mode,
+    /// because clients act on the ID alone.
     fn need_to_claim_check(&self, id: &str) -> Option<Need<'static>> {
         let subject =
             maintenance::subject_of(id).map(|service_id| self.need_to_change_service(service_id));

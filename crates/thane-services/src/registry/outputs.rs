@@ -4,8 +4,8 @@ use thane::services::{Health, Record, Write};
 
 use crate::checks::prefix;
 
-/// Maximum length of a brief output. Outputs up to this length are part of their service's record and need no separate
-/// record.
+/// Maximum length of a brief output. Outputs up to this length are part of their service's record
+/// and need no separate record.
 const BRIEF_BYTES_MAX: usize = 128;
 
 /// How much of the check outputs a write includes.

@@ -13,8 +13,8 @@ use crate::definition::{
 };
 
 impl Registry {
-    /// Atomically replaces everything that came from definition files. Unchanged checks keep their state. Registrations from applications
-    /// stay, unless a file defines the same ID.
+    /// Atomically replaces everything that came from definition files. Unchanged checks keep their
+    /// state. Registrations from applications stay, unless a file defines the same ID.
     ///
     /// # Errors
     /// If a definition is invalid, or the change could not be written.
@@ -53,7 +53,8 @@ impl Registry {
             .await
     }
 
-    /// Returns the reasons for which [`Registry::load`] would reject these definitions on a member that has no other registrations.
+    /// Returns the reasons for which [`Registry::load`] would reject these definitions on a member
+    /// that has no other registrations.
     ///
     /// This drafts the same change, but does not apply it, so it needs no node and runs no checks.
     pub fn validate(specs: Specs) -> Vec<Problem> {
@@ -157,7 +158,8 @@ impl Draft<'_> {
                 && entry.source == Source::File
                 && !present.contains(&id.service)
             {
-                // If a file has moved one of this service's checks to another service, that check is kept.
+                // If a file has moved one of this service's checks to another service, that check
+                // is kept.
                 self.remove_service(&id.service)?;
                 continue;
             }

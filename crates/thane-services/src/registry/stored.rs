@@ -1,4 +1,5 @@
-//! The private part of a record: the data that is needed after a restart, but is not announced to other members.
+//! The private part of a record: the data that is needed after a restart, but is not announced to
+//! other members.
 //!
 //! The first byte is the version. JSON follows, so that later versions can add fields.
 
@@ -15,7 +16,8 @@ use super::{RegistryError, Source};
 use crate::checks::prefix;
 use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
 
-/// The version of the stored format. If you change the meaning of a field, increment this and keep reading older versions.
+/// The version of the stored format. If you change the meaning of a field, increment this and keep
+/// reading older versions.
 const VERSION: u8 = 1;
 
 /// Maximum size of the persisted data for the checks of one service or node.
@@ -56,8 +58,8 @@ fn source(is_from_file: bool) -> Source {
 }
 
 impl Entry {
-    /// Encodes the private part of the record. If it would be too large, the outputs are truncated, because they must
-    /// never prevent a status change.
+    /// Encodes the private part of the record. If it would be too large, the outputs are truncated,
+    /// because they must never prevent a status change.
     pub(super) fn private(&self) -> Result<Bytes, RegistryError> {
         let fair_share = PRIVATE_BYTES_MAX / 4 / self.defined.len().max(1);
         let mut size = 0;
@@ -72,7 +74,8 @@ impl Entry {
             format!("service {:?}", service.id)
         });
         Err(RegistryError::Invalid(format!(
-            "the checks of {owner} take {size} bytes, but the maximum is {PRIVATE_BYTES_MAX}: register fewer checks, or shorten their bodies"
+            "the checks of {owner} take {size} bytes, but the maximum is {PRIVATE_BYTES_MAX}: \
+             register fewer checks, or shorten their bodies"
         )))
     }
 
@@ -101,8 +104,8 @@ impl Entry {
         Ok(bytes.into())
     }
 
-    /// Decodes the output of [`Entry::record`] and [`Entry::private`]. Returns `None` for a kind of record that the
-    /// registry does not manage.
+    /// Decodes the output of [`Entry::record`] and [`Entry::private`]. Returns `None` for a kind of
+    /// record that the registry does not manage.
     pub(super) fn restore(write: Write) -> Result<Option<Self>, RegistryError> {
         let Write {
             id,

@@ -227,7 +227,8 @@ async fn registering_again_keeps_states_and_writes_nothing() {
     };
     assert_eq!(again(definition.clone()), [""; 0]);
     assert_eq!(again(web("web", 81, vec![ttl(None)])), ["web"]);
-    // A new output alone is not written, and changing the TTL does not make a healthy service disappear.
+    // A new output alone is not written, and changing the TTL does not make a healthy service
+    // disappear.
     assert_eq!(
         writes(&registry, |draft| {
             draft.set_result("service:web", Health::Passing, "still fine".to_owned());
@@ -901,7 +902,8 @@ async fn a_client_that_hangs_up_leaves_nothing_half_done() {
 async fn unsaved_entries_are_written_again() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 1, vec![])).await;
-    // Simulate the state after a disk failure: one service still exists, and the other was removed in the meantime.
+    // Simulate the state after a disk failure: one service still exists, and the other was removed
+    // in the meantime.
     let gone = Service {
         id: "gone".to_owned(),
         name: "gone".to_owned(),
@@ -925,7 +927,8 @@ async fn unsaved_entries_are_written_again() {
     assert_eq!(node.services().own().len(), 1);
 }
 
-/// The private part of a record as the first release wrote it, without its version byte. Later releases must read it with this result.
+/// The private part of a record as the first release wrote it, without its version byte. Later
+/// releases must read it with this result.
 const PERSISTED: &str = include_str!("tests/persisted_1.json");
 
 #[test]
@@ -1081,7 +1084,8 @@ fn announced(node: &thane::Node, id: &str) -> (Health, String) {
 #[tokio::test]
 async fn long_outputs_never_prevent_a_change_of_state() {
     let (node, registry) = registry().await;
-    // The notes leave space in the record for only a few short outputs, and the ID is too long to name a separate output record.
+    // The notes leave space in the record for only a few short outputs, and the ID is too long to
+    // name a separate output record.
     let ids: Vec<_> = (0..30)
         .map(|number| number.to_string())
         .chain(["x".repeat(1023)])
@@ -1142,7 +1146,8 @@ async fn an_invalid_address_is_rejected_but_does_not_prevent_a_restart() {
     registry.deregister_service("old").await.unwrap();
 }
 
-/// The private part of a record with check options, without its version byte. Later releases must read it.
+/// The private part of a record with check options, without its version byte. Later releases must
+/// read it.
 const PERSISTED_OPTIONS: &str = include_str!("tests/persisted_1_options.json");
 
 #[tokio::test]
@@ -1262,7 +1267,8 @@ proptest::proptest! {
     }
 }
 
-/// Replaces the saved expiry of the only check, as if time had passed, and returns the previous one.
+/// Replaces the saved expiry of the only check, as if time had passed, and returns the previous
+/// one.
 async fn replace_expiry(node: &thane::Node, expiry: serde_json::Value) -> serde_json::Value {
     let mut write = node.services().own().remove(0);
     let mut stored: serde_json::Value = serde_json::from_slice(&write.private[1..]).unwrap();

@@ -27,7 +27,8 @@ pub(super) enum Role {
     Visitor,
 }
 
-/// A layer that gossips but copies nothing by anti-entropy, like that of a member that leaves right after it has joined.
+/// A layer that gossips but copies nothing by anti-entropy, like that of a member that leaves right
+/// after it has joined.
 #[derive(Debug)]
 struct GossipOnly<L>(L);
 
@@ -43,7 +44,8 @@ impl<L: Layer> Layer for GossipOnly<L> {
     fn exchange(&mut self, cx: &mut LayerContext<'_>, heard: Option<&[u8]>) -> Option<Vec<u8>> {
         // The store exchanges only digests here, and the time by which it dates its writes.
         let section = (self.number() == kv::NUMBER).then(|| self.0.exchange(cx, heard))?;
-        // Cancel the copy that the store has just requested, before a resident spends time on the response.
+        // Cancel the copy that the store has just requested, before a resident spends time on the
+        // response.
         (0..FIRST_STREAMS).for_each(|stream| cx.close(StreamId(stream)));
         section
     }
@@ -84,7 +86,8 @@ impl Aging {
         config.services = true;
         // Compression would take a quarter of the run's time.
         config.compression = false;
-        // Probes carry coordinates only while those drift, which would hide a trend in the idle traffic.
+        // Probes carry coordinates only while those drift, which would hide a trend in the idle
+        // traffic.
         config.coordinates = false;
         if role == Role::Visitor {
             // Most of the run's time goes into visitors, so they do not linger.
@@ -116,7 +119,8 @@ impl Aging {
         host
     }
 
-    /// Starts a member with a new name, a new address and an empty disk, and waits until it has joined.
+    /// Starts a member with a new name, a new address and an empty disk, and waits until it has
+    /// joined.
     pub(super) fn start_as(&mut self, host: HostId, name: String) -> Result<(), Violation> {
         self.world.hosts[host.index()].config.name = name;
         self.world.move_host(host);

@@ -1,4 +1,5 @@
-//! What the members of an aging cluster write, and the checks that all of it arrives exactly once and stays deleted.
+//! What the members of an aging cluster write, and the checks that all of it arrives exactly once
+//! and stays deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -45,7 +46,8 @@ pub(super) struct Ledger {
     /// The value of the counter.
     count: i64,
     keys: VecDeque<String>,
-    /// The members that were killed before they could pass on their last message, increment and key.
+    /// The members that were killed before they could pass on their last message, increment and
+    /// key.
     stranded: BTreeMap<String, Bytes>,
 }
 
@@ -297,7 +299,8 @@ impl Aging {
         self.wait_until_delivered(&[])
     }
 
-    /// Reads the new messages on the first resident. Returns a problem if some have not arrived yet.
+    /// Reads the new messages on the first resident. Returns a problem if some have not arrived
+    /// yet.
     fn read_messages(&mut self) -> Result<Option<String>, Violation> {
         for (index, (topic, ..)) in TOPICS.into_iter().enumerate() {
             let (payloads, next) =
@@ -347,7 +350,8 @@ impl Aging {
         ))
     }
 
-    /// Checks that a member has the latest message of each topic, unless that has expired on the first resident.
+    /// Checks that a member has the latest message of each topic, unless that has expired on the
+    /// first resident.
     fn topic_problem(&mut self, host: HostId) -> Option<String> {
         let mut latest = TOPICS.into_iter().zip(self.ledger.latest.clone());
         let ((topic, ..), _) = latest.find(|((topic, ..), latest)| {

@@ -1,4 +1,5 @@
-//! The operator of an aging cluster, who issues and revokes tokens, and signs checkpoints as the command line does.
+//! The operator of an aging cluster, who issues and revokes tokens, and signs checkpoints as the
+//! command line does.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -179,7 +180,8 @@ impl Aging {
         }
     }
 
-    /// Checks that a member has the same records as the first resident, and no revoked token among them.
+    /// Checks that a member has the same records as the first resident, and no revoked token among
+    /// them.
     pub(super) fn token_problem(&self, host: HostId) -> Option<String> {
         let records = |host| {
             self.tokens

@@ -75,7 +75,8 @@ impl Forger {
         }
     }
 
-    /// Stores a captured packet, and extracts incarnations and Lamport times if it can be decrypted.
+    /// Stores a captured packet, and extracts incarnations and Lamport times if it can be
+    /// decrypted.
     pub(super) fn overhears(&mut self, packet: &[u8]) {
         if self.overheard.len() == OVERHEARD_MAX {
             self.overheard.pop_front();

@@ -1,9 +1,9 @@
 //! Byzantine peers: hosts that send messages that no correct node would send.
 //!
-//! A byzantine peer captures other hosts' packets, and sends a limited number of malformed, replayed or forged messages
-//! at a given rate. It spoofs source addresses, and aborts streams or leaves them hanging. If the peer has the
-//! cluster's key, or the cluster is unencrypted, its messages look genuine. Fewer guarantees hold in that case; see
-//! [`Byzantine::can_forge`].
+//! A byzantine peer captures other hosts' packets, and sends a limited number of malformed,
+//! replayed or forged messages at a given rate. It spoofs source addresses, and aborts streams or
+//! leaves them hanging. If the peer has the cluster's key, or the cluster is unencrypted, its
+//! messages look genuine. Fewer guarantees hold in that case; see [`Byzantine::can_forge`].
 
 mod forger;
 
@@ -49,19 +49,20 @@ pub enum Lie {
     Malformed,
     /// Other hosts' messages, sent again.
     Replayed,
-    /// Well-formed but false messages: claims that members are dead, alive or gone, and fictitious members, events and
-    /// queries.
+    /// Well-formed but false messages: claims that members are dead, alive or gone, and fictitious
+    /// members, events and queries.
     Forged,
-    /// Claims that a member is at another address. Members that believe the claim then vote against the name's real
-    /// owner. The owner stops if it loses the vote, as in Serf.
+    /// Claims that a member is at another address. Members that believe the claim then vote against
+    /// the name's real owner. The owner stops if it loses the vote, as in Serf.
     Impersonating,
 }
 
 impl Byzantine {
-    /// Whether members will accept this peer's forgeries. If so, fictitious names may appear, members that left may
-    /// seem to return, events that were never sent may be delivered, and a process may stop because it loses the vote
-    /// on its name. Malformed messages count as forgeries, because they can happen to be valid. If members do not
-    /// accept the forgeries, every guarantee holds.
+    /// Whether members will accept this peer's forgeries. If so, fictitious names may appear,
+    /// members that left may seem to return, events that were never sent may be delivered, and a
+    /// process may stop because it loses the vote on its name. Malformed messages count as
+    /// forgeries, because they can happen to be valid. If members do not accept the forgeries,
+    /// every guarantee holds.
     pub fn can_forge(&self, encrypted: bool) -> bool {
         can_forge(self.has_key, encrypted, self.lies.iter().copied())
     }
@@ -89,8 +90,8 @@ pub(crate) struct Peer {
 }
 
 impl<O: Observer> World<O> {
-    /// Adds a host that immediately starts acting as a byzantine peer. Its address, name, label and keys come from
-    /// `config`. It knows all hosts that were added before it.
+    /// Adds a host that immediately starts acting as a byzantine peer. Its address, name, label and
+    /// keys come from `config`. It knows all hosts that were added before it.
     ///
     /// # Panics
     /// If another host has the same address.

@@ -1,4 +1,5 @@
-//! Convergence: once faults have stopped and the cluster has had time to heal, all views agree and are correct.
+//! Convergence: once faults have stopped and the cluster has had time to heal, all views agree and
+//! are correct.
 
 use std::collections::BTreeMap;
 
@@ -16,24 +17,27 @@ pub enum Truth {
     Ended {
         /// How the process exited.
         ending: Ending,
-        /// Whether the member ever left or was force-left. If so, its failure may be listed as a leave.
+        /// Whether the member ever left or was force-left. If so, its failure may be listed as a
+        /// leave.
         ever_left: bool,
-        /// Whether the network was healthy throughout the leave, so that every member must know about the leave.
+        /// Whether the network was healthy throughout the leave, so that every member must know
+        /// about the leave.
         leave_was_heard: bool,
     },
 }
 
-/// Compares the views of all running processes with the true state and with each other. Returns the violations of these
-/// rules:
+/// Compares the views of all running processes with the true state and with each other. Returns the
+/// violations of these rules:
 ///
-/// * A running member is alive in every view, in both the memberlist and the Serf layer, with its current incarnation,
-///   tags and address.
-/// * A member that crashed and never restarted is failed in every view that lists it. If it left or was forced to leave
-///   in a previous run, stale gossip may turn the failure into a leave (Serf: serf.md, left lists of push/pull).
-/// * A member that left is listed as left in every view that lists it. If the leave may not have reached any member,
-///   because of a partition or heavy loss, it may be listed as failed instead.
-/// * No two views disagree about a member that is gone. A view may omit it, since newcomers do not learn of dead
-///   members.
+/// * A running member is alive in every view, in both the memberlist and the Serf layer, with its
+///   current incarnation, tags and address.
+/// * A member that crashed and never restarted is failed in every view that lists it. If it left or
+///   was forced to leave in a previous run, stale gossip may turn the failure into a leave (Serf:
+///   serf.md, left lists of push/pull).
+/// * A member that left is listed as left in every view that lists it. If the leave may not have
+///   reached any member, because of a partition or heavy loss, it may be listed as failed instead.
+/// * No two views disagree about a member that is gone. A view may omit it, since newcomers do not
+///   learn of dead members.
 /// * No view lists a name that never existed.
 pub fn disagreements(
     truth: &BTreeMap<String, Truth>,
@@ -133,7 +137,8 @@ fn two_opinions(
         .collect()
 }
 
-/// Checks that all running processes have the same keys and the same primary key, as they must after a rotation.
+/// Checks that all running processes have the same keys and the same primary key, as they must
+/// after a rotation.
 pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     let Some((first, expected)) = rings.first_key_value() else {
         return Vec::new();
@@ -159,15 +164,15 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
     wrong
 }
 
-/// Compares the user events that processes delivered. If one process that was running the whole time delivered an
-/// event, all such processes must have delivered it. Anti-entropy repairs what gossip loses, within the 512 Lamport
-/// times that nodes remember.
+/// Compares the user events that processes delivered. If one process that was running the whole
+/// time delivered an event, all such processes must have delivered it. Anti-entropy repairs what
+/// gossip loses, within the 512 Lamport times that nodes remember.
 ///
-/// An event can have several Lamport times, because a sender whose clock was behind sends it again. Delivery with any
-/// of these times counts.
+/// An event can have several Lamport times, because a sender whose clock was behind sends it again.
+/// Delivery with any of these times counts.
 ///
-/// `listening` maps each running process to the first Lamport time from which it must have every event. A join that
-/// ignores old events skips the earlier times.
+/// `listening` maps each running process to the first Lamport time from which it must have every
+/// event. A join that ignores old events skips the earlier times.
 pub fn events_agree(delivered: &Delivered, listening: &BTreeMap<ProcessId, u64>) -> Vec<String> {
     let mut wrong = Vec::new();
     for ((name, _), (ltime, by)) in delivered.by_contents() {
@@ -177,8 +182,8 @@ pub fn events_agree(delivered: &Delivered, listening: &BTreeMap<ProcessId, u64>)
         for (process, from) in listening {
             if ltime >= *from && !by.contains(process) {
                 wrong.push(format!(
-                    "{process} missed user event {name:?} with Lamport time {ltime} (it must deliver all \
-                     from {from})"
+                    "{process} missed user event {name:?} with Lamport time {ltime} (it must \
+                     deliver all from {from})"
                 ));
             }
         }

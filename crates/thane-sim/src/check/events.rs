@@ -39,8 +39,9 @@ impl Checker for DeliveredAtMostOnce {
     }
 }
 
-/// **Every delivered user event was sent**: an application sent that name and payload earlier, and the event has the
-/// same Lamport time everywhere. Simulated applications never send the same name and payload twice.
+/// **Every delivered user event was sent**: an application sent that name and payload earlier, and
+/// the event has the same Lamport time everywhere. Simulated applications never send the same name
+/// and payload twice.
 #[derive(Debug, Default)]
 pub struct EventsAreGenuine {
     /// Each event that was sent, with the Lamport time of its first delivery.
@@ -70,7 +71,8 @@ impl Checker for EventsAreGenuine {
                     Some(known) => match *known.get_or_insert(ltime) {
                         first if first == ltime => Ok(()),
                         first => Err(format!(
-                            "user event {:?} was delivered with two Lamport times, {first} and {ltime}",
+                            "user event {:?} was delivered with two Lamport times, {first} and \
+                             {ltime}",
                             event.name
                         )),
                     },

@@ -1,7 +1,8 @@
 //! Checks the store's guarantees against the full history of writes.
 //!
-//! The history records every write, and the values that its writer had seen. This determines the final state: it
-//! consists of the values that no write replaced. Every written value must be unique.
+//! The history records every write, and the values that its writer had seen. This determines the
+//! final state: it consists of the values that no write replaced. Every written value must be
+//! unique.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,8 @@ pub fn contents(view: &View) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 impl StoreHistory {
-    /// Records that a member wrote `value`, or deleted the key, while it could see the values in `saw`.
+    /// Records that a member wrote `value`, or deleted the key, while it could see the values in
+    /// `saw`.
     ///
     /// # Panics
     /// If a value is written twice, since the checker could not tell the two writes apart.
@@ -135,7 +137,8 @@ impl StoreHistory {
             });
             for (value, done) in lost {
                 wrong.push(format!(
-                    "{value:?} is lost at {member}: {} wrote it under {:?}, and it was never replaced",
+                    "{value:?} is lost at {member}: {} wrote it under {:?}, and it was never \
+                     replaced",
                     done.member, done.key
                 ));
             }

@@ -7,15 +7,17 @@ use thane_core::Time;
 use super::{Checker, Limits, Observation};
 use crate::world::ProcessId;
 
-/// The gossip queue holds at most one complaint per member, plus this many. (thane-core: `node/detector/steady.rs`.)
+/// The gossip queue holds at most one complaint per member, plus this many. (thane-core:
+/// `node/detector/steady.rs`.)
 const COMPLAINTS_MAX: usize = 64;
 /// Maximum number of names that one forged message can introduce.
 const FORGED_NAMES_A_MESSAGE: usize = 50;
 
-/// **Queues and tables stay within their limits.** A node lists no more members than there are names. Its membership
-/// queue holds at most one message per member, plus complaints if those are enabled. Serf's queues stay within twice
-/// the configured depth, and the health score stays below the configured maximum. Everything else that peers can fill
-/// stays within the limit that the core reports for it ([`thane_core::Node::occupancy`]).
+/// **Queues and tables stay within their limits.** A node lists no more members than there are
+/// names. Its membership queue holds at most one message per member, plus complaints if those are
+/// enabled. Serf's queues stay within twice the configured depth, and the health score stays below
+/// the configured maximum. Everything else that peers can fill stays within the limit that the core
+/// reports for it ([`thane_core::Node::occupancy`]).
 #[derive(Debug, Default)]
 pub struct WithinLimits {
     names: BTreeSet<String>,
@@ -50,7 +52,8 @@ impl Checker for WithinLimits {
                 } else {
                     limits.queue_depth
                 };
-                // Between two of the node's depth checks, a queue may briefly grow to twice its limit.
+                // Between two of the node's depth checks, a queue may briefly grow to twice its
+                // limit.
                 let depth = 2 * depth;
                 let complaints = if limits.complaints {
                     names + COMPLAINTS_MAX

@@ -1,12 +1,13 @@
-//! Checks the linearizability of a register: each operation must appear to take effect at one instant between its call and its return.
+//! Checks the linearizability of a register: each operation must appear to take effect at one
+//! instant between its call and its return.
 //!
-//! This is Wing and Gong's search with Lowe's memoization ("Testing for linearizability", 2017). Keys are independent, so each key's history
-//! is checked separately.
+//! This is Wing and Gong's search with Lowe's memoization ("Testing for linearizability", 2017).
+//! Keys are independent, so each key's history is checked separately.
 //!
-//! An operation with an unknown outcome stays open forever, and trying every subset of such operations would take
-//! exponential time on a history that is not linearizable. Such an operation can always be postponed, so the search
-//! uses one only when a completed operation needs it, and treats operations with indistinguishable effects as a single
-//! choice.
+//! An operation with an unknown outcome stays open forever, and trying every subset of such
+//! operations would take exponential time on a history that is not linearizable. Such an operation
+//! can always be postponed, so the search uses one only when a completed operation needs it, and
+//! treats operations with indistinguishable effects as a single choice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Operation {
     /// When the client made the call.
     pub called: u64,
-    /// When the call returned, or `None` if the outcome is unknown. In that case, the operation may take effect at any
-    /// later time, or never.
+    /// When the call returned, or `None` if the outcome is unknown. In that case, the operation may
+    /// take effect at any later time, or never.
     pub returned: Option<u64>,
     /// The operation and its result.
     pub action: Action,
@@ -86,7 +87,8 @@ impl Action {
     }
 }
 
-/// Returns whether some order of the operations explains all their results. The register starts without a value.
+/// Returns whether some order of the operations explains all their results. The register starts
+/// without a value.
 pub fn is_linearizable(history: Vec<Operation>) -> bool {
     let search = Search::new(history);
     let mut stack = vec![State::default()];
@@ -143,8 +145,8 @@ struct Search {
 impl Search {
     fn new(mut history: Vec<Operation>) -> Self {
         history.sort_by_key(|operation| operation.called);
-        // Values that no operation reads or compares with are interchangeable, so replace them all with the first such
-        // value.
+        // Values that no operation reads or compares with are interchangeable, so replace them all
+        // with the first such value.
         let observed: BTreeSet<_> = history
             .iter()
             .filter_map(|operation| operation.action.observed())
@@ -181,8 +183,8 @@ impl Search {
     fn successors(&self, state: &State) -> Vec<State> {
         let operations = self.completed.iter().enumerate().skip(state.first_open);
         let mut candidates = Vec::new();
-        // An operation that is called after a pending operation has returned cannot take effect before that pending
-        // operation.
+        // An operation that is called after a pending operation has returned cannot take effect
+        // before that pending operation.
         let mut deadline = u64::MAX;
         for (index, operation) in operations.filter(|(index, _)| !state.applied.contains(index)) {
             if operation.called > deadline {
@@ -199,8 +201,8 @@ impl Search {
         successors
     }
 
-    /// Applies a completed operation. First applies any operations with an unknown outcome that are needed to explain
-    /// its result.
+    /// Applies a completed operation. First applies any operations with an unknown outcome that are
+    /// needed to explain its result.
     fn explain(
         &self,
         index: usize,
@@ -219,7 +221,8 @@ impl Search {
         for (unknown, calls) in &self.unknown {
             let spent = state.spent.get(unknown).copied().unwrap_or_default();
             let is_available = calls.get(spent).is_some_and(|called| *called <= deadline);
-            // A write would erase the effect of the operations that were just applied, so a write can only come first.
+            // A write would erase the effect of the operations that were just applied, so a write
+            // can only come first.
             if !is_available || is_chained && matches!(unknown, Action::Write(_)) {
                 continue;
             }

@@ -8,8 +8,8 @@ use thane_core::{Cause, Event, LifeState, Member, State, Status, Time};
 use super::{Checker, Observation};
 use crate::world::{Ending, ProcessId};
 
-/// **A running node never considers itself failed.** Before a leave, it is alive in both the memberlist and the Serf
-/// layer. Afterwards it is left, and never failed.
+/// **A running node never considers itself failed.** Before a leave, it is alive in both the
+/// memberlist and the Serf layer. Afterwards it is left, and never failed.
 #[derive(Debug, Clone, Copy)]
 pub struct SelfNeverFails;
 
@@ -40,11 +40,13 @@ impl Checker for SelfNeverFails {
     }
 }
 
-/// **A member's incarnation never decreases in a node's view** while the node remembers the member. The detector
-/// forgets a dead member after `gossip_to_the_dead_time`, and then accepts any incarnation.
+/// **A member's incarnation never decreases in a node's view** while the node remembers the member.
+/// The detector forgets a dead member after `gossip_to_the_dead_time`, and then accepts any
+/// incarnation.
 #[derive(Debug, Default)]
 pub struct IncarnationsRise {
-    /// The last incarnation and state that each process had for each member, and when that state began.
+    /// The last incarnation and state that each process had for each member, and when that state
+    /// began.
     held: BTreeMap<(ProcessId, String), (u32, State, Time)>,
     remembered: Duration,
 }
@@ -86,7 +88,8 @@ impl Checker for IncarnationsRise {
     }
 }
 
-/// **Lamport clocks never decrease.** This applies to all three clocks, for the lifetime of a process.
+/// **Lamport clocks never decrease.** This applies to all three clocks, for the lifetime of a
+/// process.
 #[derive(Debug, Default)]
 pub struct ClocksRise {
     held: BTreeMap<ProcessId, [u64; 3]>,
@@ -121,12 +124,12 @@ impl Checker for ClocksRise {
     }
 }
 
-/// **Stale gossip never revives a member that left.** Once a node has received a member's graceful leave message, it
-/// does not report that member as joined until the member restarts.
+/// **Stale gossip never revives a member that left.** Once a node has received a member's graceful
+/// leave message, it does not report that member as joined until the member restarts.
 ///
-/// There are two exceptions. A node that saw only the leave intent cannot distinguish a stale refutation from a new
-/// one. And if the leave message had a lower incarnation than a previous run of the member, a distant node's record of
-/// that run looks like a restart.
+/// There are two exceptions. A node that saw only the leave intent cannot distinguish a stale
+/// refutation from a new one. And if the leave message had a lower incarnation than a previous run
+/// of the member, a distant node's record of that run looks like a restart.
 #[derive(Debug, Default)]
 pub struct LeftStaysLeft {
     names: BTreeMap<u32, String>,
@@ -150,7 +153,8 @@ impl Checker for LeftStaysLeft {
                 self.gone.remove(name);
                 self.heard.retain(|(_, left), _| left != name);
             }
-            // Most inputs change nothing here, so copy the name only if there is something to record.
+            // Most inputs change nothing here, so copy the name only if there is something to
+            // record.
             Observation::State { local, .. }
                 if self
                     .highest
@@ -180,7 +184,8 @@ impl Checker for LeftStaysLeft {
                 let name = change.member.name.to_string();
                 if let Some(since) = self.heard.get(&(process, name)) {
                     return Err(format!(
-                        "{} was reported as joined, although its leave message had arrived at {since}: {:?}",
+                        "{} was reported as joined, although its leave message had arrived at \
+                         {since}: {:?}",
                         change.member.name, change.cause
                     ));
                 }
@@ -195,17 +200,18 @@ impl Checker for LeftStaysLeft {
     }
 }
 
-/// **No member is abandoned.** Once a node has listed a member as alive or failed, it keeps listing it or trying to
-/// reach it until the member is reported as having left. A live member therefore never stays dead permanently: a node
-/// that lost contact with the member keeps retrying for as long as both are running.
+/// **No member is abandoned.** Once a node has listed a member as alive or failed, it keeps listing
+/// it or trying to reach it until the member is reported as having left. A live member therefore
+/// never stays dead permanently: a node that lost contact with the member keeps retrying for as
+/// long as both are running.
 #[derive(Debug, Default)]
 pub struct NobodyIsGivenUp {
     /// The members that each process must keep listing or trying to reach.
     owed: BTreeMap<ProcessId, BTreeSet<String>>,
     /// Members that a process tries to rejoin without listing them.
     sought: BTreeMap<ProcessId, BTreeSet<String>>,
-    /// Names that any member ever reported as having left. The report may reach a node late, and justifies dropping the
-    /// name.
+    /// Names that any member ever reported as having left. The report may reach a node late, and
+    /// justifies dropping the name.
     departed: BTreeSet<String>,
     /// Processes that are leaving. Nothing is required of them.
     going: BTreeSet<ProcessId>,
@@ -223,7 +229,8 @@ impl NobodyIsGivenUp {
 
 impl Checker for NobodyIsGivenUp {
     fn rule(&self) -> &'static str {
-        "unless a member is reported to have left, every node that knew it still lists it or tries to reconnect"
+        "unless a member is reported to have left, every node that knew it still lists it or tries \
+         to reconnect"
     }
 
     fn see(&mut self, _: Time, process: ProcessId, seen: &Observation) -> Result<(), String> {
@@ -277,12 +284,13 @@ impl Checker for NobodyIsGivenUp {
     }
 }
 
-/// How long complaints about an intermittently responsive member stay valid under the steady rules, in both profiles.
-/// An accusation within this time after the faults end may still be caused by those faults.
+/// How long complaints about an intermittently responsive member stay valid under the steady rules,
+/// in both profiles. An accusation within this time after the faults end may still be caused by
+/// those faults.
 const COMPLAINTS_COUNT: Duration = Duration::from_secs(30);
 
-/// **There are no false accusations without faults**: while no fault is active, no running member is suspected, marked
-/// unreachable or declared failed.
+/// **There are no false accusations without faults**: while no fault is active, no running member
+/// is suspected, marked unreachable or declared failed.
 #[derive(Debug, Default)]
 pub struct PeaceIsQuiet {
     calm_since: Option<Time>,
@@ -325,7 +333,8 @@ impl Checker for PeaceIsQuiet {
     }
 }
 
-/// **No core requests a stop.** Every name in these worlds belongs to one host, so there are no name conflicts.
+/// **No core requests a stop.** Every name in these worlds belongs to one host, so there are no
+/// name conflicts.
 #[derive(Debug, Clone, Copy)]
 pub struct NeverStopsItself;
 
@@ -368,8 +377,8 @@ mod tests {
         }
     }
 
-    /// Whether the checker fails when host 0 reports a join of `n1`, although the last process of `n1` has left.
-    /// `lives` holds the incarnation of each of its processes.
+    /// Whether the checker fails when host 0 reports a join of `n1`, although the last process of
+    /// `n1` has left. `lives` holds the incarnation of each of its processes.
     fn objects(lives: &[u32]) -> bool {
         let mut checker = LeftStaysLeft::default();
         let mut see = |process, seen| checker.see(Time::ZERO, process, &seen);
@@ -440,9 +449,9 @@ mod tests {
     }
 }
 
-/// **Separate clusters never merge without a join**, even if an address moves from a member of one to a member of the
-/// other. The tag `cluster` identifies a member's cluster, so that two clusters can use the same names. Without the tag,
-/// the name's prefix does, as in `shop/1` and `blog/1`.
+/// **Separate clusters never merge without a join**, even if an address moves from a member of one
+/// to a member of the other. The tag `cluster` identifies a member's cluster, so that two clusters
+/// can use the same names. Without the tag, the name's prefix does, as in `shop/1` and `blog/1`.
 #[derive(Debug, Default)]
 pub struct ClustersStayApart {
     names: BTreeMap<u32, String>,

@@ -1,11 +1,12 @@
 //! Invariant checkers.
 //!
-//! A [`Watch`] is the observer of a [`crate::World`]. It converts everything that happens into [`Observation`]s, which
-//! are plain data, and passes each to every [`Checker`]. The first checker that fails stops the world with a
-//! [`Violation`]. Properties that hold only after faults have stopped are in [`agreement`].
+//! A [`Watch`] is the observer of a [`crate::World`]. It converts everything that happens into
+//! [`Observation`]s, which are plain data, and passes each to every [`Checker`]. The first checker
+//! that fails stops the world with a [`Violation`]. Properties that hold only after faults have
+//! stopped are in [`agreement`].
 //!
-//! A *tamper* function can modify observations before they reach the checkers. Tests use this to plant the bug that
-//! each checker is meant to catch, and so prove that the checker works.
+//! A *tamper* function can modify observations before they reach the checkers. Tests use this to
+//! plant the bug that each checker is meant to catch, and so prove that the checker works.
 
 pub mod agreement;
 mod events;
@@ -92,14 +93,15 @@ pub enum Observation {
         /// The member's name.
         name: String,
     },
-    /// The failed members that the node has reaped but still tries to reach. Sampled just before the node's member
-    /// list.
+    /// The failed members that the node has reaped but still tries to reach. Sampled just before
+    /// the node's member list.
     Seeking(Vec<String>),
     /// The node's member list. Sampled periodically, and after each of its events.
     View(Vec<Member>),
     /// The occupancy of its queues, tables and buffers. Sampled periodically.
     Sizes(Vec<Occupancy>),
-    /// Whether the network, machines and processes are all free of faults from now on. Applies to the whole world.
+    /// Whether the network, machines and processes are all free of faults from now on. Applies to
+    /// the whole world.
     Calm(bool),
 }
 
@@ -108,7 +110,8 @@ pub enum Observation {
 pub struct Limits {
     /// Depth of each of Serf's queues.
     pub queue_depth: usize,
-    /// Minimum depth of each of Serf's queues if the depth scales with the number of members, and 0 otherwise.
+    /// Minimum depth of each of Serf's queues if the depth scales with the number of members, and 0
+    /// otherwise.
     pub min_queue_depth: usize,
     /// The health score stays below this.
     pub health_score: u32,
@@ -129,8 +132,8 @@ pub trait Checker: fmt::Debug {
     /// Returns a description of the violation.
     fn see(&mut self, at: Time, process: ProcessId, seen: &Observation) -> Result<(), String>;
 
-    /// Notifies the checker that a peer may send up to this many forged messages that members will accept. Returns
-    /// whether the rule still applies.
+    /// Notifies the checker that a peer may send up to this many forged messages that members will
+    /// accept. Returns whether the rule still applies.
     fn survives_forgery(&mut self, messages: usize) -> bool {
         let _ = messages;
         true
@@ -178,7 +181,8 @@ pub struct Watch {
     tamper: Option<Tamper>,
     violation: Option<Violation>,
     history: VecDeque<String>,
-    /// For each host, when its view is next sampled, and whether an event has requested an immediate sample.
+    /// For each host, when its view is next sampled, and whether an event has requested an
+    /// immediate sample.
     samples: Vec<(Time, bool)>,
     /// Completed commands, kept until the caller takes them.
     finished: Vec<(ProcessId, thane_core::OpId, thane_core::Outcome)>,
@@ -271,8 +275,8 @@ impl Watch {
         std::mem::take(&mut self.questions)
     }
 
-    /// Declares that a peer may send up to this many forged messages that members will accept. Disables the rules that
-    /// require honest members.
+    /// Declares that a peer may send up to this many forged messages that members will accept.
+    /// Disables the rules that require honest members.
     pub fn expect_forgery(&mut self, messages: usize) {
         self.checkers
             .retain_mut(|checker| checker.survives_forgery(messages));
@@ -296,7 +300,7 @@ impl Watch {
         match &seen {
             Observation::Told(event) => self.note(at, &format!("{process}: {}", in_short(event))),
             Observation::Started { name, .. } => {
-                self.note(at, &format!("{process}: {name} starts"))
+                self.note(at, &format!("{process}: {name} starts"));
             }
             Observation::Stopped(ending) => self.note(at, &format!("{process}: {ending:?}")),
             _ => {}

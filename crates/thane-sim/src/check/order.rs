@@ -1,15 +1,18 @@
-//! Checks total order: each message appears once, at the same position everywhere, and no acknowledged message is lost.
+//! Checks total order: each message appears once, at the same position everywhere, and no
+//! acknowledged message is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A message that a client tried to publish. Payloads are unique, and all times come from the same clock.
+/// A message that a client tried to publish. Payloads are unique, and all times come from the same
+/// clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     /// Its payload.
     pub text: String,
     /// When it was submitted to the authority.
     pub since: u64,
-    /// The time of the acknowledgement, and the sequence number in it. `None` if the outcome is unknown.
+    /// The time of the acknowledgement, and the sequence number in it. `None` if the outcome is
+    /// unknown.
     pub acknowledged: Option<(u64, u64)>,
 }
 
@@ -27,8 +30,8 @@ pub struct Heard {
 /// Maximum number of violations in a report. A single fault can cause many.
 const REPORTED_MAX: usize = 20;
 
-/// Compares the members' copies of one topic with the messages that were published. Returns the violations as
-/// sentences.
+/// Compares the members' copies of one topic with the messages that were published. Returns the
+/// violations as sentences.
 pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> Vec<String> {
     let mut wrong: Vec<String> = Vec::new();
     let mut order: BTreeMap<u64, (&Heard, &str)> = BTreeMap::new();
@@ -122,7 +125,8 @@ fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
         }
         if highest.0 > *number {
             wrong.push(format!(
-                "{:?} was submitted after {:?} was acknowledged as number {}, but is number {number}",
+                "{:?} was submitted after {:?} was acknowledged as number {}, but is number \
+                 {number}",
                 it.text, highest.1, highest.0
             ));
         }

@@ -39,8 +39,9 @@ impl Replies {
 /// How late a timer may fire before it is considered lost.
 const LATE: Duration = Duration::from_millis(100);
 
-/// **Queries finish, and replies are not duplicated.** A query yields at most one acknowledgement and one response per
-/// member. It finishes by its deadline, or as soon afterwards as its node runs, and then yields nothing more.
+/// **Queries finish, and replies are not duplicated.** A query yields at most one acknowledgement
+/// and one response per member. It finishes by its deadline, or as soon afterwards as its node
+/// runs, and then yields nothing more.
 #[derive(Debug, Default)]
 pub struct QueriesEnd {
     asked: BTreeMap<(ProcessId, QueryId), OpenQuery>,

@@ -1,4 +1,5 @@
-//! Checks the guarantees of topics: no duplicates, no message before its causes, and no retained message missing.
+//! Checks the guarantees of topics: no duplicates, no message before its causes, and no retained
+//! message missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +16,13 @@ pub struct Published {
     pub id: MessageId,
     /// Its payload.
     pub payload: Vec<u8>,
-    /// The message's causes: the messages that were delivered to the publisher before it published this message.
+    /// The message's causes: the messages that were delivered to the publisher before it published
+    /// this message.
     pub seen: Vec<MessageId>,
 }
 
-/// Compares deliveries of one topic with the messages published to it. With `complete`, every member must have every
-/// message by now.
+/// Compares deliveries of one topic with the messages published to it. With `complete`, every
+/// member must have every message by now.
 pub fn topic_kept_its_promises(
     order: Order,
     published: &[Published],
@@ -92,8 +94,9 @@ pub fn topic_kept_its_promises(
     wrong
 }
 
-/// Checks that a topic with messages survives when other members create a topic of the same name. The first argument
-/// holds the original topic's settings and messages. `have` holds each member's settings and deliveries.
+/// Checks that a topic with messages survives when other members create a topic of the same name.
+/// The first argument holds the original topic's settings and messages. `have` holds each member's
+/// settings and deliveries.
 pub fn topic_outlives_others_of_its_name(
     (settings, published): (&Words, &[Published]),
     have: &BTreeMap<String, (Words, Vec<Delivery>)>,

@@ -9,8 +9,8 @@ use thane_core::{Output, Time};
 use super::{Fleet, Promise, Violation, cell_name};
 use crate::world::HostId;
 
-/// The service numbers of calls between cells. The body of a call is an event name for the first service, and a member
-/// name for the second.
+/// The service numbers of calls between cells. The body of a call is an event name for the first
+/// service, and a member name for the second.
 const EVENT: u8 = 1;
 const FIND: u8 = 2;
 /// Matches how long the library waits for a cell's new contacts.
@@ -56,7 +56,7 @@ impl Fleet {
         while let Some((host, output)) = self.world.observer.inbox.pop_front() {
             let Output::Told { what, .. } = output else {
                 self.world.command(host, |node, now| {
-                    node.handle_seeds_looked_up(now, &self.seeds)
+                    node.handle_seeds_looked_up(now, &self.seeds);
                 });
                 continue;
             };
@@ -154,8 +154,8 @@ impl Fleet {
         }
     }
 
-    /// Runs until an event has reached every member that has been running since it was sent, except in the cells that
-    /// the sender reports as missed.
+    /// Runs until an event has reached every member that has been running since it was sent, except
+    /// in the cells that the sender reports as missed.
     ///
     /// # Errors
     /// If the event is not delivered in time, or another guarantee is violated first.

@@ -13,7 +13,8 @@ use super::cell_name;
 use crate::network::HEADER_BYTES;
 use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
-/// The header size of a TCP segment. The next constant covers the segments that open and close a connection.
+/// The header size of a TCP segment. The next constant covers the segments that open and close a
+/// connection.
 const SEGMENT_BYTES: usize = 52;
 const HANDSHAKE_BYTES: u64 = 7 * SEGMENT_BYTES as u64;
 
@@ -22,13 +23,15 @@ const HANDSHAKE_BYTES: u64 = 7 * SEGMENT_BYTES as u64;
 pub enum Promise {
     /// No member lists a member of another cell, or holds another cell's store.
     StaysApart,
-    /// An event reaches every live member exactly once, unless the sender reports the member's cell as missed.
+    /// An event reaches every live member exactly once, unless the sender reports the member's cell
+    /// as missed.
     DeliversOnce,
-    /// A failure in one cell affects other cells only through the summary that the cell publishes. No packet leaves a
-    /// cell, and no contact responds on behalf of a cell that it has not yet found.
+    /// A failure in one cell affects other cells only through the summary that the cell publishes.
+    /// No packet leaves a cell, and no contact responds on behalf of a cell that it has not yet
+    /// found.
     ContainsTrouble,
-    /// Separated cells, and separated parts of a cell, find each other again. A loaded directory lists exactly the cells
-    /// that exist, with their true ages.
+    /// Separated cells, and separated parts of a cell, find each other again. A loaded directory
+    /// lists exactly the cells that exist, with their true ages.
     FindsOthers,
     /// Shared keys converge within ten seconds of a change.
     SharesKeys,
@@ -228,7 +231,8 @@ impl Observer for Auditor {
             Output::Send { .. } => {
                 let record = &mut self.hosts[process.host.index()];
                 let silence = at.since(record.last_packet.replace(at).unwrap_or(at));
-                // A restarted member refutes claims about its previous run, and then probes more slowly.
+                // A restarted member refutes claims about its previous run, and then probes more
+                // slowly.
                 if silence > record.silence_max
                     && process.life == 1
                     && !self.cells[record.cell].is_troubled

@@ -1,4 +1,5 @@
-//! Injects a fault while an event is in flight. Afterwards, the fleet must converge, deliver events and replicate keys.
+//! Injects a fault while an event is in flight. Afterwards, the fleet must converge, deliver events
+//! and replicate keys.
 
 use std::time::Duration;
 
@@ -92,7 +93,8 @@ impl Fault {
     }
 }
 
-/// Runs one fault on a fleet of at least two cells of three members. The seed determines its timing and its victims.
+/// Runs one fault on a fleet of at least two cells of three members. The seed determines its timing
+/// and its victims.
 ///
 /// # Errors
 /// Returns the first violation of a guarantee.
@@ -100,7 +102,8 @@ pub fn drill(seed: u64, shape: Shape, fault: Fault) -> Result<(), Violation> {
     drill_with_bug(seed, shape, fault, |_| ())
 }
 
-/// Like [`drill`], but calls `plant` just before the fault, to show that a checker detects the bug that it plants.
+/// Like [`drill`], but calls `plant` just before the fault, to show that a checker detects the bug
+/// that it plants.
 ///
 /// # Errors
 /// Returns the first violation of a guarantee.
@@ -117,7 +120,7 @@ pub fn drill_with_bug(
             (Fault::MembersMove, _) => config.kv = true,
             (Fault::WrongJoins, cell) if place % 2 == 1 => *cell = None,
             (Fault::FleetDivided(span), _) if span > LAN_PACE_MAX => {
-                config.probe_interval = 10 * MINUTE
+                config.probe_interval = 10 * MINUTE;
             }
             _ => {}
         }
@@ -157,7 +160,8 @@ pub fn drill_with_bug(
 }
 
 impl Fleet {
-    /// Starts the fleet. It starts cold if the fault depends on the seeds, or on a directory that is on disk.
+    /// Starts the fleet. It starts cold if the fault depends on the seeds, or on a directory that
+    /// is on disk.
     fn start_for(&mut self, fault: Fault) -> Result<(), Violation> {
         match fault {
             Fault::SeedRebuilt => self.seeds.truncate(1),
@@ -244,7 +248,7 @@ impl Fleet {
             Fault::FoundedTwice => {}
             Fault::SeedRebuilt => self.rebuild_seed()?,
             Fault::CellReplaced => {
-                self.replace_cell(cell, self.hosts_of(other)[0], Heritage::Nothing)?
+                self.replace_cell(cell, self.hosts_of(other)[0], Heritage::Nothing)?;
             }
             Fault::CellRenumbered => {
                 self.replace_cell(cell, self.hosts_of(other)[0], Heritage::NamesAndDisks)?;
@@ -329,7 +333,8 @@ impl Fleet {
         self.start(host);
     }
 
-    /// At least one side of each join has a cell, because a join between two members without a cell is never rejected.
+    /// At least one side of each join has a cell, because a join between two members without a cell
+    /// is never rejected.
     fn join_wrongly(&mut self) {
         for _ in 0..self.shape.cells * 2 {
             let mut pair = [

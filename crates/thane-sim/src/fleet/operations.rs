@@ -1,4 +1,5 @@
-//! Ordinary operations that can lose data silently, each with a checker for what the fleet reports meanwhile.
+//! Ordinary operations that can lose data silently, each with a checker for what the fleet reports
+//! meanwhile.
 
 use std::time::Duration;
 
@@ -142,7 +143,8 @@ impl Fleet {
             .try_for_each(|event| self.deliver(event).map(drop))
     }
 
-    /// Restarts a cell's only gateway, and repeatedly queries the gateway about another member of its cell.
+    /// Restarts a cell's only gateway, and repeatedly queries the gateway about another member of
+    /// its cell.
     pub(super) fn restart_gateway(&mut self, cell: usize, caller: HostId) -> Result<(), Violation> {
         let hosts = self.hosts_of(cell);
         let member = self.world.name(hosts[1]).to_owned();
@@ -161,7 +163,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Restarts members from their disks, and checks that no cell's summary appears to be older than the fleet itself.
+    /// Restarts members from their disks, and checks that no cell's summary appears to be older
+    /// than the fleet itself.
     pub(super) fn restart_with_wrong_clocks(
         &mut self,
         hosts: [HostId; 2],

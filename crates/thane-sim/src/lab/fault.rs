@@ -1,4 +1,5 @@
-//! The faults of a run: `crash 10 at 10s`, `partition 30% at 10s for 1m`, `pause 5 at 10s for 8s every 30s`.
+//! The faults of a run: `crash 10 at 10s`, `partition 30% at 10s for 1m`,
+//! `pause 5 at 10s for 8s every 30s`.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,15 +20,16 @@ pub struct Fault {
     pub at: Duration,
     /// How long the fault lasts, or `None` if it is permanent.
     pub lasting: Option<Duration>,
-    /// The interval at which the fault repeats until the run ends, with new targets each time. For a rolling restart or
-    /// flapping, this is the interval between steps instead.
+    /// The interval at which the fault repeats until the run ends, with new targets each time. For
+    /// a rolling restart or flapping, this is the interval between steps instead.
     pub every: Option<Duration>,
 }
 
 /// The kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum FaultKind {
-    /// Processes crash, and their hosts refuse connections. If the fault has a duration, they then restart.
+    /// Processes crash, and their hosts refuse connections. If the fault has a duration, they then
+    /// restart.
     Crash,
     /// Whole machines go down, and connections to them time out.
     PowerLoss,
@@ -93,7 +95,8 @@ impl Lies {
             let index = known.ok_or_else(|| {
                 let all = LIES.map(|(_, word)| word).join(", ");
                 SetupError(format!(
-                    "unknown byzantine behavior '{word}'; the choices are {all}; combine several with +"
+                    "unknown byzantine behavior '{word}'; the choices are {all}; combine several \
+                     with +"
                 ))
             })?;
             lies.0[index] = true;
@@ -165,8 +168,8 @@ impl FaultKind {
         matches!(self, Self::Join | Self::Byzantine { .. })
     }
 
-    /// Whether `every` is the interval between the fault's steps, rather than the interval at which the whole fault
-    /// repeats.
+    /// Whether `every` is the interval between the fault's steps, rather than the interval at which
+    /// the whole fault repeats.
     pub(super) fn has_own_beat(self) -> bool {
         matches!(
             self,
@@ -256,8 +259,8 @@ pub const FAULT_KINDS: &[(&str, &str)] = &[
 pub(super) const LIES_EVERY: Duration = Duration::from_millis(100);
 
 impl Fault {
-    /// Parses a fault: its kind and target, followed by `at TIME`, `for TIME` and `every TIME` in any order. `at`
-    /// defaults to 10 s.
+    /// Parses a fault: its kind and target, followed by `at TIME`, `for TIME` and `every TIME` in
+    /// any order. `at` defaults to 10 s.
     ///
     /// # Errors
     /// Returns a sentence that describes the problem.

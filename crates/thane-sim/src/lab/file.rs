@@ -11,7 +11,8 @@ use super::setup::{Setup, SetupError};
 const FILE_KEY: &str = "matrix";
 
 impl Setup {
-    /// Applies the settings in a TOML document. Keys may be at the top level, or in tables named after their groups.
+    /// Applies the settings in a TOML document. Keys may be at the top level, or in tables named
+    /// after their groups.
     ///
     /// # Errors
     /// Returns the first setting that is invalid on its own, with its line number.
@@ -131,7 +132,8 @@ fn scalar(value: &DeValue<'_>) -> Option<String> {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => {
             let digits = number.as_str().replace('_', "");
-            // The parser drops the prefix of hexadecimal, octal and binary numbers. No setting needs more than 64 bits.
+            // The parser drops the prefix of hexadecimal, octal and binary numbers. No setting
+            // needs more than 64 bits.
             if number.radix() == 10 {
                 Some(digits)
             } else {

@@ -15,8 +15,8 @@ pub struct Named {
 pub const GALLERY: &[Named] = &[
     Named {
         name: "bootstrap",
-        about: "All processes start in the same second and join through one seed: how long until every member \
-             knows all the others?",
+        about: "All processes start in the same second and join through one seed: how long until \
+                every member knows all the others?",
         // Avoid spending time on repeatedly compressing the member list of a large cluster.
         sets: &[
             ("start", "together"),
@@ -27,7 +27,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "byzantine",
-        about: "A peer with the gossip key forges, replays and corrupts messages for a minute: how do the members cope?",
+        about: "A peer with the gossip key forges, replays and corrupts messages for a minute: how \
+                do the members cope?",
         sets: &[
             ("nodes", "30"),
             ("encrypted", "true"),
@@ -51,12 +52,14 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "deaf",
-        about: "One member in a hundred receives nothing but keeps sending: which members are declared failed?",
+        about: "One member in a hundred receives nothing but keeps sending: which members are \
+                declared failed?",
         sets: &[("fault", "deaf 1% at 10s"), ("duration", "3m")],
     },
     Named {
         name: "events",
-        about: "Two user events per second on a slightly lossy network: how fast do they spread, and does any member miss one?",
+        about: "Two user events per second on a slightly lossy network: how fast do they spread, \
+                and does any member miss one?",
         sets: &[("events", "2"), ("loss", "1%"), ("duration", "60s")],
     },
     Named {
@@ -69,8 +72,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "gossip",
-        about: "Two messages per second to a topic: how fast do they spread, and how often is each sent? Compare \
-             stop=saturation with other rules.",
+        about: "Two messages per second to a topic: how fast do they spread, and how often is each \
+                sent? Compare stop=saturation with other rules.",
         sets: &[("messages", "2"), ("loss", "1%"), ("duration", "60s")],
     },
     Named {
@@ -85,7 +88,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "mixed",
-        about: "Half of the members follow Serf's rules, and five processes crash: does every member detect it in time?",
+        about: "Half of the members follow Serf's rules, and five processes crash: does every \
+                member detect it in time?",
         sets: &[
             ("other_share", "50%"),
             ("other.detector", "serf"),
@@ -102,7 +106,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "paused",
-        about: "Every 10 s, five members freeze for 5 s, as on overloaded machines: which members are falsely declared failed?",
+        about: "Every 10 s, five members freeze for 5 s, as on overloaded machines: which members \
+                are falsely declared failed?",
         sets: &[
             ("fault", "pause 5 at 10s for 5s every 10s"),
             ("duration", "3m"),
@@ -115,7 +120,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "regions",
-        about: "Five regions worldwide, one event per second, and five crashes: how much traffic crosses regions?",
+        about: "Five regions worldwide, one event per second, and five crashes: how much traffic \
+                crosses regions?",
         sets: &[
             ("nodes", "150"),
             ("matrix", "azure"),
@@ -128,7 +134,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "rolling-restart",
-        about: "Members leave one at a time and return after 3 s, as in an upgrade: what do the others see?",
+        about: "Members leave one at a time and return after 3 s, as in an upgrade: what do the \
+                others see?",
         sets: &[
             ("nodes", "30"),
             ("fault", "rolling-restart all at 10s for 3s every 5s"),
@@ -136,7 +143,8 @@ pub const GALLERY: &[Named] = &[
     },
     Named {
         name: "wan",
-        about: "Three sites, 40 ms apart, with the WAN profile and some loss; five machines lose power.",
+        about: "Three sites, 40 ms apart, with the WAN profile and some loss; five machines lose \
+                power.",
         sets: &[
             ("profile", "wan"),
             ("zones", "3"),

@@ -1,7 +1,8 @@
-//! Renders a study or a comparison as a self-contained HTML page, with charts, tables and the command to reproduce it.
+//! Renders a study or a comparison as a self-contained HTML page, with charts, tables and the
+//! command to reproduce it.
 //!
-//! This module computes the chart data. A script in the page draws the charts at the available width, so the page is
-//! also readable on a phone.
+//! This module computes the chart data. A script in the page draws the charts at the available
+//! width, so the page is also readable on a phone.
 
 mod charts;
 mod lanes;
@@ -79,11 +80,24 @@ fn whole(title: &str, body: &str, drawings: &Drawings) -> String {
     let style = include_str!("html/page.css");
     let script = include_str!("html/page.js");
     format!(
-        "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+        "<!DOCTYPE html>\n\
+         <html lang=\"en\">\n\
+         <head>\n\
+         <meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <meta name=\"color-scheme\" content=\"light dark\">\n<title>{title}</title>\n<style>\n{style}</style>\n</head>\n\
-         <body>\n<main>\n{body}</main>\n<script type=\"application/json\" id=\"data\">{data}</script>\n\
-         <script>\n{script}</script>\n</body>\n</html>\n"
+         <meta name=\"color-scheme\" content=\"light dark\">\n\
+         <title>{title}</title>\n\
+         <style>\n\
+         {style}</style>\n\
+         </head>\n\
+         <body>\n\
+         <main>\n\
+         {body}</main>\n\
+         <script type=\"application/json\" id=\"data\">{data}</script>\n\
+         <script>\n\
+         {script}</script>\n\
+         </body>\n\
+         </html>\n"
     )
 }
 
@@ -113,7 +127,8 @@ fn heading(page: &mut String, title: &str, studies: &[(&str, &Study)], command: 
         };
         _ = writeln!(
             page,
-            "<p class=\"setup\">{badge}<b>{} nodes</b>, {setup}<br><span>{time} of virtual time, {seeds}</span></p>",
+            "<p class=\"setup\">{badge}<b>{} nodes</b>, {setup}<br><span>{time} of virtual time, \
+             {seeds}</span></p>",
             study.setup.nodes
         );
     }
@@ -179,18 +194,20 @@ fn places(page: &mut String, drawings: &Drawings) {
     for chart in &drawings.charts {
         _ = writeln!(
             page,
-            "<figure>\n<h2>{}</h2>\n<p>{}</p>\n<div class=\"chart\" data-chart=\"{}\"></div>\n</figure>",
+            "<figure>\n<h2>{}</h2>\n<p>{}</p>\n<div class=\"chart\" data-chart=\"{}\"></div>\n\
+             </figure>",
             plain(&chart.title),
             plain(&chart.about),
             chart.id
         );
     }
     for (number, lanes) in drawings.lanes.iter().enumerate() {
-        let about = "One row for each member involved, in order of involvement; the first row is the suspected \
-             member. Point at a bar to see the reason.";
+        let about = "One row for each member involved, in order of involvement; the first row is \
+                     the suspected member. Point at a bar to see the reason.";
         _ = writeln!(
             page,
-            "<figure>\n<h2>{}</h2>\n<p>{about}</p>\n<div class=\"chart\" data-lanes=\"{number}\"></div>\n{}</figure>",
+            "<figure>\n<h2>{}</h2>\n<p>{about}</p>\n<div class=\"chart\" \
+             data-lanes=\"{number}\"></div>\n{}</figure>",
             plain(&lanes.title),
             entries(lanes)
         );
@@ -216,7 +233,8 @@ fn entries(lanes: &Lanes) -> String {
     }
     format!(
         "<details><summary>Show as a table</summary>\n<div class=\"wide\"><table>\n<tr><th \
-         class=\"n\">when</th><th>seen by</th><th>what</th><th>why</th></tr>\n{rows}</table></div></details>\n"
+         class=\"n\">when</th><th>seen by</th><th>what</th><th>why</th></tr>\n\
+         {rows}</table></div></details>\n"
     )
 }
 
@@ -313,9 +331,9 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             );
             _ = writeln!(
                 page,
-                "<tr><th>member</th><th class=\"n\">at</th><th class=\"n\">suspected after</th><th class=\"n\">first \
-                 detection</th><th class=\"n\">detected by half</th><th class=\"n\">detected by all</th><th class=\"n\">never detected \
-                 by</th></tr>"
+                "<tr><th>member</th><th class=\"n\">at</th><th class=\"n\">suspected after</th><th \
+                 class=\"n\">first detection</th><th class=\"n\">detected by half</th><th \
+                 class=\"n\">detected by all</th><th class=\"n\">never detected by</th></tr>"
             );
             for crash in report.crashes.iter().take(ROWS_MAX) {
                 let cells = [crash.suspected, crash.first, crash.half, crash.last]
@@ -339,7 +357,8 @@ fn tables(page: &mut String, studies: &[(&str, &Study)]) {
             );
             _ = writeln!(
                 page,
-                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged after</th></tr>"
+                "<tr><th>what changed</th><th class=\"n\">at</th><th class=\"n\">converged \
+                 after</th></tr>"
             );
             for agreement in report.agreements.iter().take(ROWS_MAX) {
                 let what = plain(&agreement.what);

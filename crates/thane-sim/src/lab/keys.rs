@@ -102,8 +102,8 @@ macro_rules! setting {
     };
 }
 
-/// All keys except `scenario` and `fault`, in the order in which they are applied. A value may depend on a later key,
-/// so [`Setup::complete`] validates the final result.
+/// All keys except `scenario` and `fault`, in the order in which they are applied. A value may
+/// depend on a later key, so [`Setup::complete`] validates the final result.
 pub const KEYS: &[Key] = &[
     // This must come first, because it resets all member settings.
     flag(
@@ -131,7 +131,8 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "start",
-        "formed: the cluster already exists at time zero; together: all members start at time zero; one-by-one.",
+        "formed: the cluster already exists at time zero; together: all members start at time \
+         zero; one-by-one.",
         |setup, text| {
             setup.start = match text {
                 "formed" => Start::Formed,
@@ -145,7 +146,8 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "age",
-        "With start=formed: the age of the cluster at time zero. Members gradually learn which peers are nearby.",
+        "With start=formed: the age of the cluster at time zero. Members gradually learn which \
+         peers are nearby.",
         set!(age, time),
     ),
     key(
@@ -175,7 +177,8 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "end",
-        "time: stop when the duration has elapsed; agreed: stop as soon as all member lists have converged.",
+        "time: stop when the duration has elapsed; agreed: stop as soon as all member lists have \
+         converged.",
         |setup, text| {
             setup.end = match text {
                 "time" => End::Time,
@@ -207,7 +210,8 @@ pub const KEYS: &[Key] = &[
     key(
         "cluster",
         "rules",
-        "true: check the protocol's invariants at every step, as thane sim sweep does; slow in large clusters.",
+        "true: check the protocol's invariants at every step, as thane sim sweep does; slow in \
+         large clusters.",
         set!(rules, switch),
     ),
     key(
@@ -237,7 +241,8 @@ pub const KEYS: &[Key] = &[
     flag(
         "network",
         "latency",
-        "One-way packet latency: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto 10ms 2.",
+        "One-way packet latency: 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5, pareto \
+         10ms 2.",
         set!(quality.latency, latency),
     ),
     flag(
@@ -267,7 +272,8 @@ pub const KEYS: &[Key] = &[
     key(
         "network",
         "loss_bursts",
-        "Bursts of loss between each pair of hosts, such as 1s every 20s. Between bursts, loss applies.",
+        "Bursts of loss between each pair of hosts, such as 1s every 20s. Between bursts, loss \
+         applies.",
         |setup, text| {
             let Some((lasting, every)) = text.split_once(" every ") else {
                 return Err(SetupError(format!(
@@ -395,7 +401,8 @@ pub const KEYS: &[Key] = &[
     key(
         "network",
         "regions",
-        "Locations of the matrix to place members in: a count, or names such as Japan East+West Europe.",
+        "Locations of the matrix to place members in: a count, or names such as Japan East+West \
+         Europe.",
         |setup, text| {
             // `complete` rejects this key if there is no matrix.
             if let Topology::Matrix { rtt, .. } = &mut setup.topology {
@@ -435,8 +442,8 @@ pub const KEYS: &[Key] = &[
     key(
         "load",
         "stop",
-        "When members stop forwarding a message: saturation, hops, decay, push-pull, anti-entropy, or auto, \
-         which chooses by message size.",
+        "When members stop forwarding a message: saturation, hops, decay, push-pull, anti-entropy, \
+         or auto, which chooses by message size.",
         |setup, text| {
             let names = || stop::RULES.iter().map(|rule| rule.name()).chain([AUTO]);
             let known = names().find(|name| *name == text);
@@ -476,9 +483,9 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "detector",
         group: "settings",
-        help: "Failure detection rules: thane, eager (fails a silent host instead of marking it as unreachable), steady \
-             (removes members that respond only intermittently), serf (same as lifeguard), swim, \
-             lha-probe, lha-suspicion, buddy.",
+        help: "Failure detection rules: thane, eager (fails a silent host instead of marking it as \
+               unreachable), steady (removes members that respond only intermittently), serf (same \
+               as lifeguard), swim, lha-probe, lha-suspicion, buddy.",
         has_flag: true,
         set: Set::Config(|config, text| {
             config.detector = text
@@ -688,7 +695,8 @@ fn latency(text: &str) -> Result<Latency, SetupError> {
             None => time(single).map(Latency::Constant),
         },
         _ => Err(SetupError(format!(
-            "invalid latency {text:?}; use 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5 or pareto 10ms 2"
+            "invalid latency {text:?}; use 20ms, 10ms..30ms, normal 20ms 5ms, lognormal 20ms 0.5 \
+             or pareto 10ms 2"
         ))),
     }
 }

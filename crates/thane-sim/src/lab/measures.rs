@@ -101,7 +101,8 @@ fn at_quantile(values: impl Iterator<Item = Option<f64>>, share: f64) -> Option<
     quantile(&there, share)
 }
 
-/// A quantile in which `None` means "never" and sorts last. Returns `None` if the quantile falls on such a value.
+/// A quantile in which `None` means "never" and sorts last. Returns `None` if the quantile falls on
+/// such a value.
 fn at_quantile_or_never(times: impl Iterator<Item = Option<f64>>, share: f64) -> Option<f64> {
     at_quantile(times.map(|time| Some(time.unwrap_or(f64::INFINITY))), share)
         .filter(|time| time.is_finite())
@@ -111,7 +112,8 @@ fn median_or_never<T>(all: &[T], of: fn(&T) -> Option<f64>) -> Option<f64> {
     at_quantile_or_never(all.iter().map(of), 0.5)
 }
 
-/// A quantile of the detection delays over all crashes and members. Members that never detected a crash sort last.
+/// A quantile of the detection delays over all crashes and members. Members that never detected a
+/// crash sort last.
 fn of_all_who_should_know(report: &Report, share: f64) -> Option<f64> {
     let delays = |crash: &Crash| {
         crash

@@ -1,8 +1,9 @@
-//! The observer that measures a run. It uses one bit per pair of members, and its memory does not grow over time.
+//! The observer that measures a run. It uses one bit per pair of members, and its memory does not
+//! grow over time.
 //!
-//! The meter must not slow down a run of 10,000 members, so it updates its counts incrementally. It scans all member
-//! lists only when a member goes up or down. The meter cannot see whether two hosts were connected, so `Play::judge`
-//! checks the network shortly afterwards.
+//! The meter must not slow down a run of 10,000 members, so it updates its counts incrementally. It
+//! scans all member lists only when a member goes up or down. The meter cannot see whether two
+//! hosts were connected, so `Play::judge` checks the network shortly afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,16 +18,18 @@ use super::timeline::{EntryKind, Logs, in_words};
 use crate::check::{Observation, Watch};
 use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
-/// Maximum number of user events that are tracked individually. The same limit applies to topic messages and to
-/// queries.
+/// Maximum number of user events that are tracked individually. The same limit applies to topic
+/// messages and to queries.
 pub(super) const MESSAGES_MAX: usize = 2000;
-/// Maximum number of crashes that are tracked individually. Later crashes are only counted as faults.
+/// Maximum number of crashes that are tracked individually. Later crashes are only counted as
+/// faults.
 const CRASHES_MAX: usize = 5000;
 
 /// Maximum number of fictitious member names that are tracked.
 const FALSE_NAMES_MAX: usize = 500;
 
-/// A user event that does not reach a member within this time counts as missed, even if the member stops later.
+/// A user event that does not reach a member within this time counts as missed, even if the member
+/// stops later.
 pub(super) const EXCUSED: Duration = Duration::from_secs(60);
 
 /// The name of the run's user event with this number.
@@ -72,7 +75,8 @@ pub(super) struct CrashRecord {
     pub(super) silent: bool,
     pub(super) suspected: Option<Time>,
     pub(super) delays: Vec<f32>,
-    /// The members that have marked it unreachable or declared it failed, and when the latest of them did so.
+    /// The members that have marked it unreachable or declared it failed, and when the latest of
+    /// them did so.
     pub(super) avoiding: BTreeSet<u32>,
     pub(super) avoided: Option<Time>,
     /// The number of members that never detected the crash. Set when the crash is over.
@@ -127,8 +131,8 @@ pub(super) struct Beginning {
     pub(super) complete: Option<Time>,
 }
 
-/// A running member that was declared failed. The state of the network later determines whether this was a false
-/// positive.
+/// A running member that was declared failed. The state of the network later determines whether
+/// this was a false positive.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Doubtful {
     pub(super) at: Time,
@@ -158,10 +162,11 @@ pub(super) struct Meter {
     words: usize,
     /// The number of members, including those that join later.
     members: usize,
-    /// One entry per member, followed by one per fictitious name. Fictitious names never count as up.
+    /// One entry per member, followed by one per fictitious name. Fictitious names never count as
+    /// up.
     pub(super) seats: Vec<Seat>,
-    /// The indexes in `seats` of fictitious names, which a byzantine peer invented or a member decoded from a corrupted
-    /// message.
+    /// The indexes in `seats` of fictitious names, which a byzantine peer invented or a member
+    /// decoded from a corrupted message.
     false_names: BTreeMap<String, u32>,
     pub(super) false_events: u64,
     /// The number of members that stopped because of a name conflict.
@@ -210,8 +215,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Creates a meter for this setup. It records a timeline for the watched member, or picks a member at the end of
-    /// the run if the setup watches none.
+    /// Creates a meter for this setup. It records a timeline for the watched member, or picks a
+    /// member at the end of the run if the setup watches none.
     pub(super) fn new(setup: &Setup) -> Self {
         let members = setup.nodes + setup.joining();
         let watch = setup.watch.map(|number| number as u32 - 1);
@@ -241,7 +246,8 @@ impl Meter {
         }
     }
 
-    /// Discards the measurements taken while the cluster formed, but keeps tracking the members' lists.
+    /// Discards the measurements taken while the cluster formed, but keeps tracking the members'
+    /// lists.
     pub(super) fn reset(&mut self) {
         for seat in &mut self.seats {
             seat.packets = 0;
@@ -524,7 +530,8 @@ impl Meter {
         seat.is_up && seat.right == self.up && seat.wrong == 0
     }
 
-    /// Marks a member as up or down. Every list that was right about the member becomes wrong, and vice versa.
+    /// Marks a member as up or down. Every list that was right about the member becomes wrong, and
+    /// vice versa.
     fn set_up(&mut self, member: u32, up: bool, now: Time) {
         let index = member as usize;
         if self.seats[index].is_up == up {
@@ -538,13 +545,13 @@ impl Meter {
         let wrong = u64::from(self.seats[index].wrong);
         if up {
             self.up += 1;
-            self.right = self.right + right;
-            self.wrong = self.wrong + wrong;
+            self.right += right;
+            self.wrong += wrong;
         } else {
             self.up -= 1;
             self.seats[index].was_down = true;
-            self.right = self.right - right;
-            self.wrong = self.wrong - wrong;
+            self.right -= right;
+            self.wrong -= wrong;
         }
         if self.seats[index].listed > 0 {
             for by in 0..self.lists.len() as u32 {
@@ -554,15 +561,15 @@ impl Meter {
                 let seat = &mut self.seats[by as usize];
                 let counts = u64::from(seat.is_up);
                 if up {
-                    seat.right = seat.right + 1;
-                    seat.wrong = seat.wrong - 1;
-                    self.right = self.right + counts;
-                    self.wrong = self.wrong - counts;
+                    seat.right += 1;
+                    seat.wrong -= 1;
+                    self.right += counts;
+                    self.wrong -= counts;
                 } else {
-                    seat.right = seat.right - 1;
-                    seat.wrong = seat.wrong + 1;
-                    self.right = self.right - counts;
-                    self.wrong = self.wrong + counts;
+                    seat.right -= 1;
+                    seat.wrong += 1;
+                    self.right -= counts;
+                    self.wrong += counts;
                 }
             }
         }

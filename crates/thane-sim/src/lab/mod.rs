@@ -1,5 +1,6 @@
-//! What-if experiments for clusters. A [`Setup`] describes a cluster, its network and its faults. [`run`] simulates and
-//! measures it once, [`Study`] combines the runs for several seeds, and [`text`] and [`html`] present the results.
+//! What-if experiments for clusters. A [`Setup`] describes a cluster, its network and its faults.
+//! [`run`] simulates and measures it once, [`Study`] combines the runs for several seeds, and
+//! [`text`] and [`html`] present the results.
 //!
 //! ```
 //! use thane_sim::lab::{self, Setup};
@@ -11,8 +12,8 @@
 //! assert_eq!(report.alarms.wrong, 0);
 //! ```
 //!
-//! This module contains no protocol logic. A setup becomes a [`crate::World`] of real cores, and the lab measures their
-//! outputs.
+//! This module contains no protocol logic. A setup becomes a [`crate::World`] of real cores, and
+//! the lab measures their outputs.
 
 mod fault;
 mod file;

@@ -23,7 +23,8 @@ use crate::world::{Crash, HostId, Observer as _, World};
 
 /// How long an application waits before it retries a join.
 const RETRY_JOIN: Duration = Duration::from_secs(5);
-/// How long reports of a member's failure may keep circulating after it has restarted or reconnected.
+/// How long reports of a member's failure may keep circulating after it has restarted or
+/// reconnected.
 const NEWS_LASTS: Duration = Duration::from_secs(60);
 /// How long a member still counts as impaired after a pause or a link fault.
 const TROUBLE_HANGS_OVER: Duration = Duration::from_secs(10);
@@ -49,8 +50,8 @@ pub struct Progress {
     pub differing: usize,
 }
 
-/// Runs a setup once. `progress` is called frequently; if it returns false, the run stops and reports its measurements
-/// so far.
+/// Runs a setup once. `progress` is called frequently; if it returns false, the run stops and
+/// reports its measurements so far.
 ///
 /// # Errors
 /// If the setup is incomplete or inconsistent.
@@ -344,7 +345,7 @@ impl Play<'_> {
             seat.impairments = seat.impairments.saturating_sub(1);
             match kind {
                 FaultKind::Flapping | FaultKind::Deaf | FaultKind::Mute => {
-                    seat.cut_until = Some(now)
+                    seat.cut_until = Some(now);
                 }
                 _ => seat.impaired_until = Some(now),
             }
@@ -417,7 +418,8 @@ impl Play<'_> {
         }
     }
 
-    /// Joins through members that are up: the first member during formation, and otherwise up to three random members.
+    /// Joins through members that are up: the first member during formation, and otherwise up to
+    /// three random members.
     fn join(&mut self, host: HostId) {
         let now = self.world.now();
         let is_founder = self.setup.start != Start::Formed
@@ -488,7 +490,8 @@ impl Play<'_> {
                 name: sent.0,
                 payload: sent.1.into(),
             });
-            // An event over the size limit is not sent, and the report shows that it reached no member.
+            // An event over the size limit is not sent, and the report shows that it reached no
+            // member.
             let _refused = self.world.command(host, |node, now| {
                 node.user_event(now, &name, &payload, false)
             });
@@ -515,7 +518,8 @@ impl Play<'_> {
         }
     }
 
-    /// Creates the topic on a member that does not have it yet. Every member uses the same definition.
+    /// Creates the topic on a member that does not have it yet. Every member uses the same
+    /// definition.
     fn define_topic(&mut self, host: HostId) {
         let settings = [("order", "none"), ("stop", self.setup.load.stop)];
         let settings = settings
@@ -531,8 +535,8 @@ impl Play<'_> {
     }
 
     fn ask_topics(&mut self, host: HostId, command: TopicCommand) {
-        // A member with too many undelivered messages sends nothing, and the report shows that the message reached no
-        // member.
+        // A member with too many undelivered messages sends nothing, and the report shows that the
+        // message reached no member.
         let _answer = self
             .world
             .command(host, |node, now| node.command_topics(now, command));
@@ -565,7 +569,8 @@ impl Play<'_> {
     }
 }
 
-/// Whether a member's own impairment could explain why it is declared failed, or declares others failed.
+/// Whether a member's own impairment could explain why it is declared failed, or declares others
+/// failed.
 fn is_impaired(seat: &Seat, at: Time) -> bool {
     let recently =
         |until: Option<Time>| until.is_some_and(|until| at.since(until) < TROUBLE_HANGS_OVER);

@@ -1,5 +1,5 @@
-//! The measurements of one run. Times are in seconds from the moment the cluster had formed, or from the first start if
-//! the run measures the formation itself.
+//! The measurements of one run. Times are in seconds from the moment the cluster had formed, or
+//! from the first start if the run measures the formation itself.
 
 use serde::Serialize;
 
@@ -17,7 +17,8 @@ pub struct Report {
     pub seconds: f64,
     /// Whether the run was interrupted.
     pub interrupted: bool,
-    /// Virtual seconds that the cluster took to form before the clock started; `null` if it formed afterwards.
+    /// Virtual seconds that the cluster took to form before the clock started; `null` if it formed
+    /// afterwards.
     pub formed_before: Option<f64>,
     /// A hash of all outputs of all nodes. The same seed and settings produce the same hash.
     pub trace: String,
@@ -29,7 +30,8 @@ pub struct Report {
     pub events: Vec<Spread>,
     /// How each message to a topic spread.
     pub messages: Vec<Spread>,
-    /// The cost of gossiping topic messages, and the deliveries that gossip missed; `null` if no messages were sent.
+    /// The cost of gossiping topic messages, and the deliveries that gossip missed; `null` if no
+    /// messages were sent.
     pub gossip: Option<Gossip>,
     /// The results of queries.
     pub queries: Queries,
@@ -51,7 +53,8 @@ pub struct Report {
     pub timeline: Option<Timeline>,
     /// The activity of byzantine peers, if there were any.
     pub lies: Option<Lied>,
-    /// The first invariant violation, which ended the run; `null` if there was none or checking was disabled.
+    /// The first invariant violation, which ended the run; `null` if there was none or checking was
+    /// disabled.
     pub broken_rule: Option<BrokenRule>,
 }
 
@@ -102,7 +105,8 @@ pub struct Crash {
     pub last: Option<f64>,
     /// The number of members that detected it.
     pub aware: usize,
-    /// The number of members that had not detected the crash when the crashed member restarted or the run ended.
+    /// The number of members that had not detected the crash when the crashed member restarted or
+    /// the run ended.
     pub unaware: usize,
     /// Each member's detection delay in seconds, sorted.
     #[serde(skip)]
@@ -120,7 +124,8 @@ pub struct Alarms {
     pub paused: u64,
     /// There was no path between the two members.
     pub cut_off: u64,
-    /// A fault was impairing the member, or the member had been impaired or paused within the last ten seconds.
+    /// A fault was impairing the member, or the member had been impaired or paused within the last
+    /// ten seconds.
     pub impaired: u64,
     /// A false positive: the member was up, healthy and reachable.
     pub wrong: u64,
@@ -140,7 +145,8 @@ pub struct Alarms {
     pub suspicions_of_the_dead: u64,
     /// The number of times that a member marked a running member unreachable.
     pub marks_of_the_living: u64,
-    /// The median time from a crash until every member had marked it unreachable or declared it failed, in milliseconds.
+    /// The median time from a crash until every member had marked it unreachable or declared it
+    /// failed, in milliseconds.
     pub avoided_after_ms_median: Option<u64>,
 }
 
@@ -206,7 +212,8 @@ pub struct Queries {
     pub acks_expected: u64,
     /// Acknowledgements that arrived in time.
     pub acks: u64,
-    /// The time in seconds until a query's last acknowledgement arrived, as the median over all queries.
+    /// The time in seconds until a query's last acknowledgement arrived, as the median over all
+    /// queries.
     pub last_ack_median: Option<f64>,
 }
 
@@ -243,8 +250,8 @@ pub struct Between {
 pub struct Started {
     /// When the last process started; `null` if the run ended first.
     pub last: Option<f64>,
-    /// The first time, after all members had started, at which every list held exactly the running members; `null` if
-    /// that never happened.
+    /// The first time, after all members had started, at which every list held exactly the running
+    /// members; `null` if that never happened.
     pub complete: Option<f64>,
 }
 
@@ -283,7 +290,8 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// Merges consecutive samples until at most `most` remain. Counts are added, and the worst disagreement is kept.
+    /// Merges consecutive samples until at most `most` remain. Counts are added, and the worst
+    /// disagreement is kept.
     pub(super) fn merged(samples: &[Self], most: usize) -> Vec<Self> {
         let merge = |earlier: Self, next: &Self| Self {
             packets: earlier.packets + next.packets,

@@ -36,7 +36,8 @@ pub enum Start {
 pub enum End {
     /// When its duration has elapsed.
     Time,
-    /// As soon as the last fault is over and all views are correct, or when its duration has elapsed.
+    /// As soon as the last fault is over and all views are correct, or when its duration has
+    /// elapsed.
     Agreed,
 }
 
@@ -66,19 +67,22 @@ pub struct Load {
 /// A second group of members, with different settings.
 #[derive(Debug, Clone)]
 pub struct Other {
-    /// The fraction of members in the group, from 0 to 1. They are spread evenly, and never include the first member.
+    /// The fraction of members in the group, from 0 to 1. They are spread evenly, and never include
+    /// the first member.
     pub share: f64,
     /// Their settings.
     pub config: Config,
 }
 
-/// A cluster with its network, load and faults. It is built from keys and values ([`KEYS`]), which come from flags, a
-/// TOML file or a gallery scenario. The order in which keys are given does not matter.
+/// A cluster with its network, load and faults. It is built from keys and values ([`KEYS`]), which
+/// come from flags, a TOML file or a gallery scenario. The order in which keys are given does not
+/// matter.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// Reads a file that a value refers to. This crate does no file I/O itself.
     pub(super) read: ReadFile,
-    /// A cache of the matrices read so far, by name. It is needed because setting any key applies all keys again.
+    /// A cache of the matrices read so far, by name. It is needed because setting any key applies
+    /// all keys again.
     pub(super) matrices: BTreeMap<String, Matrix>,
     /// The gallery scenario that the setup is based on.
     scenario: Option<&'static str>,
@@ -221,8 +225,8 @@ impl Setup {
         Ok(setup)
     }
 
-    /// Sets one key. `fault` is cumulative, and its first use replaces the scenario's faults. Once all keys are set,
-    /// call [`Setup::complete`] to validate the combination.
+    /// Sets one key. `fault` is cumulative, and its first use replaces the scenario's faults. Once
+    /// all keys are set, call [`Setup::complete`] to validate the combination.
     ///
     /// # Errors
     /// If the key does not exist, or the value is invalid for it.
@@ -284,8 +288,8 @@ impl Setup {
         }
         if self.is_set("reordering_delay") && !self.is_set("reordering") {
             return wrong(
-                "reordering_delay does nothing without reordering; also set reordering to the share of \
-                 packets to delay",
+                "reordering_delay does nothing without reordering; also set reordering to the \
+                 share of packets to delay",
             );
         }
         if self.is_set("zones") && self.is_set("matrix") {
@@ -332,7 +336,8 @@ impl Setup {
         self.value(name).is_some()
     }
 
-    /// Applies all settings in the order of [`KEYS`], so that the order in which they were given does not matter.
+    /// Applies all settings in the order of [`KEYS`], so that the order in which they were given
+    /// does not matter.
     fn resolved(mut self) -> Result<Self, SetupError> {
         let base = self.scenario.and_then(gallery::find);
         let sets = base.into_iter().flat_map(|named| named.sets);
@@ -377,7 +382,8 @@ impl Setup {
         })
     }
 
-    /// Builds the second group's configuration by applying its overrides to the common configuration.
+    /// Builds the second group's configuration by applying its overrides to the common
+    /// configuration.
     fn other_config(&self, mut theirs: Self, share: &str) -> Result<Other, SetupError> {
         for key in KEYS.iter().filter(|key| key.is_setting()) {
             if let Some(value) = self.value(&format!("{OTHER}{}", key.name)) {
@@ -392,8 +398,8 @@ impl Setup {
         })
     }
 
-    /// Sets a default duration that shows the effect of the last fault. After that fault, the run continues for a
-    /// little longer than the longest suspicion timeout.
+    /// Sets a default duration that shows the effect of the last fault. After that fault, the run
+    /// continues for a little longer than the longest suspicion timeout.
     fn with_duration(mut self) -> Self {
         let over = self
             .faults
@@ -531,7 +537,8 @@ impl Setup {
     /// The configuration of the member with this zero-based index and this address.
     pub(super) fn config_of(&self, index: usize, addr: SocketAddr) -> Config {
         let is_other = self.other.as_ref().filter(|other| {
-            // Spread the group evenly: a member belongs to it if the rounded-down group size increases at its index.
+            // Spread the group evenly: a member belongs to it if the rounded-down group size
+            // increases at its index.
             let up_to = |count: usize| (other.share * count as f64 + 1e-9).floor();
             index > 0 && up_to(index + 1) > up_to(index)
         });

@@ -33,9 +33,9 @@ impl Setup {
         while too_many - fits > 1 {
             let middle = fits.midpoint(too_many);
             if self.memory_of(middle) <= bytes as f64 {
-                fits = middle
+                fits = middle;
             } else {
-                too_many = middle
+                too_many = middle;
             }
         }
         fits
@@ -73,8 +73,8 @@ impl Setup {
             }
         };
         let probes = rate(self.config.probe_interval) * PROBE_SECONDS;
-        // Each member retransmits a message `copies` times. Queued messages share packets, so the gossip rate caps the
-        // cost.
+        // Each member retransmits a message `copies` times. Queued messages share packets, so the
+        // gossip rate caps the cost.
         let load = self.load.events
             + self.load.messages
             + self.load.tags

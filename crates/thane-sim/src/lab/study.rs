@@ -30,9 +30,9 @@ pub struct Comparison {
     pub b: Study,
 }
 
-/// Runs a setup once per seed, on `threads` threads. The number of threads does not affect the results. `progress`
-/// receives a seed's index and the progress of its run. If it returns false, all runs stop and report their
-/// measurements so far.
+/// Runs a setup once per seed, on `threads` threads. The number of threads does not affect the
+/// results. `progress` receives a seed's index and the progress of its run. If it returns false,
+/// all runs stop and report their measurements so far.
 ///
 /// # Errors
 /// Returns the error of the first run that failed.

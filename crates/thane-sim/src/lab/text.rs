@@ -19,10 +19,16 @@ pub fn findings(study: &Study) -> Vec<String> {
             .fold(0.0, f32::max);
         let number = counted(crashes.len() as u64, "crash", "crashes");
         sentences.push(if unaware == 0 {
-            format!("Every member knew of {number} within {}.", seconds(f64::from(last)))
+            format!(
+                "Every member knew of {number} within {}.",
+                seconds(f64::from(last))
+            )
         } else {
             let pairs = counted(unaware as u64, "case", "cases");
-            format!("Detection of {number} was incomplete: in {pairs}, a member never learned of a crash.")
+            format!(
+                "Detection of {number} was incomplete: in {pairs}, a member never learned of a \
+                     crash."
+            )
         });
     }
     let wrong: u64 = reports.iter().map(|report| report.alarms.wrong).sum();
@@ -57,7 +63,8 @@ pub fn findings(study: &Study) -> Vec<String> {
             }
             None => "No protocol invariant was violated.".to_owned(),
             Some((seed, it)) => format!(
-                "A protocol invariant was violated (seed {seed}, after {}, at {}): {}. The invariant: {}.",
+                "A protocol invariant was violated (seed {seed}, after {}, at {}): {}. The \
+                 invariant: {}.",
                 seconds(it.at),
                 it.member,
                 it.what,
@@ -235,7 +242,8 @@ fn grouped(columns: &str, cells: impl Fn(&Measure) -> Option<String>) -> String 
     lines.join("\n")
 }
 
-/// Formats two studies as a table of each metric's median over all seeds, and of how B compares with A.
+/// Formats two studies as a table of each metric's median over all seeds, and of how B compares
+/// with A.
 pub fn comparison(both: &Comparison) -> String {
     grouped(
         &format!("{:>13}{:>13}  B compared with A", "A", "B"),
@@ -254,8 +262,8 @@ pub fn comparison(both: &Comparison) -> String {
     )
 }
 
-/// Describes how B differs from A. A setup is called better only if every run has the metric, and its worst
-/// run beats the other setup's best run.
+/// Describes how B differs from A. A setup is called better only if every run has the metric, and
+/// its worst run beats the other setup's best run.
 pub(super) fn verdict(measure: &Measure, both: &Comparison) -> String {
     let (Some(a), Some(b)) = (both.a.summary(measure), both.b.summary(measure)) else {
         return String::new();

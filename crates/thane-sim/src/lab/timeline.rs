@@ -79,7 +79,8 @@ pub(super) struct Logs {
     /// If set, only this member's timeline is recorded.
     only: Option<u32>,
     by_member: BTreeMap<u32, Log>,
-    /// The open suspicions that each member holds, each with the number of accusers that the member knows of.
+    /// The open suspicions that each member holds, each with the number of accusers that the member
+    /// knows of.
     suspecting: BTreeMap<u32, Vec<(u32, usize)>>,
 }
 
@@ -131,7 +132,7 @@ impl Logs {
         match kind {
             EntryKind::Suspected => self.suspecting.entry(by).or_default().push((about, 1)),
             EntryKind::Refuted | EntryKind::Failed | EntryKind::Back => {
-                self.forget(by, Some(about))
+                self.forget(by, Some(about));
             }
             EntryKind::Down | EntryKind::Up => self.forget(by, None),
             EntryKind::Confirmed => {}
@@ -154,8 +155,8 @@ impl Logs {
         }
     }
 
-    /// Records any new accusers in the suspicions that the member `by` holds. Costs nothing if that member suspects no
-    /// one.
+    /// Records any new accusers in the suspicions that the member `by` holds. Costs nothing if that
+    /// member suspects no one.
     pub(super) fn look(&mut self, at: Time, by: u32, node: &Node) {
         let Some(suspects) = self.suspecting.get_mut(&by) else {
             return;
@@ -182,7 +183,8 @@ impl Logs {
         *self = Self::new(self.only);
     }
 
-    /// Returns the timeline of the first member that matches `prefer`, or else of the member with the most entries.
+    /// Returns the timeline of the first member that matches `prefer`, or else of the member with
+    /// the most entries.
     pub(super) fn into_timeline(
         mut self,
         prefer: impl Fn(u32) -> bool,
@@ -224,8 +226,8 @@ pub(super) fn in_words(cause: &Cause) -> String {
                 _ => format!("asked {}", relays.join(", ")),
             };
             format!(
-                "its own probe got no response; {asked}, of which {} got no response either; TCP: {:?}; \
-                 local health score {}",
+                "its own probe got no response; {asked}, of which {} got no response either; TCP: \
+                 {:?}; local health score {}",
                 failure.nacks, failure.tcp, failure.health
             )
         }

@@ -80,7 +80,8 @@ pub(super) fn switch(text: &str) -> Result<bool, SetupError> {
     }
 }
 
-/// Parses a bandwidth in bytes (`10MB/s`, `500kB/s`, `1200B/s`) or bits (`100Mbit/s`), and returns bytes per second.
+/// Parses a bandwidth in bytes (`10MB/s`, `500kB/s`, `1200B/s`) or bits (`100Mbit/s`), and returns
+/// bytes per second.
 pub(super) fn bytes_per_second(text: &str) -> Result<u64, SetupError> {
     const UNITS: [(&str, f64); 8] = [
         ("GB", 1e9),

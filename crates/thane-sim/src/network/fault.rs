@@ -12,9 +12,9 @@ use crate::world::HostId;
 
 /// A network fault, defined by its senders, its receivers and its effect on their traffic.
 ///
-/// A one-way fault sets only `from` and `to`. To affect one host's uplink, set `to` to `Hosts::All`. A
-/// partition is a two-way [`Effect::Cut`] between two groups of hosts; a host in neither group can still
-/// reach both.
+/// A one-way fault sets only `from` and `to`. To affect one host's uplink, set `to` to
+/// `Hosts::All`. A partition is a two-way [`Effect::Cut`] between two groups of hosts; a host in
+/// neither group can still reach both.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkFault {
@@ -69,9 +69,9 @@ pub enum Effect {
     },
     /// Drops IP packets larger than this many bytes.
     Mtu(usize),
-    /// A bandwidth limit. Each sender named by the fault has a separate queue. If the fault names only receivers, each
-    /// receiver has a separate queue instead. A two-way fault gives each of these hosts a second queue for the opposite
-    /// direction.
+    /// A bandwidth limit. Each sender named by the fault has a separate queue. If the fault names
+    /// only receivers, each receiver has a separate queue instead. A two-way fault gives each of
+    /// these hosts a second queue for the opposite direction.
     Bandwidth(Bandwidth),
 }
 
@@ -116,7 +116,8 @@ impl Hosts {
         }
     }
 
-    /// Renumbers the hosts with `map`, removing the hosts that `map` drops. Returns `None` if the set becomes empty.
+    /// Renumbers the hosts with `map`, removing the hosts that `map` drops. Returns `None` if the
+    /// set becomes empty.
     fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         let moved = |some: &[HostId]| {
             some.iter()
@@ -182,8 +183,8 @@ impl LinkFault {
         }
     }
 
-    /// Returns the link that carries affected traffic from `from` to `to`. The link belongs to the host that the fault
-    /// lists explicitly.
+    /// Returns the link that carries affected traffic from `from` to `to`. The link belongs to the
+    /// host that the fault lists explicitly.
     pub(super) fn line(&self, from: HostId, to: HostId) -> Line {
         let is_forward = self.from.has(from) && self.to.has(to);
         let names_receivers = self.from == Hosts::All && self.to != Hosts::All;

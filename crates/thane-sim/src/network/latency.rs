@@ -10,7 +10,8 @@ use crate::span;
 /// Maximum latency of a packet, however heavy the distribution's tail.
 pub const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// The distribution of one-way latency. Each packet is sampled independently, so any variance can reorder packets.
+/// The distribution of one-way latency. Each packet is sampled independently, so any variance can
+/// reorder packets.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Latency {
@@ -39,15 +40,18 @@ pub enum Latency {
         /// The median.
         #[serde(with = "span")]
         median: Duration,
-        /// Standard deviation of the logarithm. 0.5 puts the 99th percentile at 3.2 times the median.
+        /// Standard deviation of the logarithm. 0.5 puts the 99th percentile at 3.2 times the
+        /// median.
         sigma: f64,
     },
-    /// A heavy-tailed distribution: the fraction of packets that take longer than `t` is `(least / t)^shape`.
+    /// A heavy-tailed distribution: the fraction of packets that take longer than `t` is
+    /// `(least / t)^shape`.
     Pareto {
         /// The minimum.
         #[serde(with = "span")]
         least: Duration,
-        /// Must be positive; smaller values give a heavier tail. At 1 or less, only [`LATENCY_MAX`] bounds the mean.
+        /// Must be positive; smaller values give a heavier tail. At 1 or less, only [`LATENCY_MAX`]
+        /// bounds the mean.
         shape: f64,
     },
 }

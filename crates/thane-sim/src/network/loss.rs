@@ -9,7 +9,8 @@ use crate::portable::exp;
 use crate::rng::SimRng;
 use crate::span;
 
-/// A model of random packet loss. In TOML and JSON, it is either a fraction (`0.05`) or the fields of [`Bursts`].
+/// A model of random packet loss. In TOML and JSON, it is either a fraction (`0.05`) or the fields
+/// of [`Bursts`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Loss {
@@ -19,8 +20,8 @@ pub enum Loss {
     Bursts(Bursts),
 }
 
-/// The Gilbert-Elliott model of burst loss. Each direction of a link is in a good or a bad state, and switches state
-/// after an exponentially distributed time.
+/// The Gilbert-Elliott model of burst loss. Each direction of a link is in a good or a bad state,
+/// and switches state after an exponentially distributed time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bursts {
@@ -85,8 +86,8 @@ impl Bursts {
     }
 }
 
-/// The state of one direction when it was last sampled. State changes need no scheduled events, because the probability
-/// of the current state can be computed from the last sample.
+/// The state of one direction when it was last sampled. State changes need no scheduled events,
+/// because the probability of the current state can be computed from the last sample.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Weather {
     at: Time,
@@ -107,8 +108,8 @@ impl Weather {
                 share + (f64::from(u8::from(bad)) - share) * remembered
             }
         };
-        // Stream retransmissions are sampled ahead of time, so `now` may be before the last sample. Never move
-        // backward.
+        // Stream retransmissions are sampled ahead of time, so `now` may be before the last sample.
+        // Never move backward.
         let at = before.map_or(now, |sample| sample.at.max(now));
         Self {
             at,

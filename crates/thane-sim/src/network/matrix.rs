@@ -18,10 +18,12 @@ use self::table::Table;
 
 /// Maximum number of places, since the whole matrix is kept in memory.
 const PLACES_MAX: usize = 20_000;
-/// Maximum round-trip time in milliseconds. No network is this slow, so a larger value must be in the wrong unit.
+/// Maximum round-trip time in milliseconds. No network is this slow, so a larger value must be in
+/// the wrong unit.
 const RTT_MS_MAX: f64 = 600_000.0;
 
-/// Round-trip times between places. It is serialized as CSV text, or as the name of a built-in matrix.
+/// Round-trip times between places. It is serialized as CSV text, or as the name of a built-in
+/// matrix.
 #[derive(Clone)]
 pub struct Matrix {
     /// Its name, if it is built in.
@@ -52,8 +54,8 @@ impl fmt::Debug for Matrix {
 }
 
 impl Matrix {
-    /// Median round-trip times between 50 cloud regions worldwide, ranging from 1 to 400 ms. The source is Microsoft's
-    /// published table for Azure; see the crate's `data/README.md`.
+    /// Median round-trip times between 50 cloud regions worldwide, ranging from 1 to 400 ms. The
+    /// source is Microsoft's published table for Azure; see the crate's `data/README.md`.
     pub fn azure() -> Self {
         match Self::from_csv(include_str!("../../data/azure-rtt.csv")) {
             Ok(matrix) => Self {
@@ -69,13 +71,13 @@ impl Matrix {
         (name == "azure").then(Self::azure)
     }
 
-    /// Parses CSV with one row per place, giving its round-trip times to all places in milliseconds. Cells are
-    /// separated by commas, semicolons, tabs or spaces, and a time may include a unit. Titles above the table and lines
-    /// that begin with `#` are skipped.
+    /// Parses CSV with one row per place, giving its round-trip times to all places in
+    /// milliseconds. Cells are separated by commas, semicolons, tabs or spaces, and a time may
+    /// include a unit. Titles above the table and lines that begin with `#` are skipped.
     ///
-    /// The first row and the first column may contain names. If both do, columns are matched to rows by name, and
-    /// unmatched columns are ignored. A missing time (blank, a dash, `nan`, or 0 off the diagonal) is taken from the
-    /// opposite direction, or else set to the overall median.
+    /// The first row and the first column may contain names. If both do, columns are matched to
+    /// rows by name, and unmatched columns are ignored. A missing time (blank, a dash, `nan`, or 0
+    /// off the diagonal) is taken from the opposite direction, or else set to the overall median.
     ///
     /// # Errors
     /// Returns a sentence that describes the problem, with its line and column.
@@ -90,7 +92,8 @@ impl Matrix {
         }
         Err(wrong.unwrap_or_else(|| {
             format!(
-                "a matrix must have 2 to {PLACES_MAX} rows, with commas, semicolons or tabs between cells"
+                "a matrix must have 2 to {PLACES_MAX} rows, with commas, semicolons or tabs \
+                 between cells"
             )
         }))
     }
@@ -131,7 +134,8 @@ impl Matrix {
         })
     }
 
-    /// Parses the exact output of [`Matrix::to_csv`], without heuristics. Returns `None` for any other format.
+    /// Parses the exact output of [`Matrix::to_csv`], without heuristics. Returns `None` for any
+    /// other format.
     fn from_own_text(text: &str) -> Option<Self> {
         let places = text.lines().count();
         if !(2..=PLACES_MAX).contains(&places) {
@@ -166,7 +170,8 @@ impl Matrix {
         self.places
     }
 
-    /// Selects a subset of the places. `which` is either a count of evenly spaced rows, or names separated by `+`.
+    /// Selects a subset of the places. `which` is either a count of evenly spaced rows, or names
+    /// separated by `+`.
     ///
     /// # Errors
     /// Returns a sentence that describes the problem.
@@ -236,7 +241,8 @@ impl Matrix {
             })
     }
 
-    /// The round-trip time between two places. Indexes wrap around, so any number of hosts can be placed.
+    /// The round-trip time between two places. Indexes wrap around, so any number of hosts can be
+    /// placed.
     pub fn rtt(&self, from: usize, to: usize) -> Duration {
         let ms = self.rtts[from % self.places * self.places + to % self.places];
         Duration::from_nanos((f64::from(ms) * 1e6).round() as u64)
@@ -291,7 +297,8 @@ fn check_lengths(table: &Table<'_>, shape: &Shape) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "line {} has {} cells, but other lines have {last}; a missing time still needs its separator",
+        "line {} has {} cells, but other lines have {last}; a missing time still needs its \
+         separator",
         table.line(short),
         table.rows[short].len()
     )))
@@ -313,13 +320,14 @@ fn decimal(table: &Table<'_>, shape: &Shape) -> Result<Decimal, Error> {
         let place = table.place(with_comma.0, with_comma.1);
         let text = cell(with_comma);
         Error::invalid(format!(
-            "{place}: the comma in {text:?} could be a decimal or a thousands separator; use a decimal \
-             point, or remove the comma"
+            "{place}: the comma in {text:?} could be a decimal or a thousands separator; use a \
+             decimal point, or remove the comma"
         ))
     })
 }
 
-/// Rejects an unlabeled table that looks like a list of other measurements rather than times between places.
+/// Rejects an unlabeled table that looks like a list of other measurements rather than times
+/// between places.
 fn check_diagonal(cells: &[f32], places: usize) -> Result<(), Error> {
     let is_far = |place: &usize| {
         let row = &cells[place * places..(place + 1) * places];
@@ -336,7 +344,8 @@ fn check_diagonal(cells: &[f32], places: usize) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::invalid(
-        "most locations are further from themselves than from another location; the diagonal of a matrix must be 0 or empty",
+        "most locations are further from themselves than from another location; the diagonal of a \
+         matrix must be 0 or empty",
     ))
 }
 
@@ -350,7 +359,8 @@ fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, Error> {
         Some(0.0) if !on_diagonal => Ok(f32::NAN),
         Some(ms) if (0.0..=RTT_MS_MAX).contains(&ms) => Ok(ms as f32),
         _ if decimal == Decimal::Comma && cell.contains('.') => Err(Error::invalid(format!(
-            "{cell:?} has a decimal point, but other times have a decimal comma; use one format throughout"
+            "{cell:?} has a decimal point, but other times have a decimal comma; use one format \
+             throughout"
         ))),
         _ => Err(Error::invalid(format!(
             "{cell:?} is not a valid round-trip time; it must be 0 to {RTT_MS_MAX} milliseconds"

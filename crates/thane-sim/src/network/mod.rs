@@ -1,8 +1,8 @@
 //! The network between hosts: latency, loss, duplication, reordering and reachability.
 //!
-//! It has three components. [`Quality`] applies to every packet, [`Topology`] defines the distances between hosts, and
-//! a [`LinkFault`] temporarily affects the traffic between some hosts. All three are plain data that can be read from
-//! TOML and JSON.
+//! It has three components. [`Quality`] applies to every packet, [`Topology`] defines the distances
+//! between hosts, and a [`LinkFault`] temporarily affects the traffic between some hosts. All three
+//! are plain data that can be read from TOML and JSON.
 
 mod fault;
 mod latency;
@@ -41,7 +41,8 @@ pub struct Network {
     pub(crate) sites: Vec<u32>,
     /// Hosts that reach only their own site.
     pub(crate) firewalled: BTreeSet<HostId>,
-    /// Each host's side of a partition. Hosts on different sides cannot communicate. The default side is 0.
+    /// Each host's side of a partition. Hosts on different sides cannot communicate. The default
+    /// side is 0.
     sides: Vec<u32>,
     /// Pairs (from, to) that are cut in this one direction.
     cuts: BTreeSet<(HostId, HostId)>,
@@ -159,7 +160,8 @@ impl Network {
         self.faults.len() < before
     }
 
-    /// Toggles a flapping fault. Returns its new state and how long that lasts, or `None` if the fault has ended.
+    /// Toggles a flapping fault. Returns its new state and how long that lasts, or `None` if the
+    /// fault has ended.
     pub(crate) fn flap(&mut self, id: FaultId) -> Option<(bool, Duration)> {
         let active = self.faults.iter_mut().find(|active| active.id == id)?;
         let flapping = active.fault.flapping?;
@@ -235,7 +237,8 @@ impl Network {
         delay.min(LATENCY_MAX)
     }
 
-    /// Samples random loss. Returns `Some` if the packet is lost. The value is true if it was lost in a burst.
+    /// Samples random loss. Returns `Some` if the packet is lost. The value is true if it was lost
+    /// in a burst.
     pub(crate) fn loses(
         &mut self,
         rng: &mut SimRng,
@@ -288,7 +291,8 @@ impl Network {
         }
     }
 
-    /// The time that this many bytes spend on the path's bandwidth-limited links, or `None` if a queue is full.
+    /// The time that this many bytes spend on the path's bandwidth-limited links, or `None` if a
+    /// queue is full.
     fn through_lines(
         &mut self,
         now: Time,
@@ -382,8 +386,8 @@ impl Network {
         }
     }
 
-    /// Samples the latency of a stream segment. A lost segment is retransmitted after 0.2 s, 0.4 s, 0.8 s and so on. A
-    /// segment waits for a full link instead of being dropped.
+    /// Samples the latency of a stream segment. A lost segment is retransmitted after 0.2 s, 0.4 s,
+    /// 0.8 s and so on. A segment waits for a full link instead of being dropped.
     pub(crate) fn stream_delay(
         &mut self,
         rng: &mut SimRng,

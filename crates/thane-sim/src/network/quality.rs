@@ -8,12 +8,13 @@ use super::latency::Latency;
 use super::loss::Loss;
 use crate::span;
 
-/// The overall quality of the network. You can change it at any time through [`crate::World::network_mut`]. Fields
-/// omitted from TOML or JSON default to [`Quality::good`].
+/// The overall quality of the network. You can change it at any time through
+/// [`crate::World::network_mut`]. Fields omitted from TOML or JSON default to [`Quality::good`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Quality {
-    /// The base latency, to which the [`super::Topology`] adds a delay for the distance between two hosts.
+    /// The base latency, to which the [`super::Topology`] adds a delay for the distance between two
+    /// hosts.
     pub latency: Latency,
     /// The packet loss model. Streams recover from loss by retransmitting.
     pub loss: Loss,
@@ -24,8 +25,8 @@ pub struct Quality {
     /// Maximum delay of a reordered packet.
     #[serde(with = "span")]
     pub reordering_delay: Duration,
-    /// Maximum IP packet size in bytes. Larger packets are silently dropped, as with "do not fragment" and no ICMP
-    /// response. Streams are unaffected.
+    /// Maximum IP packet size in bytes. Larger packets are silently dropped, as with "do not
+    /// fragment" and no ICMP response. Streams are unaffected.
     pub mtu: Option<usize>,
     /// The bandwidth of each host's uplink.
     pub bandwidth: Option<Bandwidth>,
@@ -35,8 +36,8 @@ pub struct Quality {
     pub stream_splits: f64,
 }
 
-/// A rate-limited link with a FIFO queue. A packet's transmission time is its size divided by the rate. Packets are
-/// dropped while the queue is full.
+/// A rate-limited link with a FIFO queue. A packet's transmission time is its size divided by the
+/// rate. Packets are dropped while the queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Bandwidth {
@@ -47,8 +48,8 @@ pub struct Bandwidth {
 }
 
 impl Quality {
-    /// A healthy LAN, with 0.2 to 0.5 ms of latency and no loss. Streams still arrive in chunks, as they can in
-    /// practice.
+    /// A healthy LAN, with 0.2 to 0.5 ms of latency and no loss. Streams still arrive in chunks, as
+    /// they can in practice.
     pub fn good() -> Self {
         Self {
             latency: Latency::Uniform {

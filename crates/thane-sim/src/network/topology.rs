@@ -10,7 +10,8 @@ use super::matrix::Matrix;
 use crate::rng::SimRng;
 use crate::world::HostId;
 
-/// The distances between hosts, which determine the delay that is added to [`super::Quality::latency`].
+/// The distances between hosts, which determine the delay that is added to
+/// [`super::Quality::latency`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Topology {
@@ -19,8 +20,8 @@ pub enum Topology {
     Flat,
     /// Hosts are grouped into zones.
     Zones(Zones),
-    /// Hosts are assigned round-robin to places with measured round-trip times. Each direction adds half of the
-    /// round-trip time.
+    /// Hosts are assigned round-robin to places with measured round-trip times. Each direction adds
+    /// half of the round-trip time.
     Matrix {
         /// The round-trip times.
         rtt: Matrix,
@@ -54,8 +55,8 @@ fn zero() -> Latency {
 pub struct Zone {
     /// Its name.
     pub name: String,
-    /// The number of consecutive hosts assigned to this zone before moving to the next. Assignment wraps around after
-    /// the last zone, so a value of 1 for every zone distributes hosts evenly.
+    /// The number of consecutive hosts assigned to this zone before moving to the next. Assignment
+    /// wraps around after the last zone, so a value of 1 for every zone distributes hosts evenly.
     #[serde(default = "one")]
     pub hosts: usize,
 }
@@ -120,7 +121,8 @@ impl Zones {
         unreachable!("invariant: the position is less than the total size of the zones");
     }
 
-    /// The link between two hosts' zones and its index, if one is defined. Later definitions take precedence.
+    /// The link between two hosts' zones and its index, if one is defined. Later definitions take
+    /// precedence.
     fn link(&self, from: HostId, to: HostId) -> Option<(usize, &ZoneLink)> {
         let from = &self.zone_of(from).name;
         let to = &self.zone_of(to).name;
@@ -137,7 +139,8 @@ impl Zones {
 }
 
 impl Topology {
-    /// The index of a host's region, which is its zone or its place in the matrix. `None` in a flat topology.
+    /// The index of a host's region, which is its zone or its place in the matrix. `None` in a flat
+    /// topology.
     pub fn region_of(&self, host: HostId) -> Option<usize> {
         match self {
             Self::Flat => None,

@@ -1,17 +1,19 @@
 //! Demers et al. (PODC 1987): rumor spreading among 1000 sites, Tables 1 to 3.
 //!
-//! The paper does not specify what happens within a cycle. The following interpretation reproduces its figures:
+//! The paper does not specify what happens within a cycle. The following interpretation reproduces
+//! its figures:
 //!
-//! * All sites act simultaneously. Each spreader (push) or each site (pull) picks one peer uniformly at random. No
-//!   messages are lost.
+//! * All sites act simultaneously. Each spreader (push) or each site (pull) picks one peer
+//!   uniformly at random. No messages are lost.
 //! * A site that receives the rumor starts spreading it in the next cycle.
 //! * A contact is useless if the receiver already had the rumor at the start of the cycle.
-//! * With feedback and a counter, a spreader stops after `k` consecutive useless contacts. With pull, all of a
-//!   spreader's contacts in a cycle count as one contact, which is useless only if every one of them is useless.
+//! * With feedback and a counter, a spreader stops after `k` consecutive useless contacts. With
+//!   pull, all of a spreader's contacts in a cycle count as one contact, which is useless only if
+//!   every one of them is useless.
 //! * In the blind variant with a coin, a spreader stops after each contact with probability `1/k`.
 //!
-//! The paper's mean delays are omitted. With push, they exceed the mean cycle in which the rumor arrives in our runs by
-//! up to three cycles, and the paper does not say what it averages.
+//! The paper's mean delays are omitted. With push, they exceed the mean cycle in which the rumor
+//! arrives in our runs by up to three cycles, and the paper does not say what it averages.
 
 use super::{Cell, Options, PaperTable, Progress, Row, for_each};
 use crate::estimate::Estimate;
@@ -23,9 +25,9 @@ const SITES: usize = 1000;
 const RUNS: usize = 300;
 
 /// The explanation of the columns.
-const NOTE: &str = "'missed' is the share of sites that never received the rumor. 'traffic' is the number of rumor \
-     messages per site. +- is the standard error of our figures. The paper's figures also have errors, but \
-     it does not state its number of runs.";
+const NOTE: &str = "'missed' is the share of sites that never received the rumor. 'traffic' is the number of \
+     rumor messages per site. +- is the standard error of our figures. The paper's figures also \
+     have errors, but it does not state its number of runs.";
 
 /// The direction of contacts, and the condition on which a spreader stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +36,8 @@ enum Variant {
     PushCounter,
     /// Spreaders push, and stop at random.
     PushCoin,
-    /// All sites pull. A spreader stops after `k` consecutive cycles in which it received only useless requests.
+    /// All sites pull. A spreader stops after `k` consecutive cycles in which it received only
+    /// useless requests.
     PullCounter,
 }
 
@@ -42,7 +45,8 @@ enum Variant {
 #[derive(Debug)]
 struct Published {
     k: u32,
-    /// The fraction of sites that never receive the rumor, the messages per site, and the cycle of the last delivery.
+    /// The fraction of sites that never receive the rumor, the messages per site, and the cycle of
+    /// the last delivery.
     figures: [&'static str; 3],
 }
 
@@ -156,7 +160,7 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
             useful[from] = Some(is_news || useful[from] == Some(true));
             if sites[to] == Site::Susceptible {
                 sites[to] = Site::Spreading(0);
-                reached = reached + 1;
+                reached += 1;
                 last = cycle;
             }
         }

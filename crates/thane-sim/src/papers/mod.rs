@@ -1,8 +1,10 @@
-//! Reproduces experiments from published papers with this core, and prints both sets of results side by side.
+//! Reproduces experiments from published papers with this core, and prints both sets of results
+//! side by side.
 //!
-//! Each paper has a module with its setup, its published figures and their source, and a function that returns
-//! [`PaperTable`]s. SWIM and Lifeguard serve as conformance tests. If the plain modes do not match those papers, the
-//! simulator is wrong, and its results for Thane's own rules cannot be trusted.
+//! Each paper has a module with its setup, its published figures and their source, and a function
+//! that returns [`PaperTable`]s. SWIM and Lifeguard serve as conformance tests. If the plain modes
+//! do not match those papers, the simulator is wrong, and its results for Thane's own rules cannot
+//! be trusted.
 
 pub mod demers;
 pub mod lifeguard;
@@ -49,12 +51,14 @@ pub struct Paper {
 pub const PAPERS: &[Paper] = &[
     Paper {
         name: "demers",
-        citation: "Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry: Epidemic Algorithms for Replicated Database Maintenance, PODC 1987",
+        citation: "Demers, Greene, Hauser, Irish, Larson, Shenker, Sturgis, Swinehart, Terry: \
+                   Epidemic Algorithms for Replicated Database Maintenance, PODC 1987",
         run: demers::tables,
     },
     Paper {
         name: "lifeguard",
-        citation: "Dadgar, Phillips, Currey: Lifeguard: Local Health Awareness for More Accurate Failure Detection, DSN 2018",
+        citation: "Dadgar, Phillips, Currey: Lifeguard: Local Health Awareness for More Accurate \
+                   Failure Detection, DSN 2018",
         run: lifeguard::tables,
     },
     Paper {
@@ -64,12 +68,14 @@ pub const PAPERS: &[Paper] = &[
     },
     Paper {
         name: "rapid",
-        citation: "Suresh, Malkhi, Gopalan, Porto Carreiro, Lokhandwala: Stable and Consistent Membership at Scale with Rapid, ATC 2018",
+        citation: "Suresh, Malkhi, Gopalan, Porto Carreiro, Lokhandwala: Stable and Consistent \
+                   Membership at Scale with Rapid, ATC 2018",
         run: rapid::tables,
     },
     Paper {
         name: "rapid-exact",
-        citation: "The Rapid paper: its failure scenarios over many seeds, with Thane's steady rules only",
+        citation: "The Rapid paper: its failure scenarios over many seeds, with Thane's steady \
+                   rules only",
         run: rapid::exact,
     },
     Paper {
@@ -79,12 +85,14 @@ pub const PAPERS: &[Paper] = &[
     },
     Paper {
         name: "swim",
-        citation: "Das, Gupta, Motivala: SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol, DSN 2002",
+        citation: "Das, Gupta, Motivala: SWIM: Scalable Weakly-consistent Infection-style Process \
+                   Group Membership Protocol, DSN 2002",
         run: swim::tables,
     },
     Paper {
         name: "vivaldi",
-        citation: "Dabek, Cox, Kaashoek, Morris: Vivaldi: A Decentralized Network Coordinate System, SIGCOMM 2004",
+        citation: "Dabek, Cox, Kaashoek, Morris: Vivaldi: A Decentralized Network Coordinate \
+                   System, SIGCOMM 2004",
         run: vivaldi::tables,
     },
 ];
@@ -237,7 +245,8 @@ pub(crate) fn wrapped(text: &str, width: usize) -> String {
     out
 }
 
-/// Maps items in parallel, preserving their order. `done` receives the number completed after each item.
+/// Maps items in parallel, preserving their order. `done` receives the number completed after each
+/// item.
 pub fn for_each<T: Sync, R: Send>(
     items: &[T],
     threads: usize,
@@ -283,7 +292,8 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Runs every case with every seed, and returns the results of each case in the order of the seeds.
+    /// Runs every case with every seed, and returns the results of each case in the order of the
+    /// seeds.
     fn run<T: Sync, R: Send>(
         &mut self,
         cases: &[T],

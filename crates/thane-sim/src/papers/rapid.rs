@@ -1,15 +1,18 @@
-//! Rapid's failure scenarios, which test whether members remove all faulty members and no healthy members.
+//! Rapid's failure scenarios, which test whether members remove all faulty members and no healthy
+//! members.
 //!
-//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster sizes and never
-//! remove a healthy member. Gossip has no consensus. This module measures the consequences under Serf's rules, Thane's
-//! default rules and [`Detector::steady`]. It runs a bootstrap through one seed, and three faults of ten members in a
-//! large cluster. The members crash, lose all incoming packets for 20 s out of every 40 s, or lose 80% of their
-//! packets. The paper's text applies that loss to outgoing packets, but its caption says incoming packets, so we run
-//! each direction, and both together.
+//! Rapid reaches consensus on each membership change, so its processes report few distinct cluster
+//! sizes and never remove a healthy member. Gossip has no consensus. This module measures the
+//! consequences under Serf's rules, Thane's default rules and [`Detector::steady`]. It runs a
+//! bootstrap through one seed, and three faults of ten members in a large cluster. The members
+//! crash, lose all incoming packets for 20 s out of every 40 s, or lose 80% of their packets. The
+//! paper's text applies that loss to outgoing packets, but its caption says incoming packets, so we
+//! run each direction, and both together.
 //!
-//! An observer has *removed* a member from the time it reports the member's failure to its application until it reports
-//! the member's return. A run is *exact* if, at some moment within 30 s, every faulty member is removed at every
-//! healthy member, and no healthy member ever removes another healthy member. The views of faulty members are ignored.
+//! An observer has *removed* a member from the time it reports the member's failure to its
+//! application until it reports the member's return. A run is *exact* if, at some moment within 30
+//! s, every faulty member is removed at every healthy member, and no healthy member ever removes
+//! another healthy member. The views of faulty members are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,24 +25,28 @@ use crate::world::{Crash, HostId, Observer, ProcessId, World};
 
 /// The number of faulty members.
 const FAULTY: usize = 10;
-/// How long a fault is observed: twice the time limit, which reaches into the second cycle of a flapping fault.
+/// How long a fault is observed: twice the time limit, which reaches into the second cycle of a
+/// flapping fault.
 const FAULT: Duration = Duration::from_secs(60);
 /// How long a crash is observed. Nothing changes after that.
 const CRASH: Duration = Duration::from_secs(40);
 /// The time limit for removing all faulty members, in seconds.
 const IN_TIME: f64 = 30.0;
-/// How long a run continues after all faulty members are removed, if the run only tests exactness. This is a little
-/// longer than the shortest suspicion timeout, so that a pending suspicion about a healthy member can still expire.
+/// How long a run continues after all faulty members are removed, if the run only tests exactness.
+/// This is a little longer than the shortest suspicion timeout, so that a pending suspicion about a
+/// healthy member can still expire.
 const GUARD: Duration = Duration::from_secs(15);
 /// The quiet period before the fault.
 const QUIET: Duration = Duration::from_secs(5);
 /// Maximum duration of a bootstrap.
 const START: Duration = Duration::from_secs(300);
-/// How often processes report the cluster size that they see, as in the paper, and how often failed joins are retried.
+/// How often processes report the cluster size that they see, as in the paper, and how often failed
+/// joins are retried.
 const REPORT: Duration = Duration::from_secs(1);
 /// The size of the cluster in which members fail.
 const MEMBERS: usize = 1000;
-/// Table 1 and Figure 5: the number of members, then the seconds and distinct sizes for memberlist and for Rapid.
+/// Table 1 and Figure 5: the number of members, then the seconds and distinct sizes for memberlist
+/// and for Rapid.
 const STARTS: [(usize, [f64; 2], [f64; 2]); 3] = [
     (1000, [45.0, 901.0], [28.0, 4.0]),
     (1500, [68.0, 1383.0], [40.0, 8.0]),
@@ -125,11 +132,14 @@ impl Scenario {
 /// The healthy members' reports in one run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Removal {
-    /// Seconds until every healthy member had removed every faulty member at least once; `None` if that never happened.
+    /// Seconds until every healthy member had removed every faulty member at least once; `None` if
+    /// that never happened.
     pub each_removed: Option<f64>,
-    /// Seconds until all of those removals were in effect simultaneously; `None` if that never happened.
+    /// Seconds until all of those removals were in effect simultaneously; `None` if that never
+    /// happened.
     pub all_removed: Option<f64>,
-    /// The fraction of the remaining time for which all removals stayed in effect; 0 if they were never all in effect.
+    /// The fraction of the remaining time for which all removals stayed in effect; 0 if they were
+    /// never all in effect.
     pub stays: f64,
     /// How often a healthy member removed another healthy member.
     pub healthy_removed: u64,
@@ -159,14 +169,14 @@ struct Watch {
     size: BTreeMap<HostId, usize>,
     /// The cluster sizes that were reported.
     sizes: BTreeSet<usize>,
-    /// Pairs of a healthy host and a faulty member that it currently lists as removed. `ever` also has the
-    /// past pairs.
+    /// Pairs of a healthy host and a faulty member that it currently lists as removed. `ever` also
+    /// has the past pairs.
     removed: BTreeSet<(HostId, String)>,
     ever: BTreeSet<(HostId, String)>,
     each_removed: Option<Time>,
     all_removed: Option<Time>,
-    /// The start of the current period in which all faulty members are removed. `all_for` is the total length of
-    /// earlier such periods.
+    /// The start of the current period in which all faulty members are removed. `all_for` is the
+    /// total length of earlier such periods.
     all_since: Option<Time>,
     all_for: Duration,
     healthy_removed: u64,
@@ -251,8 +261,8 @@ fn add_hosts(world: &mut World<Watch>, detector: Detector, members: usize) -> Ve
 pub enum Until {
     /// After 40 s if the faulty members crash, and after 60 s if they keep running.
     TheEnd,
-    /// Like `TheEnd`, but stops early once exactness is decided: when a healthy member is removed, or after 15
-    /// uneventful seconds with all faulty members removed.
+    /// Like `TheEnd`, but stops early once exactness is decided: when a healthy member is removed,
+    /// or after 15 uneventful seconds with all faulty members removed.
     Settled,
 }
 
@@ -304,8 +314,9 @@ pub fn removal(
     }
 }
 
-/// Bootstraps a cluster as in the paper: one seed starts first, and all other members start together ten seconds later.
-/// Returns the seconds from then until all views are complete, and the number of distinct sizes reported.
+/// Bootstraps a cluster as in the paper: one seed starts first, and all other members start
+/// together ten seconds later. Returns the seconds from then until all views are complete, and the
+/// number of distinct sizes reported.
 pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>, usize) {
     let mut world = World::observed(seed, Quality::good(), Watch::default());
     let hosts = add_hosts(&mut world, detector, members);
@@ -351,8 +362,8 @@ const RULES: [(&str, &str, Detector); 3] = [
     ("Thane, steady", "Rapid", Detector::steady()),
 ];
 
-/// Runs all experiments with 1000 members. A full run uses three times as many seeds, and bootstraps up to 2000
-/// members.
+/// Runs all experiments with 1000 members. A full run uses three times as many seeds, and
+/// bootstraps up to 2000 members.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let repeats = options.repeats * if options.full { 3 } else { 1 };
     let seeds = crate::sweep::seeds(options.base, repeats);
@@ -387,7 +398,8 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     ]
 }
 
-/// Runs the failure scenarios with only [`Detector::steady`] over many seeds, and counts the exact runs.
+/// Runs the failure scenarios with only [`Detector::steady`] over many seeds, and counts the exact
+/// runs.
 pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let seeds = crate::sweep::seeds(options.base, options.repeats);
     let mut runner = Runner::new(options, progress, Scenario::ALL.len() * seeds.len());
@@ -405,9 +417,9 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         )
     });
     let mut notes = vec![
-        "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members have \
-         removed all faulty members; and healthy members never remove each other. `not in time` and \
-         `healthy gone`: runs that fail the first or the second condition."
+        "`exact`: runs that meet two conditions. At some point within 30 s, all healthy members \
+         have removed all faulty members; and healthy members never remove each other. `not in \
+         time` and `healthy gone`: runs that fail the first or the second condition."
             .to_owned(),
     ];
     for (scenario, seed, removal) in removals
@@ -416,10 +428,12 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         .filter(|(.., removal)| !removal.is_exact())
     {
         notes.push(format!(
-            "Not exact: {}, seed {seed}: all faulty members removed after {}, {} removals of healthy \
-             members.",
+            "Not exact: {}, seed {seed}: all faulty members removed after {}, {} removals of \
+             healthy members.",
             scenario.title(),
-            removal.all_removed.map_or("never".to_owned(), |seconds| format!("{seconds:.1} s")),
+            removal
+                .all_removed
+                .map_or("never".to_owned(), |seconds| format!("{seconds:.1} s")),
             removal.healthy_removed
         ));
     }
@@ -433,9 +447,12 @@ pub fn exact(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         "slowest s",
     ];
     vec![PaperTable {
-        title: format!("Removing exactly {FAULTY} faulty members of {MEMBERS}, with Detector::steady"),
+        title: format!(
+            "Removing exactly {FAULTY} faulty members of {MEMBERS}, with Detector::steady"
+        ),
         source:
-            "Section 7 of the paper, where Rapid removes exactly the faulty members in each of five runs."
+            "Section 7 of the paper, where Rapid removes exactly the faulty members in each of \
+             five runs."
                 .to_owned(),
         key: "what happens",
         columns: columns.map(str::to_owned).to_vec(),
@@ -491,23 +508,24 @@ fn fault_table(repeats: usize, rows: Vec<Row>) -> PaperTable {
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![
-            "`exact`: the share of runs in which all healthy members have removed all faulty members at \
-             some point within 30 s, and healthy members never remove each other. The paper's figure is for \
-             memberlist in the rows with Serf's rules (\"never removes all\"), and for Rapid in the rows \
-             with `steady`."
+            "`exact`: the share of runs in which all healthy members have removed all faulty \
+             members at some point within 30 s, and healthy members never remove each other. The \
+             paper's figure is for memberlist in the rows with Serf's rules (\"never removes \
+             all\"), and for Rapid in the rows with `steady`."
                 .to_owned(),
-            "`each gone`: time until every healthy member has removed every faulty member at least once. `all \
-             gone`: time until all are removed simultaneously. `stays so`: the share of the remaining time in \
-             which they stay removed. `came back`: returns of faulty members, summed over healthy members. \
-             `sizes`: distinct cluster sizes that healthy members reported, sampled once a second."
+            "`each gone`: time until every healthy member has removed every faulty member at least \
+             once. `all gone`: time until all are removed simultaneously. `stays so`: the share of \
+             the remaining time in which they stay removed. `came back`: returns of faulty \
+             members, summed over healthy members. `sizes`: distinct cluster sizes that healthy \
+             members reported, sampled once a second."
                 .to_owned(),
             "`steady` is Thane's default rules plus `Detector::unsteady`, which is normally off.".to_owned(),
         ],
     }
 }
 
-/// The paper's result. Both systems remove crashed processes. Under the other faults, Rapid removes exactly the faulty
-/// members, and memberlist never removes them all.
+/// The paper's result. Both systems remove crashed processes. Under the other faults, Rapid removes
+/// exactly the faulty members, and memberlist never removes them all.
 fn in_paper(scenario: Scenario, system: &str) -> Option<f64> {
     match (scenario, system) {
         (Scenario::Vanish | Scenario::LossBoth, _) | (_, "") => None,
@@ -566,16 +584,19 @@ fn start_row(name: &str, starts: &[(Option<f64>, usize)], paper: [f64; 2]) -> Ro
 
 fn start_table(rows: Vec<Row>) -> PaperTable {
     PaperTable {
-        title: "Bootstrap through one seed, with all other members starting ten seconds later".to_owned(),
-        source: "Figure 5 and Table 1 of the paper. Both systems are compared with the same Thane runs, which \
-             use the default rules.".to_owned(),
+        title: "Bootstrap through one seed, with all other members starting ten seconds later"
+            .to_owned(),
+        source: "Figure 5 and Table 1 of the paper. Both systems are compared with the same Thane \
+                 runs, which use the default rules."
+            .to_owned(),
         key: "members",
         columns: vec!["seconds".to_owned(), "different sizes reported".to_owned()],
         rows,
         notes: vec![
-            "Every process reports the cluster size that it sees once a second. Here packets take a quarter of a \
-             millisecond and are handled instantly; the paper's processes shared 200 cores. The seed limits \
-             concurrent connections, and a member that it rejects retries every second."
+            "Every process reports the cluster size that it sees once a second. Here packets take \
+             a quarter of a millisecond and are handled instantly; the paper's processes shared \
+             200 cores. The seed limits concurrent connections, and a member that it rejects \
+             retries every second."
                 .to_owned(),
         ],
     }

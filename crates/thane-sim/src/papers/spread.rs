@@ -1,13 +1,14 @@
-//! Serf's dissemination speed: how long a user event takes to reach a fraction of the members by gossip alone.
+//! Serf's dissemination speed: how long a user event takes to reach a fraction of the members by
+//! gossip alone.
 //!
 //! Every 200 ms, each member sends its pending messages to 3 peers, until it has sent each message
-//! `4 × ceil(log10(n + 1))` times. Probes, state exchanges and immediate forwarding also spread messages, so they are
-//! disabled to isolate the gossip rounds. Members' rounds are not synchronized, here or in the reference. Times are in
-//! gossip intervals.
+//! `4 × ceil(log10(n + 1))` times. Probes, state exchanges and immediate forwarding also spread
+//! messages, so they are disabled to isolate the gossip rounds. Members' rounds are not
+//! synchronized, here or in the reference. Times are in gossip intervals.
 //!
-//! The reference is a small, independently written simulation of the same rules. The table also shows the formula from
-//! Serf's convergence page, `x(r) = 1 / (1 + (n + 1) e^(-0.5 f (1 - loss) r))`, which predicts about twice the actual
-//! time.
+//! The reference is a small, independently written simulation of the same rules. The table also
+//! shows the formula from Serf's convergence page,
+//! `x(r) = 1 / (1 + (n + 1) e^(-0.5 f (1 - loss) r))`, which predicts about twice the actual time.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ const EVENT: &str = "spread";
 /// Gossip of a message finishes well within this time.
 const OVER: Duration = Duration::from_secs(12);
 
-/// One row of the reference: members, loss, the intervals to reach 50%, 90%, 99% and all members, the copies sent per
-/// member, and the fraction of runs that reach all members.
+/// One row of the reference: members, loss, the intervals to reach 50%, 90%, 99% and all members,
+/// the copies sent per member, and the fraction of runs that reach all members.
 struct Reference {
     members: usize,
     loss: f64,
@@ -77,7 +78,8 @@ const fn reference(
 /// How one event spread.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Spread {
-    /// The sorted delivery times, in gossip intervals after the event was sent. The first is the sender's, at 0.
+    /// The sorted delivery times, in gossip intervals after the event was sent. The first is the
+    /// sender's, at 0.
     pub times: Vec<f64>,
     /// The mean number of packets that a member sent. Each has one copy of the event.
     pub copies: f64,
@@ -203,8 +205,8 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         columns: columns.map(str::to_owned).to_vec(),
         rows,
         notes: vec![format!(
-            "`all reached` is the share of runs in which gossip reached every member; state exchanges deliver \
-             the event to any that it missed.{}",
+            "`all reached` is the share of runs in which gossip reached every member; state \
+             exchanges deliver the event to any that it missed.{}",
             if options.full {
                 ""
             } else {
@@ -262,7 +264,8 @@ fn row(line: &Reference, spreads: &[Spread]) -> Row {
 mod tests {
     use super::*;
 
-    /// With 100 members and no loss, the figures match the reference to within the precision of 20 runs.
+    /// With 100 members and no loss, the figures match the reference to within the precision of 20
+    /// runs.
     #[test]
     #[cfg_attr(debug_assertions, ignore = "long")]
     fn an_event_spreads_as_fast_as_serfs_rules_say() {

@@ -1,15 +1,17 @@
-//! SWIM (Das, Gupta, Motivala, DSN 2002): first detection, load, false positives, completeness, and a group under 10%
-//! loss.
+//! SWIM (Das, Gupta, Motivala, DSN 2002): first detection, load, false positives, completeness, and
+//! a group under 10% loss.
 //!
-//! The experiments run [`thane_core::Node`] with [`Detector::swim`] and the paper's settings: a period of 2 s and `k`
-//! relays. They differ from the paper's analysis as follows:
+//! The experiments run [`thane_core::Node`] with [`Detector::swim`] and the paper's settings: a
+//! period of 2 s and `k` relays. They differ from the paper's analysis as follows:
 //!
-//! * The analysis has each member ping a random member in each period. The paper's implementation, like ours, walks a
-//!   shuffled ring instead (section 4.3). With `m` other members, a crashed member goes unpinged for `t` periods with
-//!   probability `S(t)^m`, where `S(t) = 1 - t/m + t³/6m³` is the probability that one ring does not reach it
+//! * The analysis has each member ping a random member in each period. The paper's implementation,
+//!   like ours, walks a shuffled ring instead (section 4.3). With `m` other members, a crashed
+//!   member goes unpinged for `t` periods with probability `S(t)^m`, where
+//!   `S(t) = 1 - t/m + t³/6m³` is the probability that one ring does not reach it
 //!   ([`periods_expected`]). Both approaches tend to the same mean, e/(e-1) = 1.582 periods.
-//! * The paper counts whole periods that are synchronized across members. Our periods are not synchronized, so
-//!   detection time is the number of periods that had begun when the first unanswered ping was sent.
+//! * The paper counts whole periods that are synchronized across members. Our periods are not
+//!   synchronized, so detection time is the number of periods that had begun when the first
+//!   unanswered ping was sent.
 //! * A false positive is a failed probe. The formula does not cover the suspicion that follows.
 //! * TCP pings and state exchanges are disabled, because the paper has neither.
 
@@ -45,7 +47,8 @@ struct Watch {
     sent: u64,
     /// The time of the first failed probe of the crashed member.
     found: Option<Time>,
-    /// The number of pings that each member has sent. `last_ping` and `gap_max` are measured in these counts.
+    /// The number of pings that each member has sent. `last_ping` and `gap_max` are measured in
+    /// these counts.
     pings: Vec<u64>,
     last_ping: Vec<Vec<Option<u64>>>,
     gap_max: u64,
@@ -169,7 +172,8 @@ pub fn first_detection(members: usize, seed: u64) -> f64 {
         .max(1.0)
 }
 
-/// The expected number of periods until a crash is first detected with shuffled rings. See the module documentation.
+/// The expected number of periods until a crash is first detected with shuffled rings. See the
+/// module documentation.
 pub fn periods_expected(members: usize) -> f64 {
     let others = (members - 1) as f64;
     let unpinged = |t: f64| {
@@ -183,8 +187,8 @@ pub fn periods_expected(members: usize) -> f64 {
     (0..members).map(|periods| unpinged(periods as f64)).sum()
 }
 
-/// Measures an idle group. Returns the packets sent per member and period, and the longest gap, in periods, between two
-/// pings from one member to another.
+/// Measures an idle group. Returns the packets sent per member and period, and the longest gap, in
+/// periods, between two pings from one member to another.
 fn quiet(members: usize, seed: u64) -> (f64, u64) {
     let (mut world, hosts) = group(seed, members, 1, 0.0);
     start(&mut world, &hosts);
@@ -199,7 +203,8 @@ fn quiet(members: usize, seed: u64) -> (f64, u64) {
     )
 }
 
-/// Counts total and failed probes in a group of 30 whose packets arrive with probability `delivery`.
+/// Counts total and failed probes in a group of 30 whose packets arrive with probability
+/// `delivery`.
 pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     let (mut world, hosts) = group(seed, 30, relays, 0.0);
     start(&mut world, &hosts);
@@ -217,12 +222,14 @@ pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     (after.0 - before.0, after.1 - before.1)
 }
 
-/// The paper's PM(F) at `q_f` = 1: the probability that a healthy member is declared failed within a period.
+/// The paper's PM(F) at `q_f` = 1: the probability that a healthy member is declared failed within
+/// a period.
 pub fn false_positive_expected(delivery: f64, relays: i32) -> f64 {
     (1.0 - delivery.powi(2)) * (1.0 - delivery.powi(4)).powi(relays) * FIRST_DETECTION
 }
 
-/// Figure 4: the number of members that were never declared failed, and the size of the smallest final view.
+/// Figure 4: the number of members that were never declared failed, and the size of the smallest
+/// final view.
 pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
     let (members, watched) = FIGURE_4;
     let (mut world, hosts) = group(seed, members, relays, loss);
@@ -293,12 +300,20 @@ fn detection_table(repeats: usize, found: &[Vec<f64>], quiets: &[(f64, u64)]) ->
         title: "SWIM: first detection, load, completeness".to_owned(),
         source: format!("Sections 3.1, 4.3 and Figures 2 and 3a; {repeats} crashes per row"),
         key: "members",
-        columns: ["first found, mean", "rings, exact", "p99", "sent a period", "longest gap"].map(str::to_owned).into(),
+        columns: [
+            "first found, mean",
+            "rings, exact",
+            "p99",
+            "sent a period",
+            "longest gap",
+        ]
+        .map(str::to_owned)
+        .into(),
         rows: rows.collect(),
         notes: vec![
-            "All times are in periods of 2 s. The paper's mean comes from its analysis of large groups, e/(e-1); \
-             'rings, exact' is the mean for the implemented algorithm, with one shuffled ring per member. The \
-             paper's gap is its upper bound, 2n-1."
+            "All times are in periods of 2 s. The paper's mean comes from its analysis of large \
+             groups, e/(e-1); 'rings, exact' is the mean for the implemented algorithm, with one \
+             shuffled ring per member. The paper's gap is its upper bound, 2n-1."
                 .to_owned(),
         ],
     }
@@ -358,11 +373,14 @@ fn figure_4_table(repeats: usize, sizes: &[Vec<(f64, f64)>]) -> PaperTable {
         title: "SWIM: 17 processes join one at a time; views after 175 s".to_owned(),
         source: format!("Figure 4, SWIM+Inf+Susp; {repeats} runs per row"),
         key: "loss",
-        columns: ["stable members", "smallest view", "runs with 17 of 17 %"].map(str::to_owned).into(),
+        columns: ["stable members", "smallest view", "runs with 17 of 17 %"]
+            .map(str::to_owned)
+            .into(),
         rows: rows.collect(),
         notes: vec![
-            "Stable members were never declared failed. In the paper, a member that is declared failed \
-             stays out; here it refutes the failure and returns, as the smallest final view shows."
+            "Stable members were never declared failed. In the paper, a member that is declared \
+             failed stays out; here it refutes the failure and returns, as the smallest final view \
+             shows."
                 .to_owned(),
         ],
     }
@@ -372,7 +390,8 @@ fn figure_4_table(repeats: usize, sizes: &[Vec<(f64, f64)>]) -> PaperTable {
 mod tests {
     use super::*;
 
-    /// Figure 2: two messages per period at any size. Section 4.3: at most 2n-1 periods between two pings of a member.
+    /// Figure 2: two messages per period at any size. Section 4.3: at most 2n-1 periods between two
+    /// pings of a member.
     #[test]
     fn load_is_independent_of_size_and_every_member_is_probed() {
         for size in [6, 28, 56] {

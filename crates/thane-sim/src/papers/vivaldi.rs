@@ -1,14 +1,16 @@
-//! Network coordinates: how quickly and accurately they predict round-trip times, on matrices from real networks.
+//! Network coordinates: how quickly and accurately they predict round-trip times, on matrices from
+//! real networks.
 //!
-//! In each cycle, every member in turn measures one uniformly chosen peer, without noise. The error is abs(estimate −
-//! time) / time, over all ordered pairs whose time is known. Two rule sets are compared: the paper's (two dimensions
-//! and a height) and Serf's (eight dimensions, a height, an adjustment and gravity). Members use Serf's rules, which
-//! [`thane_core::vivaldi`] reproduces bit for bit. The paper's matrix of 1740 hosts is unavailable, so the reference
-//! figures come from an independent implementation of the same rules, run on the matrices that we use.
+//! In each cycle, every member in turn measures one uniformly chosen peer, without noise. The error
+//! is abs(estimate − time) / time, over all ordered pairs whose time is known. Two rule sets are
+//! compared: the paper's (two dimensions and a height) and Serf's (eight dimensions, a height, an
+//! adjustment and gravity). Members use Serf's rules, which [`thane_core::vivaldi`] reproduces bit
+//! for bit. The paper's matrix of 1740 hosts is unavailable, so the reference figures come from an
+//! independent implementation of the same rules, run on the matrices that we use.
 //!
-//! Latencies also change over time. The second table steps through time slices, and measures how well coordinates
-//! predict the *next* slice and how far they drift, with and without the latency filter. (Ledlie, Gardner, Seltzer:
-//! Network Coordinates in the Wild, NSDI 2007.)
+//! Latencies also change over time. The second table steps through time slices, and measures how
+//! well coordinates predict the *next* slice and how far they drift, with and without the latency
+//! filter. (Ledlie, Gardner, Seltzer: Network Coordinates in the Wild, NSDI 2007.)
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -137,7 +139,8 @@ fn measure(
 ) {
     let theirs = clients[to].coordinate().clone();
     let rtt = Duration::from_secs_f64(ms / 1e3);
-    // As in a real member, a time above ten seconds is rejected and leaves the coordinate unchanged.
+    // As in a real member, a time above ten seconds is rejected and leaves the coordinate
+    // unchanged.
     let _learnt = clients[from]
         .update(filter, &theirs, rtt, &mut || rng.unit())
         .is_ok();
@@ -216,8 +219,8 @@ pub fn matrices() -> Vec<Times> {
     ]
 }
 
-/// A rule set with its reference figures for each of [`matrices`]: the medians, followed by the 90th percentile and the
-/// absolute error where they are known.
+/// A rule set with its reference figures for each of [`matrices`]: the medians, followed by the
+/// 90th percentile and the absolute error where they are known.
 struct Rules {
     name: &'static str,
     config: VivaldiConfig,
@@ -294,8 +297,8 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
             continue;
         };
         wrong.extend(errors(next, &clients));
-        // The distance between two coordinates includes both of their heights. Subtract the height that they have in
-        // common, because it is not movement.
+        // The distance between two coordinates includes both of their heights. Subtract the height
+        // that they have in common, because it is not movement.
         let way = |(client, was): (&VivaldiClient, &_)| {
             let raw = raw_distance(client.coordinate(), was)?;
             Some((raw - client.coordinate().height.min(was.height) * 2.0) * 1e3)
@@ -316,7 +319,8 @@ pub fn seattle() -> Vec<Times> {
         .collect()
 }
 
-/// Decodes a gzipped file in `data`, which holds the low bytes of 16-bit numbers followed by their high bytes.
+/// Decodes a gzipped file in `data`, which holds the low bytes of 16-bit numbers followed by their
+/// high bytes.
 fn unpacked(file: &[u8]) -> Vec<u16> {
     let mut bytes = Vec::new();
     GzDecoder::new(file)
@@ -371,15 +375,16 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let accuracy = PaperTable {
         title: "Median relative error of coordinates, by number of cycles".to_owned(),
         source: format!(
-            "Compared with an independent implementation of the same rules, on the same matrices. Each row \
-             uses {} seeds.",
+            "Compared with an independent implementation of the same rules, on the same matrices. \
+             Each row uses {} seeds.",
             seeds.len()
         ),
         key: "matrix and rules",
         columns,
         rows,
         notes: vec![
-            "The paper reports a median error of 11 % on 1740 hosts (the King matrix, which is no longer available)."
+            "The paper reports a median error of 11 % on 1740 hosts (the King matrix, which is no \
+             longer available)."
                 .to_owned(),
         ],
     };
@@ -416,8 +421,8 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
     PaperTable {
         title: "Coordinates under changing latencies: 99 personal devices in Seattle".to_owned(),
         source: format!(
-            "Serf's rules over {} time slices, measuring {NEIGHBOURS} fixed peers in each. The first \
-             {WARM_UP} slices are not counted.",
+            "Serf's rules over {} time slices, measuring {NEIGHBOURS} fixed peers in each. The \
+             first {WARM_UP} slices are not counted.",
             slices.len()
         ),
         key: "latency filter",
@@ -484,9 +489,9 @@ mod tests {
         assert!(chance.medians[4] > 3.0 * straight.medians[4], "{chance:?}");
     }
 
-    /// Serf's rules must be within 10% of the reference once the coordinates have settled. Before that, 25%
-    /// is allowed, because the reference's three runs are noisy. Only the Azure matrix is small enough for
-    /// every test run.
+    /// Serf's rules must be within 10% of the reference once the coordinates have settled. Before
+    /// that, 25% is allowed, because the reference's three runs are noisy. Only the Azure matrix is
+    /// small enough for every test run.
     #[test]
     fn serfs_rules_match_the_reference_accuracy() {
         let azure = &matrices()[0];

@@ -59,7 +59,8 @@ pub struct Costs {
     /// The costs that do not depend on the message.
     #[serde(flatten)]
     pub figures: Figures,
-    /// Bytes sent per member until every member has the message, including copies, offers and requests.
+    /// Bytes sent per member until every member has the message, including copies, offers and
+    /// requests.
     pub bytes_sent: f64,
     /// Seconds until the last delivery by gossip.
     pub last_after: f64,
@@ -139,11 +140,13 @@ impl Compared {
     /// The explanation of the columns.
     pub const NOTES: [&str; 4] = [
         "missed: members that gossip alone does not reach.",
-        "copies, bytes: traffic per member until every member has the message, excluding packet headers.",
-        "last after: the number of rounds until gossip reaches its last member, times the gossip interval. This \
-         assumes that members wait for their next round; members that forward immediately are faster.",
-        "periods: the number of anti-entropy exchanges per member until every member has the message, in the \
-         best and the worst run.",
+        "copies, bytes: traffic per member until every member has the message, excluding packet \
+         headers.",
+        "last after: the number of rounds until gossip reaches its last member, times the gossip \
+         interval. This assumes that members wait for their next round; members that forward \
+         immediately are faster.",
+        "periods: the number of anti-entropy exchanges per member until every member has the \
+         message, in the best and the worst run.",
     ];
 
     /// The packet loss as a percentage, rounded to remove floating-point noise.
@@ -255,7 +258,8 @@ mod tests {
             (compared.rules[0].bytes_sent - 9000.0).abs() < 1e-6,
             "{text}"
         );
-        // Every member except the sender receives one copy. The 18 offers and the requests are 8 bytes each.
+        // Every member except the sender receives one copy. The 18 offers and the requests are 8
+        // bytes each.
         let copies: f64 = 29.0 / 30.0;
         assert!(
             (compared.rules[4].bytes_sent - (copies * 1008.0 + 18.0 * 8.0)).abs() < 1e-6,

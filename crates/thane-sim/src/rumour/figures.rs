@@ -22,11 +22,13 @@ pub struct Figures {
     pub requests: Estimate,
     /// The round of the last delivery by gossip.
     pub last_round: Estimate,
-    /// Anti-entropy periods until every member has the message, in the fastest run. `None` if no run finished.
+    /// Anti-entropy periods until every member has the message, in the fastest run. `None` if no
+    /// run finished.
     pub periods_min: Option<u32>,
     /// The number of periods in the slowest run. `None` if any run did not finish.
     pub periods_max: Option<u32>,
-    /// The fraction of members that have the message after each gossip round. The first entry counts only the sender.
+    /// The fraction of members that have the message after each gossip round. The first entry
+    /// counts only the sender.
     pub reached: Vec<f64>,
 }
 

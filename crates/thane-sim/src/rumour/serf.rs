@@ -7,7 +7,8 @@ const TARGETS: u32 = 3;
 /// Copies per decimal digit of the cluster size. (memberlist: `RetransmitMult`.)
 const COPIES_MULT: u32 = 4;
 
-/// Serf's rule: send a fixed number of copies, regardless of what other members do. Topics do not offer this rule.
+/// Serf's rule: send a fixed number of copies, regardless of what other members do. Topics do not
+/// offer this rule.
 pub const SERF: &dyn Rule = &Serf;
 
 #[derive(Debug)]

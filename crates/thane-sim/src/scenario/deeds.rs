@@ -115,7 +115,8 @@ impl Run<'_> {
         }
     }
 
-    /// Sends a query that every member answers, and tells the checkers that it must end `within` a span.
+    /// Sends a query that every member answers, and tells the checkers that it must end `within` a
+    /// span.
     pub(super) fn send_query(
         &mut self,
         host: HostId,
@@ -174,7 +175,8 @@ impl Run<'_> {
         }
     }
 
-    /// Advances the key rotation if all members completed the last step, and abandons the rotation otherwise.
+    /// Advances the key rotation if all members completed the last step, and abandons the rotation
+    /// otherwise.
     pub(super) fn go_on_with_keys(&mut self) {
         let Some(rotation) = self.rotation.clone() else {
             return;
@@ -234,8 +236,9 @@ impl Run<'_> {
         while self.rotation.is_some() {
             self.run_to(self.world.now() + Duration::from_millis(250))?;
         }
-        // A restarted process may be missing a key that a peer uses, or may receive the delayed messages of an earlier
-        // rotation. Repeat until all processes can decrypt each other's messages.
+        // A restarted process may be missing a key that a peer uses, or may receive the delayed
+        // messages of an earlier rotation. Repeat until all processes can decrypt each other's
+        // messages.
         while let Some(host) = self.locked_out() {
             self.operator_restarts += 1;
             self.act(&Action::Crash(host, Crash::Process));
@@ -247,7 +250,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Finds a process that is missing the operator's key, or that encrypts with a key that another process is missing.
+    /// Finds a process that is missing the operator's key, or that encrypts with a key that another
+    /// process is missing.
     fn locked_out(&self) -> Option<HostId> {
         let wanted = self.keys.primary()?;
         let running = self.running();

@@ -20,8 +20,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
 
 impl Scenario {
-    /// Generates the standard mix: 3 to 32 hosts, with a bias toward small clusters. Each kind of fault is enabled for
-    /// only some seeds, so faults are tested both alone and in combination.
+    /// Generates the standard mix: 3 to 32 hosts, with a bias toward small clusters. Each kind of
+    /// fault is enabled for only some seeds, so faults are tested both alone and in combination.
     pub fn draw(seed: u64) -> Self {
         Self::draw_sized(seed, None)
     }
@@ -225,8 +225,8 @@ fn draw_quality(rng: &mut SimRng) -> Quality {
 
 fn draw_bandwidth(rng: &mut SimRng) -> Bandwidth {
     Bandwidth {
-        // The bandwidth ranges from a dozen small packets per second to more traffic than a cluster of this size
-        // generates.
+        // The bandwidth ranges from a dozen small packets per second to more traffic than a cluster
+        // of this size generates.
         bytes_per_second: rng.between(1_000, 20_000) as u64,
         queue_bytes: rng.between(600, 6_000) as u64,
     }
@@ -524,7 +524,8 @@ fn draw_fault(
         }
         Kind::Partition => {
             let side = draw_side(hosts, host, rng);
-            // Some partitions last until all faults stop, so that each side declares the other failed.
+            // Some partitions last until all faults stop, so that each side declares the other
+            // failed.
             let end = if rng.chance(0.5) { until } else { later };
             vec![
                 planned(at, Action::Partition(side)),
@@ -591,9 +592,9 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
             let mut right = Vec::new();
             for host in hosts.iter().filter(|host| !bridging.contains(host)) {
                 if rng.chance(0.5) {
-                    left.push(*host)
+                    left.push(*host);
                 } else {
-                    right.push(*host)
+                    right.push(*host);
                 }
             }
             LinkFault::partition(left, right)

@@ -16,8 +16,9 @@ const HOSTS_MAX: usize = 100_000;
 pub struct PlanError(String);
 
 impl Scenario {
-    /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and a point in time is written
-    /// as the duration since the start. On input, both may also be numbers of seconds. Hosts are numbered from 0.
+    /// Serializes the scenario as one line of JSON. Durations are written like `1500ms`, and a
+    /// point in time is written as the duration since the start. On input, both may also be numbers
+    /// of seconds. Hosts are numbered from 0.
     ///
     /// # Panics
     /// Never, because every field can be represented in JSON.
@@ -28,7 +29,8 @@ impl Scenario {
     /// Parses the output of [`Scenario::to_json`], which may have been reformatted or edited.
     ///
     /// # Errors
-    /// If the text is not valid JSON, has unknown fields, refers to a nonexistent host, or has steps out of order.
+    /// If the text is not valid JSON, has unknown fields, refers to a nonexistent host, or has
+    /// steps out of order.
     pub fn from_json(text: &str) -> Result<Self, PlanError> {
         let scenario: Self =
             serde_json::from_str(text).map_err(|error| PlanError(error.to_string()))?;
@@ -95,7 +97,8 @@ impl Action {
         }
     }
 
-    /// Renumbers the action's hosts with `map`. Returns `None` if `map` drops a host that the action requires.
+    /// Renumbers the action's hosts with `map`. Returns `None` if `map` drops a host that the
+    /// action requires.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         if let Self::Partition(side) = self {
             let side: Vec<HostId> = side.iter().filter_map(|host| map(*host)).collect();

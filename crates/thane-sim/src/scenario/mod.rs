@@ -106,7 +106,8 @@ impl Rules {
     }
 }
 
-/// A step of the plan. It is skipped if it is impossible at that time, such as pausing a process that is not running.
+/// A step of the plan. It is skipped if it is impossible at that time, such as pausing a process
+/// that is not running.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -126,12 +127,13 @@ pub enum Action {
     Topology(Topology),
     /// Give a host a skewed clock, before any process runs on it.
     Clock(HostId, Clock),
-    /// Give a host a disk for its snapshot and keyring. If the flag is true, a member rejoins from its snapshot even
-    /// after a leave.
+    /// Give a host a disk for its snapshot and keyring. If the flag is true, a member rejoins from
+    /// its snapshot even after a leave.
     Disk(HostId, bool),
     /// Inject a link fault for this long.
     Fault(LinkFault, #[serde(with = "crate::span")] Duration),
-    /// Slow a machine down. The first duration is the time per input, and the second is how long the fault lasts.
+    /// Slow a machine down. The first duration is the time per input, and the second is how long
+    /// the fault lasts.
     Slow(
         HostId,
         #[serde(with = "crate::span")] Duration,
@@ -184,8 +186,8 @@ pub struct Planned {
     pub action: Action,
 }
 
-/// A cluster with a plan of faults and actions. Generate one with [`Scenario::draw`], build it by hand, or load it with
-/// [`Scenario::from_json`].
+/// A cluster with a plan of faults and actions. Generate one with [`Scenario::draw`], build it by
+/// hand, or load it with [`Scenario::from_json`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -196,9 +198,10 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Runs the scenario under all checkers, in three phases. First the faults are injected. Then the network heals,
-    /// and the cluster must converge within [`crate::bounds::convergence_bound`]. Finally, events, tags, a crash and a
-    /// graceful leave must reach every member.
+    /// Runs the scenario under all checkers, in three phases. First the faults are injected. Then
+    /// the network heals, and the cluster must converge within
+    /// [`crate::bounds::convergence_bound`]. Finally, events, tags, a crash and a graceful leave
+    /// must reach every member.
     ///
     /// # Errors
     /// Returns the first violation, with everything needed to reproduce it.
@@ -206,8 +209,8 @@ impl Scenario {
         self.run_with(&|_| {})
     }
 
-    /// Like `run`, but first lets `prepare` modify the world. Use this to plant a bug with [`World::sabotage`] or
-    /// [`Watch::tamper`], and prove that a checker catches it.
+    /// Like `run`, but first lets `prepare` modify the world. Use this to plant a bug with
+    /// [`World::sabotage`] or [`Watch::tamper`], and prove that a checker catches it.
     ///
     /// # Errors
     /// See [`Scenario::run`].
@@ -259,7 +262,8 @@ pub struct Report {
     pub healing_typical: Duration,
     /// How often an operator had to join partitions that had no knowledge of each other.
     pub operator_joins: u64,
-    /// How often an operator had to restart a process that was missing keys, or had lost its name to a byzantine peer.
+    /// How often an operator had to restart a process that was missing keys, or had lost its name
+    /// to a byzantine peer.
     pub operator_restarts: u64,
     /// Queries sent while faults were active.
     pub queries_asked: u64,

@@ -12,16 +12,17 @@ use crate::world::{Crash, HostId};
 
 /// The query timeout.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort, as in Serf. With the
-/// local profile, each recipient forwards a message twice, and one member in five misses a query. With the LAN profile,
-/// one member in fifty misses a query, so one key command in four fails to reach every member.
+/// Maximum number of attempts for an operation that relies on gossip alone, which is best-effort,
+/// as in Serf. With the local profile, each recipient forwards a message twice, and one member in
+/// five misses a query. With the LAN profile, one member in fifty misses a query, so one key
+/// command in four fails to reach every member.
 const TRIES: usize = 30;
 /// Maximum duration of a key command.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Run<'_> {
-    /// Checks that user events and tags reach all members, all members respond to queries, keys rotate everywhere, a
-    /// crash is detected, and a leave is propagated.
+    /// Checks that user events and tags reach all members, all members respond to queries, keys
+    /// rotate everywhere, a crash is detected, and a leave is propagated.
     pub(super) fn good_order(&mut self) -> Result<(), FailureCause> {
         let running = self.running();
         let sender = running[self.rng.below(running.len())];
@@ -102,7 +103,8 @@ impl Run<'_> {
         Ok(missing)
     }
 
-    /// Installs a new key everywhere and removes the old keys. All members must then have the same keyring.
+    /// Installs a new key everywhere and removes the old keys. All members must then have the same
+    /// keyring.
     fn rotate_keys(&mut self, host: HostId) -> Result<(), FailureCause> {
         let new = Key::new(&[8; 32]).expect("invariant: 32 bytes make a key");
         let rings = self
@@ -141,8 +143,8 @@ impl Run<'_> {
         })
     }
 
-    /// Repeats a key command until all members have executed it. Like a query, a key command is gossiped and can miss
-    /// members.
+    /// Repeats a key command until all members have executed it. Like a query, a key command is
+    /// gossiped and can miss members.
     fn keys(&mut self, host: HostId, command: &KeyCommand) -> Result<(), FailureCause> {
         let mut complaints = Vec::new();
         for _ in 0..TRIES {
@@ -166,7 +168,7 @@ impl Run<'_> {
             match report.map(|report| (report.result(), report)) {
                 Some((Ok(()), _)) => return Ok(()),
                 Some((Err(error), report)) => {
-                    complaints = vec![format!("{error}: {:?}", report.messages)]
+                    complaints = vec![format!("{error}: {:?}", report.messages)];
                 }
                 None => complaints = vec!["the command did not finish".to_owned()],
             }

@@ -103,7 +103,8 @@ pub(super) struct Run<'a> {
     pub(super) published: Vec<Published>,
     /// The number of byzantine peers.
     pub(super) liars: u32,
-    /// Whether members accept the messages of a byzantine peer, so that forged data may be anywhere.
+    /// Whether members accept the messages of a byzantine peer, so that forged data may be
+    /// anywhere.
     pub(super) forged: bool,
     /// Events before this Lamport time are not checked, since they may be forged.
     events_from: u64,
@@ -207,8 +208,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Ends all faults, waits for pending operations, and ensures that all parts of the cluster are able to find each
-    /// other. From then on, the cluster must heal on its own.
+    /// Ends all faults, waits for pending operations, and ensures that all parts of the cluster are
+    /// able to find each other. From then on, the cluster must heal on its own.
     fn peace(&mut self) -> Result<(), FailureCause> {
         let network = self.world.network_mut();
         network.quality = Quality::good();
@@ -271,13 +272,13 @@ impl<'a> Run<'a> {
         };
         let bound = convergence_bound(&config, self.hosts.len());
         let mut deadline = self.world.now() + bound;
-        // Extend the deadline after an operator's join, but at most once per host. A cluster that keeps splitting has
-        // not converged.
+        // Extend the deadline after an operator's join, but at most once per host. A cluster that
+        // keeps splitting has not converged.
         let joins_max = self.operator_joins + self.hosts.len() as u64;
         let mut since = None;
         loop {
-            // Members that are retrying a failed member may learn that it left, and stop retrying. The two sides have
-            // then lost track of each other.
+            // Members that are retrying a failed member may learn that it left, and stop retrying.
+            // The two sides have then lost track of each other.
             let joins = self.operator_joins;
             self.join_strangers()?;
             if (joins + 1..=joins_max).contains(&self.operator_joins) {
@@ -384,8 +385,9 @@ impl<'a> Run<'a> {
         disagreements(&truth, &views)
     }
 
-    /// Whether a byzantine peer invented this member. Such a member may be listed as failed or left until it is reaped.
-    /// Listing it as alive is still a violation, since it never responds to a probe.
+    /// Whether a byzantine peer invented this member. Such a member may be listed as failed or left
+    /// until it is reaped. Listing it as alive is still a violation, since it never responds to a
+    /// probe.
     fn was_made_up(&self, member: &Member) -> bool {
         self.forged
             && matches!(member.status, Status::Failed | Status::Left)
@@ -395,10 +397,11 @@ impl<'a> Run<'a> {
                 .any(|host| self.world.name(*host) == &*member.name)
     }
 
-    /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running processes
-    /// are in the same part if one lists the other at the correct address, either as alive or as failed,
-    /// since failed members are retried. The address may be wrong because it was forged, or because the
-    /// member has moved. A failed member that has joined only strangers counts as another cluster.
+    /// Acts as an operator, and joins parts of the cluster that cannot find each other. Two running
+    /// processes are in the same part if one lists the other at the correct address, either as
+    /// alive or as failed, since failed members are retried. The address may be wrong because it
+    /// was forged, or because the member has moved. A failed member that has joined only strangers
+    /// counts as another cluster.
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
@@ -451,7 +454,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether `a` can tell that `b` belongs to its cluster: `b` lists `a`, or `a` lists every member that is alive at `b`.
+    /// Whether `a` can tell that `b` belongs to its cluster: `b` lists `a`, or `a` lists every
+    /// member that is alive at `b`.
     fn recognizes(&self, a: HostId, b: HostId) -> bool {
         let (Some(a), Some(b)) = (self.world.node(a), self.world.node(b)) else {
             return false;
@@ -460,7 +464,8 @@ impl<'a> Run<'a> {
             node.member(&it.name)
                 .is_some_and(|known| known.addr == it.addr)
         };
-        // If `b` is alone and never learned that its move arrived, it ignores pings from addresses that it does not know.
+        // If `b` is alone and never learned that its move arrived, it ignores pings from addresses
+        // that it does not know.
         let have_both_moved = [a, b]
             .iter()
             .all(|node| node.counters().address_changes > 0);
@@ -583,8 +588,9 @@ impl<'a> Run<'a> {
             to.dedup();
             let alone = self.running().len() == 1;
             if alone && let Some(program) = self.programs.get_mut(&host) {
-                // There is no member to join, so this process starts a new cluster. It keeps its event clock
-                // even after a leave, so it will ignore early events from members whose clocks start at zero.
+                // There is no member to join, so this process starts a new cluster. It keeps its
+                // event clock even after a leave, so it will ignore early events from members whose
+                // clocks start at zero.
                 program.joining = Joining::Done;
                 program.listens_from = program.dealt_with;
                 continue;
@@ -706,7 +712,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Responds to the queries delivered since the last call. Processes that are paused or have exited do not respond.
+    /// Responds to the queries delivered since the last call. Processes that are paused or have
+    /// exited do not respond.
     fn answer_questions(&mut self) {
         for (process, question) in self.world.observer_mut().take_questions() {
             if self.world.process(process.host) == Some(process) {

@@ -73,8 +73,9 @@ fn the_network_degrades_even_without_planned_steps() {
     assert!(lost(&quiet) > 10);
 }
 
-/// Shrunk from a sweep failure (seed 454541307578). Two members that meet only through replayed packets exchange no
-/// state, so their clocks differ. A member that starts a new cluster keeps its old clock, and ignores earlier events.
+/// Shrunk from a sweep failure (seed 454541307578). Two members that meet only through replayed
+/// packets exchange no state, so their clocks differ. A member that starts a new cluster keeps its
+/// old clock, and ignores earlier events.
 #[test]
 fn a_member_that_starts_a_new_cluster_ignores_older_events() {
     let replays = Byzantine {

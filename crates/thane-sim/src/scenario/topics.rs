@@ -41,7 +41,8 @@ impl Scenario {
 }
 
 impl Run<'_> {
-    /// Acts as an operator, and makes all members trust the new keys of processes that restarted without their files.
+    /// Acts as an operator, and makes all members trust the new keys of processes that restarted
+    /// without their files.
     fn trust_all_keys(&mut self) {
         for host in self.running() {
             let Some(TopicAnswer::Keys(keys)) = self.ask_topics(host, TopicCommand::Keys) else {
@@ -68,7 +69,8 @@ impl Run<'_> {
             .ok()
     }
 
-    /// The messages that a member has delivered. `None` if it does not know the topic, or is paused.
+    /// The messages that a member has delivered. `None` if it does not know the topic, or is
+    /// paused.
     fn delivered(&mut self, host: HostId) -> Option<Vec<Delivery>> {
         let read: TopicCommand = TopicCommand::Read {
             topic: TOPIC.to_owned(),
@@ -82,8 +84,8 @@ impl Run<'_> {
         }
     }
 
-    /// Publishes a message, first creating the topic if this member does not have it. Every member uses the same
-    /// definition.
+    /// Publishes a message, first creating the topic if this member does not have it. Every member
+    /// uses the same definition.
     pub(super) fn publish(&mut self, host: HostId) {
         let order: Order = self.scenario.order();
         let token: Token = self.scenario.token();
@@ -125,8 +127,8 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until all members have the same messages, except for reported gaps. The ordering guarantee must hold
-    /// throughout the wait.
+    /// Waits until all members have the same messages, except for reported gaps. The ordering
+    /// guarantee must hold throughout the wait.
     pub(super) fn topics_agree(&mut self) -> Result<(), FailureCause> {
         let bound = event_spread_bound(self.config(), self.running().len());
         let deadline: Time = self.world.now() + bound;
@@ -166,7 +168,8 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
     items.iter().filter_map(id).collect()
 }
 
-/// Finds messages that one member has, but that another member is missing without having reported a gap.
+/// Finds messages that one member has, but that another member is missing without having reported a
+/// gap.
 fn missing(delivered: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
     let all: BTreeSet<MessageId> = delivered
         .values()

@@ -1,4 +1,5 @@
-//! Addresses that change while a member runs, or that pass to a member with the same name in another cluster.
+//! Addresses that change while a member runs, or that pass to a member with the same name in
+//! another cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -59,7 +60,8 @@ fn join(world: &mut Cluster, host: HostId, seed: HostId) {
         .unwrap();
 }
 
-/// Whether these hosts list each other as alive at their current addresses, and list no other member as alive.
+/// Whether these hosts list each other as alive at their current addresses, and list no other
+/// member as alive.
 fn agree(world: &Cluster, hosts: &[HostId]) -> bool {
     let mut expected: Vec<SocketAddr> = hosts.iter().map(|host| world.addr(*host)).collect();
     expected.sort_unstable();
@@ -280,8 +282,8 @@ fn removing_the_members_of_the_previous_run_ends_the_search() {
     assert_eq!(sought(&world), 0);
 }
 
-/// Changes the address of a running member after it was offline for `gap`. Returns whether all members had the new
-/// address within five seconds.
+/// Changes the address of a running member after it was offline for `gap`. Returns whether all
+/// members had the new address within five seconds.
 fn is_followed(seed: u64, gap: Duration, of_others: Capabilities, bug: Option<KeepsQuiet>) -> bool {
     let mut world = world(seed);
     let mut hosts = form(&mut world, "prod", &SAME[..=seed as usize % 3], of_others);

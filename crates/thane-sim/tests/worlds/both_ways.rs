@@ -1,7 +1,9 @@
-//! With 64 or more members, simulated nodes share the contents of state exchanges, which agents never do. These tests
-//! run the same seeds with and without sharing, under all checkers. Members must converge to the same views either way.
+//! With 64 or more members, simulated nodes share the contents of state exchanges, which agents
+//! never do. These tests run the same seeds with and without sharing, under all checkers. Members
+//! must converge to the same views either way.
 //!
-//! Set `THANE_SIM_SEEDS` to run more seeds, and `THANE_SIM_BASE` to derive them from a different number.
+//! Set `THANE_SIM_SEEDS` to run more seeds, and `THANE_SIM_BASE` to derive them from a different
+//! number.
 
 use thane_sim::Scenario;
 use thane_sim::sweep::seeds;

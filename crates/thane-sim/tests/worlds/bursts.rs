@@ -1,4 +1,5 @@
-//! Bursts of user events and queries. Every member must receive everything that a node accepts from its application.
+//! Bursts of user events and queries. Every member must receive everything that a node accepts from
+//! its application.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -83,7 +84,7 @@ fn send_all(
                 {
                     Ok(()) => sent[at] += 1,
                     Err(CommandError::NotYet { retry_after, .. }) => {
-                        next_try[at] = world.now() + retry_after
+                        next_try[at] = world.now() + retry_after;
                     }
                     Err(other) => panic!("{other}"),
                 }

@@ -54,7 +54,8 @@ fn all_alive(world: &World<Diary>, hosts: &[HostId]) -> bool {
     })
 }
 
-/// Runs a byzantine peer against a cluster of five for a minute, and returns the world once it has recovered.
+/// Runs a byzantine peer against a cluster of five for a minute, and returns the world once it has
+/// recovered.
 fn lied_to(seed: u64, encrypted: bool, has_key: bool, lie: Lie) -> World<Diary> {
     let mut world = World::observed(seed, Quality::good(), Diary::default());
     let hosts: Vec<HostId> = (0..5)

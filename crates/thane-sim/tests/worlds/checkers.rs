@@ -1,4 +1,5 @@
-//! Tests each checker by planting one bug in the observations of a correct run. The checker must catch it.
+//! Tests each checker by planting one bug in the observations of a correct run. The checker must
+//! catch it.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ fn at(seconds: u32) -> Time {
     Time::ZERO + SECOND * seconds
 }
 
-/// Four hosts, with events and tags at 15 s. The third crashes and restarts, and the fourth leaves permanently at 60 s.
+/// Four hosts, with events and tags at 15 s. The third crashes and restarts, and the fourth leaves
+/// permanently at 60 s.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
     let hosts: Vec<HostId> = (0..4)
@@ -259,7 +261,8 @@ fn every_limit_that_the_core_reports_is_checked() {
     }
 }
 
-/// Changes host 1's view of a member only at the end, so that the per-step checkers do not catch it first.
+/// Changes host 1's view of a member only at the end, so that the per-step checkers do not catch it
+/// first.
 fn believes(
     name: &'static str,
     change: impl Fn(&mut thane_core::Member) + Clone + Send + 'static,
@@ -281,7 +284,7 @@ fn believes(
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn views_that_are_wrong_in_the_end_are_caught() {
     let of = |text: String, part: &str| {
-        assert!(text.contains(part), "{text:?} does not contain {part:?}")
+        assert!(text.contains(part), "{text:?} does not contain {part:?}");
     };
     of(
         believes("n2", |member| member.status = Status::Failed),

@@ -1,5 +1,6 @@
-//! Measures how soon the first and the last member detect a crash, and how often a live member is declared failed,
-//! under Serf's rules and Thane's. `docs/concepts/failure-detection.md` explains why the faster rules are safe.
+//! Measures how soon the first and the last member detect a crash, and how often a live member is
+//! declared failed, under Serf's rules and Thane's. `docs/concepts/failure-detection.md` explains
+//! why the faster rules are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -148,8 +149,9 @@ fn mixed(at: usize) -> Detector {
     }
 }
 
-/// Thane's detection time must be at most a quarter of Serf's. A cluster in which half of the nodes use Serf's rules must
-/// be no slower than Serf, even with 2 nodes, where the survivor uses those rules. `observers.rs` has the tighter limits.
+/// Thane's detection time must be at most a quarter of Serf's. A cluster in which half of the nodes
+/// use Serf's rules must be no slower than Serf, even with 2 nodes, where the survivor uses those
+/// rules. `observers.rs` has the tighter limits.
 fn a_killed_process_is_known_to_all(nodes: usize, seeds: u64) {
     let (_, serf) = medians(nodes, seeds, Crash::Process, |_| Detector::lifeguard());
     let (_, thane) = medians(nodes, seeds, Crash::Process, |_| Detector::thane());
@@ -216,8 +218,9 @@ fn without_tcp_pings_a_killed_process_looks_like_a_dead_machine() {
     );
 }
 
-/// Runs two minutes with packet loss, in which random members are paused for 1 to 8 s or starved (repeatedly paused for
-/// a fraction of a second). Returns how often live members were declared failed, in total and while not paused.
+/// Runs two minutes with packet loss, in which random members are paused for 1 to 8 s or starved
+/// (repeatedly paused for a fraction of a second). Returns how often live members were declared
+/// failed, in total and while not paused.
 fn false_alarms(seed: u64, loss: f64, rules: Detector) -> (usize, usize) {
     const NODES: usize = 16;
     let quality = Quality {
@@ -270,16 +273,18 @@ fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
             let (all, of_running) =
                 runs.fold((0, 0), |(a, b), (all, running)| (a + all, b + running));
             println!(
-                "loss {loss}: {all} false alarms in 16 runs, {of_running} of them about running members"
+                "loss {loss}: {all} false alarms in 16 runs, {of_running} of them about running \
+                 members"
             );
             *sum = (sum.0 + all, sum.1 + of_running);
         }
     }
     let [serf, thane] = sums;
     println!("false alarms (total, about running members): Serf {serf:?}, Thane {thane:?}");
-    // Both rule sets may fail a member that is paused for longer than a suspicion, with odds that vary between runs.
-    // Over 16 batches of other seeds, Thane's total was 0.96 to 1.14 times Serf's (mean 1.05, standard deviation 0.05).
-    // For running members, it was 0.52 to 0.72 times Serf's.
+    // Both rule sets may fail a member that is paused for longer than a suspicion, with odds that
+    // vary between runs. Over 16 batches of other seeds, Thane's total was 0.96 to 1.14 times
+    // Serf's (mean 1.05, standard deviation 0.05). For running members, it was 0.52 to 0.72 times
+    // Serf's.
     assert!(
         thane.0 * 10 <= serf.0 * 13,
         "{thane:?}, with Serf's rules {serf:?}"

@@ -181,7 +181,8 @@ fn churn_in_a_cell_costs_others_a_few_summaries_a_minute() {
     );
 }
 
-/// Loses every gossiped change of the shared store, and every comparison that another member starts. Offers still arrive.
+/// Loses every gossiped change of the shared store, and every comparison that another member
+/// starts. Offers still arrive.
 #[derive(Debug)]
 struct OnlyOffersArrive;
 
@@ -193,7 +194,8 @@ impl Saboteur for OnlyOffersArrive {
         _from: SocketAddr,
         packet: &mut Bytes,
     ) -> bool {
-        // After the checksum come the layer, the sender's name, and an array that starts with the kind of part.
+        // After the checksum come the layer, the sender's name, and an array that starts with the
+        // kind of part.
         let [_, _, _, _, _, 0x80, SHARED_NUMBER, name_header, rest @ ..] = &packet[..] else {
             return true;
         };

@@ -53,8 +53,8 @@ fn suspects_of(world: &World, host: HostId) -> usize {
 fn a_blocked_member_is_suspected_suspects_one_peer_and_recovers() {
     let (mut world, hosts) = cluster(3);
     let blocked = hosts[4];
-    // Block it just after it sends a ping, while the ack is in flight. An ack that had already arrived would be handled
-    // first when the block ends.
+    // Block it just after it sends a ping, while the ack is in flight. An ack that had already
+    // arrived would be handled first when the block ends.
     let probes = |world: &World| world.node(blocked).unwrap().counters().probes;
     let before = probes(&world);
     while probes(&world) == before {

@@ -1,4 +1,5 @@
-//! Member identities: what they prevent, and that they never lock out a member that the operator has admitted.
+//! Member identities: what they prevent, and that they never lock out a member that the operator
+//! has admitted.
 
 mod cells;
 mod cluster;

@@ -1,5 +1,5 @@
-//! The store in simulated clusters. Under all faults, members converge, deleted values stay deleted, and no write is
-//! lost.
+//! The store in simulated clusters. Under all faults, members converge, deleted values stay
+//! deleted, and no write is lost.
 
 mod aging;
 mod bulk;
@@ -20,7 +20,8 @@ use thane_core::{Capabilities, Config, Node, Replay, Time};
 use thane_sim::check::{Seen, StoreHistory, contents, values};
 use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
 
-/// Writes this close to a member's crash may not have been replicated. A member that has run this long knows its peers.
+/// Writes this close to a member's crash may not have been replicated. A member that has run this
+/// long knows its peers.
 const UNHEARD: Duration = Duration::from_secs(60);
 /// How long members may take to reconnect and compare their state after a partition.
 const MENDING: Duration = Duration::from_secs(90);
@@ -414,7 +415,8 @@ fn reused_sequence_numbers_are_caught() {
         .reuse_store_writer(cluster.hosts[at], at as u64 + 1)));
 }
 
-/// Rolls a virtual machine back to a memory snapshot, and keeps writing. Returns the violations at the end.
+/// Rolls a virtual machine back to a memory snapshot, and keeps writing. Returns the violations at
+/// the end.
 fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     let mut rng = SimRng::new(seed, "set back", 0);
     let mut cluster = Cluster::new(
@@ -455,7 +457,8 @@ fn set_back(seed: u64, is_blind: bool) -> Vec<String> {
     if is_blind {
         cluster.world.blind_store(host);
     }
-    // An unreplicated write that is immediately replaced is indistinguishable from the writes that follow.
+    // An unreplicated write that is immediately replaced is indistinguishable from the writes that
+    // follow.
     cluster.settle(Duration::from_secs(180));
     let memory = cluster.world.store_memory(host);
     writes(&mut cluster, 1, &mut rng, 40);
@@ -496,7 +499,8 @@ fn an_undetected_rollback_is_caught() {
     }));
 }
 
-/// Rolls a machine back to memory snapshots while all members write. Returns the violations at the end.
+/// Rolls a machine back to memory snapshots while all members write. Returns the violations at the
+/// end.
 fn set_back_under_load(seed: u64) -> Vec<String> {
     let mut rng = SimRng::new(seed, "back under load", 0);
     let members = rng.between(3, 5);
@@ -515,7 +519,8 @@ fn set_back_under_load(seed: u64) -> Vec<String> {
             } else {
                 rng.below(members)
             };
-            // Until its new writer ID is known, other members' writes may remove its writes, which then reappear.
+            // Until its new writer ID is known, other members' writes may remove its writes, which
+            // then reappear.
             cluster.seen[1] = Seen::default();
             cluster.change(at, &format!("key/{}", rng.below(keys)), rng.chance(0.25));
             if rng.chance(0.4) {
@@ -759,7 +764,8 @@ fn clock_skew_neither_shortens_nor_extends_leases() {
     let all = ["lease/0", "lease/1", "lease/2", "lease/3", "lease/4"]
         .map(str::to_owned)
         .to_vec();
-    // In the first round, no member knows its peers' clocks yet. After that, one more lease is renewed in time.
+    // In the first round, no member knows its peers' clocks yet. After that, one more lease is
+    // renewed in time.
     for round in 0..3 {
         for at in 0..5 {
             let lease = Edit {

@@ -195,8 +195,8 @@ fn failing_a_paused_member_is_not_a_false_alarm() {
 fn false_alarms_are_found_where_they_must_be() {
     // More than half of all packets are lost, indirect probes are off, and suspicions are short.
     let report = run(
-        "nodes=12, loss=60%, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, tcp_pings=false, \
-         indirect_checks=0, detector=swim, duration=20s",
+        "nodes=12, loss=60%, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, \
+         tcp_pings=false, indirect_checks=0, detector=swim, duration=20s",
         6,
     );
     assert!(report.alarms.wrong > 50, "{:?}", report.alarms);
@@ -488,7 +488,8 @@ fn a_returning_member_joins_through_any_running_member() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn late_failure_reports_after_a_cut_are_not_false_alarms() {
-    // Choose durations that end about when peers declare the member failed, some before and some after.
+    // Choose durations that end about when peers declare the member failed, some before and some
+    // after.
     for fault in ["mute", "deaf"] {
         let alarms = (50..80).step_by(3).map(|tenths| {
             let millis = tenths * 100;
@@ -503,12 +504,13 @@ fn late_failure_reports_after_a_cut_are_not_false_alarms() {
             alarms.fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
         assert!(
             before > 0 && after > 0,
-            "{fault}: {before} members declared it failed before the fault ended, {after} afterwards"
+            "{fault}: {before} members declared it failed before the fault ended, {after} \
+             afterwards"
         );
     }
     // One member being cut off does not excuse false alarms about the others.
-    let lossy = "nodes=12, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, tcp_pings=false, \
-                 indirect_checks=0, detector=swim, loss=60%, duration=30s";
+    let lossy = "nodes=12, probe_interval=500ms, suspicion_mult=1, suspicion_max_timeout_mult=1, \
+                 tcp_pings=false, indirect_checks=0, detector=swim, loss=60%, duration=30s";
     let report = run(&format!("{lossy}, fault=mute node-12 at 1s for 1s"), 6);
     assert!(report.alarms.wrong > 50, "{:?}", report.alarms);
 }
@@ -580,7 +582,8 @@ fn forgeries_are_accepted_only_from_a_peer_with_the_key() {
             ),
             20,
         );
-        // Views recover once the byzantine peer is gone, and the rules that survive forgery still hold.
+        // Views recover once the byzantine peer is gone, and the rules that survive forgery still
+        // hold.
         assert_eq!(
             (&report.broken_rule, report.views_wrong_at_end),
             (&None, 0),
@@ -755,8 +758,8 @@ fn members_that_never_detect_a_crash_count_in_the_quantiles() {
         (of("crash_known_p90", &report), of("crash_slowest", &report)),
         (None, Some(11.0))
     );
-    // A second crash that every member detected does not change the first crash's result, but a third changes the
-    // median.
+    // A second crash that every member detected does not change the first crash's result, but a
+    // third changes the median.
     let known = Crash {
         unaware: 0,
         aware: 10,
@@ -891,9 +894,22 @@ fn memory_estimates_grow_quadratically_with_cluster_size() {
 
 #[test]
 fn a_file_is_equivalent_to_keys_and_values() {
-    let file = "scenario = \"crash\"\nfaults = [\"pause 2 at 5s for 3s\", \"loss 50% of 2 at 9s\"]\n\n[cluster]\nnodes = 30\n\n\
-                [network]\nloss = 0.02\nlatency = \"normal 5ms 1ms\"\n\n[settings]\nsuspicion_mult = 6\ncompression = false\n\n\
-                [other]\ndetector = \"swim\"\n";
+    let file = "scenario = \"crash\"\n\
+                faults = [\"pause 2 at 5s for 3s\", \"loss 50% of 2 at 9s\"]\n\
+                \n\
+                [cluster]\n\
+                nodes = 30\n\
+                \n\
+                [network]\n\
+                loss = 0.02\n\
+                latency = \"normal 5ms 1ms\"\n\
+                \n\
+                [settings]\n\
+                suspicion_mult = 6\n\
+                compression = false\n\
+                \n\
+                [other]\n\
+                detector = \"swim\"\n";
     let wrong = Setup::default()
         .with_toml(file)
         .unwrap()
@@ -917,8 +933,9 @@ fn a_file_is_equivalent_to_keys_and_values() {
     );
     let from_file = Setup::default().with_toml(&file).unwrap();
     let parsed = Setup::parse(
-        "crash, fault=pause 2 at 5s for 3s, nodes=30, fault=loss 50% of 2 at 9s, loss=0.02, latency=normal 5ms 1ms, \
-         suspicion_mult=6, compression=false, other.detector=swim, other_share=10%",
+        "crash, fault=pause 2 at 5s for 3s, nodes=30, fault=loss 50% of 2 at 9s, loss=0.02, \
+         latency=normal 5ms 1ms, suspicion_mult=6, compression=false, other.detector=swim, \
+         other_share=10%",
     )
     .unwrap();
     assert_eq!(from_file.arguments(), parsed.arguments());
@@ -1136,7 +1153,8 @@ fn a_range_of_latencies_may_have_two_dots_or_three() {
     );
 }
 
-/// Packets take a fifth of a second here, so the last event has not reached all members when the run ends.
+/// Packets take a fifth of a second here, so the last event has not reached all members when the
+/// run ends.
 #[test]
 fn an_event_still_in_flight_at_the_end_is_not_reported_as_missed() {
     let setup = Setup::parse("nodes=8, events=5, latency=200ms, duration=20s").unwrap();

@@ -1,5 +1,5 @@
-//! A graceful leave must not look like a failure. A member should have the leave intent by the time that it receives
-//! the leave message, or it lists the leaver as failed until the intent arrives.
+//! A graceful leave must not look like a failure. A member should have the leave intent by the time
+//! that it receives the leave message, or it lists the leaver as failed until the intent arrives.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Seen {
     failed: u32,
     left: u32,
-    /// How many of the members that saw the leave had not received its intent. Serf would have reported a failure.
+    /// How many of the members that saw the leave had not received its intent. Serf would have
+    /// reported a failure.
     without_intent: u32,
 }
 
@@ -33,7 +34,8 @@ impl Observer for Watch {
             Event::Failed(change) if *change.member.name == **name => self.seen.failed += 1,
             Event::Left(change) if *change.member.name == **name => {
                 self.seen.left += 1;
-                // A state exchange carries both messages, and Serf unavoidably processes the leave message first.
+                // A state exchange carries both messages, and Serf unavoidably processes the leave
+                // message first.
                 let by_gossip = matches!(
                     change.cause,
                     Cause::SaidGoodbye {
@@ -75,7 +77,8 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
             world.hosts().all(|host| alive_at(host) == members)
         };
         assert!(world.run_until(60 * SECOND, all_there), "seed {seed}");
-        // Let the startup gossip finish, and start the leave at a varying point between two gossip rounds.
+        // Let the startup gossip finish, and start the leave at a varying point between two gossip
+        // rounds.
         world.run_for(2 * SECOND + Duration::from_millis(seed % 500));
         world.network_mut().quality.loss = Loss::Uniform(loss);
         let ltime = world.node(hosts[1]).unwrap().stats().member_time;
@@ -91,13 +94,14 @@ fn leaves(members: usize, loss: f64, count: u64) -> Seen {
     total
 }
 
-/// The local profile sends each message only twice, so an intent often misses a member of a small cluster. If the leave
-/// message travels without the intent, one observer in 18 sees a failure with four members (about 50 of 900), and one
-/// in five with eight (210 of 1,050).
+/// The local profile sends each message only twice, so an intent often misses a member of a small
+/// cluster. If the leave message travels without the intent, one observer in 18 sees a failure with
+/// four members (about 50 of 900), and one in five with eight (210 of 1,050).
 ///
-/// We measured 41 batches of these sizes with different seeds. With four members, a batch had 0 or 1 failures or missed
-/// intents (mean 0.02 to 0.15). With eight, it had 2 to 16 failures (mean 7.7, standard deviation 3.3) and 0 to 3
-/// missed intents. The limits are far above this noise, and far below the figures without the rule.
+/// We measured 41 batches of these sizes with different seeds. With four members, a batch had 0 or
+/// 1 failures or missed intents (mean 0.02 to 0.15). With eight, it had 2 to 16 failures (mean 7.7,
+/// standard deviation 3.3) and 0 to 3 missed intents. The limits are far above this noise, and far
+/// below the figures without the rule.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
@@ -105,7 +109,8 @@ fn a_leave_is_seen_as_a_leave_with_few_retransmissions_and_loss() {
         [(4, 0.0, 300, 12), (4, 0.05, 300, 12), (8, 0.0, 150, 60)]
     {
         let seen = leaves(members, loss, count);
-        // The only remaining failures are at members that miss the leave message itself, and then probe the leaver.
+        // The only remaining failures are at members that miss the leave message itself, and then
+        // probe the leaver.
         assert!(
             seen.failed <= at_most,
             "{members} members, {loss} lost: {seen:?}"

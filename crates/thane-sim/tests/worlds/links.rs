@@ -25,7 +25,8 @@ enum Kind {
 #[derive(Debug, Default)]
 struct Wiretap {
     notifications: Vec<(HostId, Notification)>,
-    /// The bytes that each host has written to streams, and the most that one host wrote at one instant.
+    /// The bytes that each host has written to streams, and the most that one host wrote at one
+    /// instant.
     written: BTreeMap<HostId, usize>,
     burst: Option<(Time, HostId, usize)>,
     burst_max: usize,

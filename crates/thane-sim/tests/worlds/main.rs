@@ -1,4 +1,5 @@
-//! Tests in simulated worlds. They share one binary, so that the generic world is compiled only once.
+//! Tests in simulated worlds. They share one binary, so that the generic world is compiled only
+//! once.
 
 #![allow(
     clippy::unwrap_used,

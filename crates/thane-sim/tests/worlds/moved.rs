@@ -16,8 +16,8 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 /// Maximum time for all members to find a member that has moved.
 const BACK_WITHIN: Duration = Duration::from_secs(5);
-/// The limit for a member that has been reaped everywhere. It joins as a newcomer, so a peer that misses the gossip
-/// learns of it only in the next state exchange.
+/// The limit for a member that has been reaped everywhere. It joins as a newcomer, so a peer that
+/// misses the gossip learns of it only in the next state exchange.
 const NEW_WITHIN: Duration = Duration::from_secs(40);
 
 /// Fresh random seeds, unless `THANE_SIM_BASE` is set.
@@ -81,8 +81,8 @@ fn is_found(world: &World, moved: HostId) -> bool {
         })
 }
 
-/// Crashes the second host and re-creates it at a new address, before or after the crash is detected. Returns the time
-/// until it was found, or what went wrong.
+/// Crashes the second host and re-creates it at a new address, before or after the crash is
+/// detected. Returns the time until it was found, or what went wrong.
 fn recreate(seed: u64, bug: Option<fn() -> Box<dyn Saboteur>>) -> Result<Duration, String> {
     let (mut world, hosts) = cluster(seed);
     let moved = hosts[1];
@@ -190,7 +190,8 @@ fn left_in(bytes: &Bytes) -> bool {
 
 #[test]
 fn a_member_that_does_not_free_its_name_is_caught() {
-    // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the leave message can help.
+    // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the
+    // leave message can help.
     let seeds = (0..20).map(|n| 128 * n + 15);
     let wrong = seeds
         .filter(|seed| recreate(*seed, Some(|| Box::new(Rude))).is_err())
@@ -198,7 +199,8 @@ fn a_member_that_does_not_free_its_name_is_caught() {
     assert!(wrong > 10, "only {wrong} of 20 runs caught the planted bug");
 }
 
-/// If two live hosts share a name, one stays and the other stops, without disturbing the rest of the cluster.
+/// If two live hosts share a name, one stays and the other stops, without disturbing the rest of
+/// the cluster.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn one_of_two_members_with_the_same_name_survives() {

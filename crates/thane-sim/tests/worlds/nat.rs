@@ -53,7 +53,8 @@ fn is_unreached(world: &Cluster, host: HostId) -> bool {
     world.node(host).unwrap().is_unreached()
 }
 
-/// Joins a laptop behind NAT to three hubs, and interrupts its inbound traffic for a while. Returns whether any hub was accused.
+/// Joins a laptop behind NAT to three hubs, and interrupts its inbound traffic for a while. Returns
+/// whether any hub was accused.
 fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector, check: ReachCheck) -> bool {
     let mut world = World::observed(seed, Quality::good(), Accusations::default());
     let hubs = ["hub1", "hub2", "hub3"].map(|name| add(&mut world, name, of_hubs, ReachCheck::On));

@@ -30,8 +30,8 @@ fn updates_cross_regions_in_fewer_copies_and_spread_as_fast() {
         let (bytes, bytes_near) = of("between_bytes");
         let (last, last_near) = of("event_all");
         println!(
-            "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes per second, last after {last:.3} and \
-             {last_near:.3} s"
+            "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes per second, last after {last:.3} \
+             and {last_near:.3} s"
         );
         assert!(bytes_near < bytes * 0.25, "seed {seed}");
         assert!(last_near <= last, "seed {seed}");
@@ -88,8 +88,8 @@ fn a_distant_member_receives_updates_as_fast_as_before() {
             measured(&run(&setup, seed), "event_all")
         });
         println!(
-            "seed {seed}: the last delivery takes {without:.3} s without proximity-aware gossip, and \
-             {with:.3} s with it"
+            "seed {seed}: the last delivery takes {without:.3} s without proximity-aware gossip, \
+             and {with:.3} s with it"
         );
         assert!(with <= without * 1.05, "seed {seed}");
     }

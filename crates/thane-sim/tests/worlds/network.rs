@@ -1,4 +1,5 @@
-//! Small clusters on the simulated network. Each scenario runs once, with as little randomness as possible.
+//! Small clusters on the simulated network. Each scenario runs once, with as little randomness as
+//! possible.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -402,7 +403,8 @@ impl Delegate for OneFamily {
     }
 }
 
-/// The application's delegate is part of the node, so it runs in the simulation, which stays reproducible bit for bit.
+/// The application's delegate is part of the node, so it runs in the simulation, which stays
+/// reproducible bit for bit.
 #[test]
 fn two_clusters_whose_applications_admit_no_strangers_stay_apart() {
     let run = || {
@@ -580,8 +582,8 @@ fn events_cross_a_partition_through_a_bridging_host() {
         50 * SECOND,
     );
     world.run_for(SECOND);
-    // Send several events, because each has few retransmissions, and the bridge sends half of them back toward the
-    // source.
+    // Send several events, because each has few retransmissions, and the bridge sends half of them
+    // back toward the source.
     for number in 0..5_u8 {
         world.command(hosts[0], |node, now| {
             node.user_event(now, "deploy", &[number], false).unwrap()

@@ -20,7 +20,7 @@ impl Observer for Log {
         match output {
             Output::Event(Event::User(_)) => _ = self.informed.insert(process.host),
             Output::Event(Event::Suspected(_) | Event::Unreachable(_) | Event::Failed(_)) => {
-                self.alarms += 1
+                self.alarms += 1;
             }
             Output::Notice(notice)
                 if matches!(notice.kind, "message_dropped" | "stream_failed") =>

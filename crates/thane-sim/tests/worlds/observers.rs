@@ -1,4 +1,5 @@
-//! Observers: how soon a crash and a silent host become known, and which faults must raise no alarm.
+//! Observers: how soon a crash and a silent host become known, and which faults must raise no
+//! alarm.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -163,7 +164,8 @@ fn count(world: &Cluster, sign: Sign) -> usize {
         .count()
 }
 
-/// Runs until all other members have shown the sign of the victim, and returns how long the last one took.
+/// Runs until all other members have shown the sign of the victim, and returns how long the last
+/// one took.
 fn time_until_all_show(world: &mut Cluster, sign: Sign) -> Duration {
     let begun = world.now();
     let others = world.hosts().count() - 1;
@@ -237,7 +239,7 @@ fn every_member_has_three_observers_after_joins_and_crashes() {
 #[test]
 fn an_idle_member_sends_two_heartbeats_a_second_and_keeps_its_connections() {
     let mut world = cluster_with(1, 12, |_, config| {
-        config.push_pull_interval = Duration::ZERO
+        config.push_pull_interval = Duration::ZERO;
     });
     world.run_for(ms(30_000));
 
@@ -515,7 +517,8 @@ fn pauses_short_blackouts_and_loss_raise_no_mark() {
     }
 }
 
-/// The isolated member suspects others, and its gossip about that is lost. A later pause must not confirm such a suspicion.
+/// The isolated member suspects others, and its gossip about that is lost. A later pause must not
+/// confirm such a suspicion.
 #[test]
 fn no_suspicion_outlives_a_blackout() {
     for seed in 0..SEEDS {
@@ -623,7 +626,8 @@ fn a_thousand_members_know_of_a_crash_in_100_ms_and_of_a_silent_host_in_two_seco
     assert!(crashed < ms(100) && silent < ms(2_000));
 }
 
-/// Without observers, the same partition costs each member about 600 packets, for suspicions and their refutations.
+/// Without observers, the same partition costs each member about 600 packets, for suspicions and
+/// their refutations.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_partition_of_a_thousand_members_heals_without_a_storm() {

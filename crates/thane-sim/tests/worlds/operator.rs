@@ -1,4 +1,5 @@
-//! Operator records in simulated clusters: they converge, they cannot be forged, and a revoked token never returns.
+//! Operator records in simulated clusters: they converge, they cannot be forged, and a revoked
+//! token never returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{self, AssertUnwindSafe};
@@ -170,7 +171,8 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Submits records, and waits until they are on that member's disk. Each is later than all before it.
+    /// Submits records, and waits until they are on that member's disk. Each is later than all
+    /// before it.
     fn submit(&mut self, at: usize, records: &[Record]) {
         for page in Record::pages(records) {
             self.command(
@@ -467,7 +469,8 @@ impl Cluster {
             .unwrap()
     }
 
-    /// Creates the short-lived tokens of one day at the first member, and signs a checkpoint if one is due.
+    /// Creates the short-lived tokens of one day at the first member, and signs a checkpoint if one
+    /// is due.
     fn live_day(&mut self, day: u64) {
         let now = FIRST_DAY_MS + day * DAY_MS;
         let token = |job| self.token(&format!("{job}-{day}"), now, Some(now + DAY_MS / 3));

@@ -1,8 +1,8 @@
-//! Totally ordered topics, downstream of the authority. All members must deliver messages in the decided order, under
-//! any network faults.
+//! Totally ordered topics, downstream of the authority. All members must deliver messages in the
+//! decided order, under any network faults.
 //!
-//! Consensus itself is tested in `thane-order`. Here, the test decides the order and passes it to the members that act
-//! as voters.
+//! Consensus itself is tested in `thane-order`. Here, the test decides the order and passes it to
+//! the members that act as voters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -135,8 +135,8 @@ impl Cluster {
         }
     }
 
-    /// Publishes from a member, and commits the messages on the voters. The leader, if it is still running, spreads
-    /// them.
+    /// Publishes from a member, and commits the messages on the voters. The leader, if it is still
+    /// running, spreads them.
     fn publish(&mut self, at: usize, messages: usize, bytes: usize, leader: Option<usize>) {
         let filler: String = " ".repeat(bytes);
         let texts: Vec<String> = (0..messages)
@@ -297,7 +297,8 @@ fn a_large_message_that_is_sent_early_is_sent_only_once() {
     };
     let committed: u64 = sent("committed");
     let optimistic: u64 = sent("optimistic");
-    // Voters get the payload from each other. Resending it to members that got it in advance would double the traffic.
+    // Voters get the payload from each other. Resending it to members that got it in advance would
+    // double the traffic.
     assert!(
         committed < 11 * 200_000 && optimistic < 14 * 200_000,
         "{committed} {optimistic}"

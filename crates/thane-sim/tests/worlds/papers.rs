@@ -1,4 +1,5 @@
-//! The long reproductions of published results. They are in this binary because `cargo xtask test --all` optimizes it.
+//! The long reproductions of published results. They are in this binary because
+//! `cargo xtask test --all` optimizes it.
 
 mod lifeguard;
 mod rapid;

@@ -16,9 +16,10 @@ struct Divided {
 }
 
 impl Divided {
-    /// `pace` is the factor by which failure detection and gossip are slower than in the LAN profile. With many
-    /// members, simulating days at LAN speed takes minutes and reveals nothing new. The factor does not affect how long
-    /// members are remembered or how often they are retried.
+    /// `pace` is the factor by which failure detection and gossip are slower than in the LAN
+    /// profile. With many members, simulating days at LAN speed takes minutes and reveals nothing
+    /// new. The factor does not affect how long members are remembered or how often they are
+    /// retried.
     fn new(seed: u64, size: usize, at: usize, pace: u32) -> Self {
         let mut world = World::new(seed, Quality::good());
         let mut hosts = Vec::new();
@@ -105,7 +106,8 @@ impl Divided {
             .iter()
             .filter(|host| self.world.node(**host).is_some())
             .count();
-        // Each side retries reaped members about every fourth interval, and may first pick some that are really gone.
+        // Each side retries reaped members about every fourth interval, and may first pick some
+        // that are really gone.
         let within = self
             .world
             .node(*self.hosts.last().unwrap())
@@ -174,7 +176,8 @@ fn sf_605_no_seed_needs_to_be_alive() {
     }
 }
 
-/// One side restarts without state. The other side must find all its members, whichever side is larger.
+/// One side restarts without state. The other side must find all its members, whichever side is
+/// larger.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn sf_605_one_side_that_remembers_is_enough() {

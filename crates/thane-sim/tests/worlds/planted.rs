@@ -1,6 +1,6 @@
-//! Tests each checker on real runs. One host's processes get a bug, and the checkers must report exactly the rule that
-//! the bug violates. `checkers.rs` covers the violations that a process bug alone cannot cause, by tampering with
-//! observations.
+//! Tests each checker on real runs. One host's processes get a bug, and the checkers must report
+//! exactly the rule that the bug violates. `checkers.rs` covers the violations that a process bug
+//! alone cannot cause, by tampering with observations.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,8 +37,8 @@ fn addr(number: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, number as u8 + 1], 7946))
 }
 
-/// Five hosts, healthy until 20 s, with events and new tags at 25 s. The third crashes and restarts, and the fourth
-/// leaves permanently.
+/// Five hosts, healthy until 20 s, with events and new tags at 25 s. The third crashes and
+/// restarts, and the fourth leaves permanently.
 fn scenario() -> Scenario {
     let mut world = World::new(0, Quality::good());
     let hosts: Vec<HostId> = (0..5)
@@ -219,7 +219,8 @@ fn a_node_that_forgets_members_is_caught() {
     ));
     assert_eq!(
         rule,
-        "unless a member is reported to have left, every node that knew it still lists it or tries to reconnect"
+        "unless a member is reported to have left, every node that knew it still lists it or tries \
+         to reconnect"
     );
 }
 

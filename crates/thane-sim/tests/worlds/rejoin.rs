@@ -1,10 +1,11 @@
-//! User events across restarts: SF-448, SF-465 and SF-692. Nodes crash, leave, restart with and without their snapshot,
-//! rejoin repeatedly and are partitioned. Events are sent in bursts over a network that drops, duplicates and reorders
-//! packets.
+//! User events across restarts: SF-448, SF-465 and SF-692. Nodes crash, leave, restart with and
+//! without their snapshot, rejoin repeatedly and are partitioned. Events are sent in bursts over a
+//! network that drops, duplicates and reorders packets.
 //!
-//! A member must deliver an event at most once across all its runs. If any node that is running at the end
-//! has delivered the event, the member must deliver it too, unless it joined without replay. The only
-//! exception is the last half second before a crash, which may not have reached the disk.
+//! A member must deliver an event at most once across all its runs. If any node that is running at
+//! the end has delivered the event, the member must deliver it too, unless it joined without
+//! replay. The only exception is the last half second before a crash, which may not have reached
+//! the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,8 @@ use thane_sim::{Crash, Ending, HostId, Loss, Observer, ProcessId, Quality, SimRn
 const SECOND: Duration = Duration::from_secs(1);
 /// How long lines are buffered before they are written, and therefore how much a crash may lose.
 const UNWRITTEN: Duration = Duration::from_millis(500);
-/// Five hosts keep a snapshot and never leave, one keeps a snapshot and leaves, and one has no snapshot.
+/// Five hosts keep a snapshot and never leave, one keeps a snapshot and leaves, and one has no
+/// snapshot.
 const FAITHFUL: usize = 5;
 const LEAVER: usize = 5;
 const FORGETFUL: usize = 6;
@@ -104,7 +106,8 @@ struct Story {
     partitions: bool,
     /// The leaver leaves and returns, and the host without a snapshot crashes and returns.
     others: bool,
-    /// Restarted members get only the latest Lamport time, as from a Serf snapshot. The checker must catch this.
+    /// Restarted members get only the latest Lamport time, as from a Serf snapshot. The checker
+    /// must catch this.
     as_serf: bool,
 }
 
@@ -155,7 +158,8 @@ impl Run {
             run.world.run_until(90 * SECOND, all_alive),
             "seed {seed}: the cluster did not form"
         );
-        // A member that crashes before its first lines are written restarts as if it had never joined.
+        // A member that crashes before its first lines are written restarts as if it had never
+        // joined.
         run.world.run_for(2 * UNWRITTEN);
         for &host in &run.hosts {
             run.follows_from
@@ -178,7 +182,8 @@ impl Run {
             .collect()
     }
 
-    /// Runs random actions for `span`, then ends all faults and waits until nothing can be in flight.
+    /// Runs random actions for `span`, then ends all faults and waits until nothing can be in
+    /// flight.
     fn play(&mut self, span: Duration) {
         let end = self.world.now() + span;
         while self.world.now() < end {
@@ -235,7 +240,7 @@ impl Run {
             let name = format!("event-{}", self.sent);
             self.sent_at.insert(name.clone(), self.world.now());
             self.world.command(host, |node, now| {
-                _ = node.user_event(now, &name, b"", false)
+                _ = node.user_event(now, &name, b"", false);
             });
         }
     }
@@ -323,7 +328,8 @@ impl Run {
         }
         self.world.run_for(5 * SECOND);
         if let Some(life) = self.world.process(host) {
-            // If the join failed, peers find the member later, and it starts following then. Nothing is required of it.
+            // If the join failed, peers find the member later, and it starts following then.
+            // Nothing is required of it.
             let has_company = self
                 .world
                 .node(host)
@@ -389,7 +395,8 @@ impl Run {
             return wrong;
         }
         for (_, life, event) in &watch.delivered {
-            // A member whose join failed has declined nothing. Peers find it and send it all events.
+            // A member whose join failed has declined nothing. Peers find it and send it all
+            // events.
             let has_declined =
                 life.host.index() == FORGETFUL && watch.joined.get(life) == Some(&true);
             let Some(from) = self.follows_from.get(life).filter(|_| has_declined) else {
@@ -405,7 +412,8 @@ impl Run {
     }
 }
 
-/// Reduces the state to what a Serf snapshot holds: the latest event time, up to which all events are declined.
+/// Reduces the state to what a Serf snapshot holds: the latest event time, up to which all events
+/// are declined.
 fn as_serf_would(restored: Restored) -> Restored {
     let marks = Marks {
         declined: restored.marks.event,

@@ -25,7 +25,8 @@ fn measured(name: &str, loss: f64) -> Figures {
     figures
 }
 
-/// Each row has the percentage that gossip misses, its standard error, and the copies sent per member.
+/// Each row has the percentage that gossip misses, its standard error, and the copies sent per
+/// member.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn coverage_and_cost_match_the_reference_figures() {

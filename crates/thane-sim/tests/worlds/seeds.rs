@@ -174,7 +174,8 @@ fn a_seed_address_that_another_cluster_has_taken_is_reported_and_not_merged() {
         site.run(60);
         site.world.reuse_address(production[0], staging[0]);
         site.set_seeds(&production, &[staging[0], production[1]]);
-        // The other cluster's seeds may include the reused address, and its first member may have none.
+        // The other cluster's seeds may include the reused address, and its first member may have
+        // none.
         let theirs = if seed & 2 == 0 {
             &staging[..2]
         } else {

@@ -1,5 +1,5 @@
-//! The service catalog in simulated clusters. Every member converges to each owner's records, only the owner
-//! can change them, and a flapping check does not flood the cluster.
+//! The service catalog in simulated clusters. Every member converges to each owner's records, only
+//! the owner can change them, and a flapping check does not flood the cluster.
 
 mod freshness;
 
@@ -39,7 +39,7 @@ impl Catalog {
         for change in changes {
             match change {
                 Change::Member(member) => {
-                    _ = self.members.insert(Arc::clone(&member.name), member.status)
+                    _ = self.members.insert(Arc::clone(&member.name), member.status);
                 }
                 Change::MemberGone(name) => {
                     self.members.remove(&name);
@@ -301,7 +301,8 @@ fn lossy() -> Quality {
     }
 }
 
-/// Runs a cluster through a random sequence of all kinds of faults. `plant` adds a bug to its processes.
+/// Runs a cluster through a random sequence of all kinds of faults. `plant` adds a bug to its
+/// processes.
 fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
     let mut rng = SimRng::new(seed, "services", 0);
     let members = rng.between(3, 7);

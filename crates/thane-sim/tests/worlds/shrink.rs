@@ -62,7 +62,8 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
         small.parameters.hosts
     );
     assert!(small.plan.len() <= 8, "{:#?}", small.plan);
-    // Removing hosts and steps takes priority, so the result may last as long as the original, but never longer.
+    // Removing hosts and steps takes priority, so the result may last as long as the original, but
+    // never longer.
     assert!(small.parameters.faults_until <= shrunk.original.scenario.parameters.faults_until);
     let FailureCause::Violation(violation) = &shrunk.smallest.cause else {
         panic!("{:?}", shrunk.smallest.cause)
@@ -72,7 +73,8 @@ fn a_planted_bug_in_a_large_mix_shrinks_to_a_few_hosts_and_steps() {
         "each process delivers each user event at most once"
     );
 
-    // The printed plan must reproduce the failure, and the report must contain everything needed to do so.
+    // The printed plan must reproduce the failure, and the report must contain everything needed to
+    // do so.
     let again = Scenario::from_json(&small.to_json())
         .unwrap()
         .run_with(&prepare)

@@ -1,5 +1,5 @@
-//! The steady rules: intermittently responsive members in clusters that partly use Serf's rules, and the standard fault
-//! mix.
+//! The steady rules: intermittently responsive members in clusters that partly use Serf's rules,
+//! and the standard fault mix.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ fn fails(world: &World, host: HostId, other: HostId) -> bool {
         .any(|member| &*member.name == world.name(other) && member.status == Status::Failed)
 }
 
-/// Members with Serf's rules ignore complaints, so only the others must detect the member. No member's list may be
-/// corrupted.
+/// Members with Serf's rules ignore complaints, so only the others must detect the member. No
+/// member's list may be corrupted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn half_of_a_cluster_fails_an_unsteady_member_and_all_agree_once_it_is_well() {

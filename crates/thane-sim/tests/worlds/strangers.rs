@@ -1,5 +1,5 @@
-//! Two unencrypted clusters share a network, and the address of a dead host is reassigned to a host of the other
-//! cluster.
+//! Two unencrypted clusters share a network, and the address of a dead host is reassigned to a host
+//! of the other cluster.
 //!
 //! To repeat a run, set `THANE_SIM_BASE` to the number that it printed.
 
@@ -77,8 +77,8 @@ fn reuse(seed: u64, bug: Option<JoinsWhoeverIsThere>) -> Option<String> {
     };
     world.crash(gone, crash);
     world.run_for(SECOND * 5 + SECOND * (seed as u32 % 120));
-    // Gossip is sent to the address until the crash is detected. A new owner of the address could not tell
-    // that gossip from its own cluster's.
+    // Gossip is sent to the address until the crash is detected. A new owner of the address could
+    // not tell that gossip from its own cluster's.
     let is_noticed = |world: &World<Watch>| {
         shop.iter()
             .all(|host| *host == gone || live(world, *host) == shop.len() - 1)

@@ -1,7 +1,8 @@
 //! Runs the standard fault mix for many seeds, under all checkers.
 //!
-//! By default, each run uses 400 new seeds, derived from a base number that it prints. Set `THANE_SIM_SEEDS` to run
-//! more, `THANE_SIM_BASE` to repeat a run, or `THANE_SIM_SEED` to run a single seed.
+//! By default, each run uses 400 new seeds, derived from a base number that it prints. Set
+//! `THANE_SIM_SEEDS` to run more, `THANE_SIM_BASE` to repeat a run, or `THANE_SIM_SEED` to run a
+//! single seed.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -49,7 +50,8 @@ fn keeps_every_rule(count: usize) {
     println!("base {base}: thane sim sweep -seeds {count} -base {base}");
     let summary = sweep(&seeds(base, count), 2, |news| {
         if let News::Failed(failure) = news {
-            // Bypass the test's output capture, so that the seed is visible even if shrinking never finishes.
+            // Bypass the test's output capture, so that the seed is visible even if shrinking never
+            // finishes.
             let seed = failure.scenario.parameters.seed;
             let told = format!(
                 "seed {seed} FAILED at {}: thane sim sweep -seed {seed}",

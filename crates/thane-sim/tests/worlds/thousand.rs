@@ -31,7 +31,8 @@ fn bootstrap(seed: u64) -> (u64, Duration) {
         }
         world.run_for(Duration::from_millis(10));
     }
-    // Gossip quickly reaches nearly all nodes. The rest catch up within their next two state exchanges.
+    // Gossip quickly reaches nearly all nodes. The rest catch up within their next two state
+    // exchanges.
     let at_most = push_pull_interval(&Config::lan("a", first), NODES) * 2;
     let knows_all = |world: &World| {
         hosts.iter().all(|host| {

@@ -257,7 +257,8 @@ fn the_checker_catches_each_broken_promise() {
     }
 }
 
-/// A member without a disk has a new key after each start, but still gets its own earlier messages from its peers.
+/// A member without a disk has a new key after each start, but still gets its own earlier messages
+/// from its peers.
 #[test]
 fn a_member_that_restarts_empty_gets_its_own_messages_back() {
     for seed in 0..5 {
@@ -329,7 +330,8 @@ fn a_comparison_that_brings_nothing_writes_no_record() {
     assert!(*cluster.world.rows(cluster.hosts[0]).of(topics::NUMBER) == before);
 }
 
-/// A virtual machine is rolled back to a memory snapshot, and publishes before or after it has synced with its peers.
+/// A virtual machine is rolled back to a memory snapshot, and publishes before or after it has
+/// synced with its peers.
 #[test]
 fn a_rolled_back_member_loses_nothing_that_it_publishes() {
     for (seed, hears_first) in [(0, false), (1, true), (2, false), (3, true)] {

@@ -16,8 +16,8 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Parses `text` as the new value, or appends it to a list. On failure, the value is unchanged and the error is the
-    /// last part of Go's message.
+    /// Parses `text` as the new value, or appends it to a list. On failure, the value is unchanged
+    /// and the error is the last part of Go's message.
     pub(super) fn set(&mut self, text: &str) -> Result<(), &'static str> {
         match self {
             Self::Text(value) => text.clone_into(value),
@@ -26,7 +26,7 @@ impl Value {
             Self::Int(value) => *value = parse_int(text)?,
             // Go's message for an invalid duration has no details.
             Self::Duration(value) => {
-                *value = parse_duration(text).map_err(|_message| PARSE_ERROR)?
+                *value = parse_duration(text).map_err(|_message| PARSE_ERROR)?;
             }
         }
         Ok(())
@@ -43,7 +43,8 @@ impl Value {
         }
     }
 
-    /// Describes the default for the help. Returns an empty string if the default is not worth showing.
+    /// Describes the default for the help. Returns an empty string if the default is not worth
+    /// showing.
     pub(super) fn describe_default(&self) -> String {
         match self {
             Self::Text(text) if !text.is_empty() => format!(" (default {text})"),
@@ -78,8 +79,9 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Parses a number like Go's `strconv.ParseInt(text, 0, 64)`: an optional sign, an optional base prefix (`0x`, `0o`,
-/// `0b`, or `0` for octal), and single underscores between digits or after the prefix.
+/// Parses a number like Go's `strconv.ParseInt(text, 0, 64)`: an optional sign, an optional base
+/// prefix (`0x`, `0o`, `0b`, or `0` for octal), and single underscores between digits or after the
+/// prefix.
 fn parse_int(text: &str) -> Result<i64, &'static str> {
     let (negative, unsigned) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -87,7 +89,8 @@ fn parse_int(text: &str) -> Result<i64, &'static str> {
         _ => (false, text),
     };
     let (base, digits) = split_base(unsigned);
-    // Underscores are allowed where Go's own number literals allow them: between digits, or after a base prefix.
+    // Underscores are allowed where Go's own number literals allow them: between digits, or after a
+    // base prefix.
     let has_prefix = digits.len() != unsigned.len();
     let mut previous_is_digit = has_prefix;
     let mut magnitude: i128 = 0;

@@ -2,13 +2,15 @@
 
 use crate::terminal;
 
-/// Minimum number of columns for a description next to its label. With fewer, it starts on the next line.
+/// Minimum number of columns for a description next to its label. With fewer, it starts on the next
+/// line.
 const DESCRIPTION_COLUMNS_MIN: usize = 30;
 
 /// Indentation of a description that starts below its label.
 const STACKED_INDENT: &str = "        ";
 
-/// The number of columns that text is wrapped to. Words are never split, so a long word can exceed it.
+/// The number of columns that text is wrapped to. Words are never split, so a long word can exceed
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Width(pub usize);
 
@@ -36,7 +38,8 @@ impl Width {
         Self(self.0.saturating_sub(columns))
     }
 
-    /// Reflows the paragraphs of `text`, and indents them. Empty lines and indented lines are kept as they are.
+    /// Reflows the paragraphs of `text`, and indents them. Empty lines and indented lines are kept
+    /// as they are.
     pub fn prose(self, indent: &str, text: &str) -> String {
         let flows = |line: &str| line.starts_with(|first: char| !first.is_whitespace());
         let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
@@ -50,7 +53,8 @@ impl Width {
         blocks.collect()
     }
 
-    /// Formats one row of a two-column list. `label` is padded to the column at which `description` starts.
+    /// Formats one row of a two-column list. `label` is padded to the column at which `description`
+    /// starts.
     pub fn entry(self, label: &str, description: &str) -> String {
         let label_columns = label.chars().count();
         if label_columns + DESCRIPTION_COLUMNS_MIN <= self.0 {
@@ -64,7 +68,8 @@ impl Width {
         }
     }
 
-    /// Fills lines with the words of `text`. The first line starts with `prefix`, and the others with `indent`.
+    /// Fills lines with the words of `text`. The first line starts with `prefix`, and the others
+    /// with `indent`.
     fn fill(self, prefix: &str, indent: &str, text: &str) -> String {
         let mut words = text.split_whitespace();
         let mut filled = String::new();
@@ -97,7 +102,8 @@ mod tests {
     #[test]
     fn paragraphs_are_reflowed_and_indented_lines_are_not() {
         let text = "one\ntwo three four\n\nfive\n  a   table that is wide\nunbreakable-word six";
-        let expected = "  one two\n  three four\n\n  five\n    a   table that is wide\n  unbreakable-word\n  six\n";
+        let expected = "  one two\n  three four\n\n  five\n    a   table that is wide\n  \
+                        unbreakable-word\n  six\n";
         assert_eq!(Width(12).prose("  ", text), expected);
     }
 

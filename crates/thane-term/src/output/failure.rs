@@ -8,8 +8,8 @@ use crate::exit::Exit;
 /// Why a command failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// The message goes to standard error, or to standard output for a command that Serf also has. The hint, if any,
-    /// goes to standard error.
+    /// The message goes to standard error, or to standard output for a command that Serf also has.
+    /// The hint, if any, goes to standard error.
     Message {
         /// The error message.
         message: String,
@@ -21,8 +21,8 @@ pub enum Failure {
     Usage(&'static str),
     /// The arguments request nothing: prints only the help.
     NothingToDo,
-    /// Standard output already has the full result. This explanation or advice goes to standard error, even in JSON
-    /// mode.
+    /// Standard output already has the full result. This explanation or advice goes to standard
+    /// error, even in JSON mode.
     Aside(String),
     /// Standard output was closed, as when `| head` has read enough.
     OutputClosed,

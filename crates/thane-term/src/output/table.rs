@@ -10,9 +10,10 @@ const ROOM_MIN: usize = 20;
 /// The indentation of a cell that is placed below its row.
 const INDENT: usize = 4;
 
-/// Aligns `rows` in columns separated by two spaces. If the table would exceed `width`, the cells of the `elastic`
-/// column are wrapped, preferably at commas and spaces. If there is not even room for that, they go below their row.
-/// Nothing is truncated. `paint` colors each cell given its column and its already escaped text.
+/// Aligns `rows` in columns separated by two spaces. If the table would exceed `width`, the cells
+/// of the `elastic` column are wrapped, preferably at commas and spaces. If there is not even room
+/// for that, they go below their row. Nothing is truncated. `paint` colors each cell given its
+/// column and its already escaped text.
 pub(super) fn fitted<const COLUMNS: usize>(
     rows: &[[String; COLUMNS]],
     elastic: usize,
@@ -146,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_table_that_fits_is_unchanged() {
-        let expected = "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,version=12\nb      10.0.0.22:7946  LEFT";
+        let expected = "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,version=12\nb      \
+                        10.0.0.22:7946  LEFT";
         assert_eq!(shown(80), expected);
         assert_eq!(shown(57), expected);
     }
@@ -155,12 +157,14 @@ mod tests {
     fn a_cell_that_does_not_fit_is_wrapped_or_placed_below_its_row() {
         assert_eq!(
             shown(56),
-            "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,\n                              version=12\n\
+            "alpha  10.0.0.1:7946   ALIVE  dc=east,role=web,\n                              \
+             version=12\n\
              b      10.0.0.22:7946  LEFT"
         );
         assert_eq!(
             shown(40),
-            "alpha  10.0.0.1:7946   ALIVE\n    dc=east,role=web,version=12\nb      10.0.0.22:7946  LEFT"
+            "alpha  10.0.0.1:7946   ALIVE\n    dc=east,role=web,version=12\nb      10.0.0.22:7946  \
+             LEFT"
         );
         for width in [0, 1, 20, 41, 50, 56] {
             let letters = |text: &str| text.split_whitespace().collect::<String>();

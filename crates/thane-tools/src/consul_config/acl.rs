@@ -1,5 +1,5 @@
-//! ACLs. In Consul, the servers decide who may read the cluster's data, so a client's files never prove that it is open.
-//! In Thane, each agent decides that for its own clients.
+//! ACLs. In Consul, the servers decide who may read the cluster's data, so a client's files never
+//! prove that it is open. In Thane, each agent decides that for its own clients.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -15,7 +15,8 @@ const ACL_ENABLED: &[&str] = &["acl.enabled", "acl_datacenter"];
 const DEFAULT_POLICY: &[&str] = &["acl.default_policy", "acl_default_policy"];
 const DEFAULT_TOKEN: &[&str] = &["acl.tokens.default", "acl_token"];
 const AGENT_TOKEN: &[&str] = &["acl.tokens.agent", "acl_agent_token"];
-/// The agent's recovery token is no substitute for these, because it gives no access to the cluster's data.
+/// The agent's recovery token is no substitute for these, because it gives no access to the
+/// cluster's data.
 const MANAGEMENT_TOKEN: &[&str] = &[
     "acl.tokens.initial_management",
     "acl.tokens.master",
@@ -23,15 +24,18 @@ const MANAGEMENT_TOKEN: &[&str] = &[
 ];
 const DNS_TOKEN: &str = "acl.tokens.dns";
 const PERSISTENCE: &str = "acl.enable_token_persistence";
-/// The name under which the operator accepts anonymous clients without certificates. `verify_incoming` will not do:
-/// the operator may have accepted that name for the traffic between agents.
+/// The name under which the operator accepts anonymous clients without certificates.
+/// `verify_incoming` will not do: the operator may have accepted that name for the traffic between
+/// agents.
 const HTTPS_CERTIFICATES: &str = "tls.https.verify_incoming";
 
-/// The tokens from `consul acl set-agent-token`, by their types. (Consul: `agent/token/persistence.go`.)
+/// The tokens from `consul acl set-agent-token`, by their types. (Consul:
+/// `agent/token/persistence.go`.)
 type StoredTokens = BTreeMap<String, String>;
 
 impl Translation<'_> {
-    /// Returns whether the agent must enforce ACLs, and reports a problem if there is no way to know.
+    /// Returns whether the agent must enforce ACLs, and reports a problem if there is no way to
+    /// know.
     pub(super) fn has_acls(&mut self) -> Result<bool, InvalidInput> {
         let source = self.source;
         let options = self.options;
@@ -53,13 +57,17 @@ impl Translation<'_> {
             }
             if options.acl.is_none() {
                 self.report.require(
-                    "A client's files do not show whether Consul's servers enforce ACLs, and a Thane agent without ACLs \
-                     serves all data. Pass -acl if the servers enforce ACLs, or -acl=false if they do not.",
+                    "A client's files do not show whether Consul's servers enforce ACLs, and a \
+                     Thane agent without ACLs serves all data. Pass -acl if the servers enforce \
+                     ACLs, or -acl=false if they do not.",
                 );
             }
         }
         if names_policy {
-            self.report.warn("The agent does not enforce ACLs, so the policy flags have no effect. To enforce ACLs, pass -acl.");
+            self.report.warn(
+                "The agent does not enforce ACLs, so the policy flags have no effect. To enforce \
+                 ACLs, pass -acl.",
+            );
         }
         Ok(false)
     }
@@ -86,8 +94,8 @@ impl Translation<'_> {
             (Some(policy), _) => {
                 if let Some(name) = client_certificates {
                     let consequence = format!(
-                        "Consul's HTTPS refuses clients without a certificate ({name}), but -acl-anonymous-policy would give \
-                         them the policy '{policy}'."
+                        "Consul's HTTPS refuses clients without a certificate ({name}), but \
+                         -acl-anonymous-policy would give them the policy '{policy}'."
                     );
                     self.lose(
                         HTTPS_CERTIFICATES,
@@ -108,7 +116,8 @@ impl Translation<'_> {
                     name
                 };
                 let consequence = format!(
-                    "Consul has a default token ({place}) for requests that carry none, and Thane does not."
+                    "Consul has a default token ({place}) for requests that carry none, and Thane \
+                     does not."
                 );
                 let remedy = match client_certificates {
                     Some(_) => "Give that token to the clients that rely on it.",
@@ -119,8 +128,9 @@ impl Translation<'_> {
             (None, None) if allows && client_certificates.is_none() => {
                 self.set("acl_anonymous_policy", "admin", DEFAULT_POLICY);
                 self.report.warn(
-                    "Requests without a token get the policy admin, which includes backups and ignores the rules of Consul's \
-                     anonymous token. After copying the data, set acl_anonymous_policy to \"consul:anonymous\".",
+                    "Requests without a token get the policy admin, which includes backups and \
+                     ignores the rules of Consul's anonymous token. After copying the data, set \
+                     acl_anonymous_policy to \"consul:anonymous\".",
                 );
             }
             (None, None) => {}
@@ -138,15 +148,17 @@ impl Translation<'_> {
             self.set("acl_dns_policy", policy.as_str(), &[DNS_TOKEN]);
         } else if self.settings.contains_key("dns_addr") && (!allows || has_dns_token) {
             self.report.require(
-                "Consul's DNS serves only what its token may read, and the files do not say what that is. Pass the token's policy \
-                 as -acl-dns-policy=NAME, or -acl-dns-policy=discovery to serve all services and nodes.",
+                "Consul's DNS serves only what its token may read, and the files do not say what \
+                 that is. Pass the token's policy as -acl-dns-policy=NAME, or \
+                 -acl-dns-policy=discovery to serve all services and nodes.",
             );
         }
         Ok(())
     }
 
-    /// Returns whether the cluster is known to allow requests that match no rule. `identifies_clients` says whether
-    /// every request had a certificate or a token, so that the default policy never applied to anonymous clients.
+    /// Returns whether the cluster is known to allow requests that match no rule.
+    /// `identifies_clients` says whether every request had a certificate or a token, so that the
+    /// default policy never applied to anonymous clients.
     fn allows_by_default(&mut self, identifies_clients: bool) -> Result<bool, InvalidInput> {
         let is_server = self.source.is_on("server");
         let needs_policy = !identifies_clients && self.options.acl_anonymous_policy.is_none();
@@ -156,8 +168,8 @@ impl Translation<'_> {
             Some((_, "allow")) if is_server => true,
             Some((name, "allow")) => {
                 if needs_policy {
-                    let consequence = "A client's default policy does not apply to the cluster's data, so requests without a \
-                        token will be refused.";
+                    let consequence = "A client's default policy does not apply to the cluster's data, so \
+                         requests without a token will be refused.";
                     self.lose(name, consequence, remedy);
                 }
                 false
@@ -167,14 +179,18 @@ impl Translation<'_> {
             None => {
                 if needs_policy {
                     self.report.warn(format!(
-                        "The files have no default policy, so requests without a token are refused. {remedy}"
+                        "The files have no default policy, so requests without a token are \
+                         refused. {remedy}"
                     ));
                 }
                 false
             }
         };
         if allows {
-            self.report.warn("A token grants only what its policies allow, although Consul's default policy allowed everything else.");
+            self.report.warn(
+                "A token grants only what its policies allow, although Consul's default policy \
+                 allowed everything else.",
+            );
         }
         Ok(allows)
     }
@@ -185,8 +201,8 @@ impl Translation<'_> {
         if self.source.bool(PERSISTENCE)? != Some(true) {
             if !is_replaced {
                 self.report.warn(
-                    "If a script runs 'consul acl set-agent-token default' on this host, clients without a token will lose \
-                     that token's access.",
+                    "If a script runs 'consul acl set-agent-token default' on this host, clients \
+                     without a token will lose that token's access.",
                 );
             }
             return Ok(StoredTokens::new());

@@ -25,7 +25,8 @@ const ENABLE_SCRIPTS: [&str; 2] = ["enable_script_checks", "enable_local_script_
 const PRIVILEGED: [&str; 2] = ["sudo", "docker"];
 
 impl Translation<'_> {
-    /// Returns the file with the services and checks of all of Consul's files, unless there are none.
+    /// Returns the file with the services and checks of all of Consul's files, unless there are
+    /// none.
     pub(super) fn definitions(&mut self) -> Result<Option<OutputFile>, InvalidInput> {
         let mut services = Vec::new();
         let mut checks = Vec::new();
@@ -98,7 +99,8 @@ impl Translation<'_> {
         }))
     }
 
-    /// Rewrites a service. Returns `None` for a proxy or a gateway, which exists only for the service mesh.
+    /// Rewrites a service. Returns `None` for a proxy or a gateway, which exists only for the
+    /// service mesh.
     fn service(&mut self, file: &File, mut tree: Tree) -> Option<Tree> {
         let Value::Map(entries) = &mut tree.value else {
             return Some(tree);
@@ -160,7 +162,8 @@ impl Translation<'_> {
         for key in ["alias_node", "os_service"] {
             if text(entries, key).is_some() {
                 let consequence = format!(
-                    "{place}: a check with {key} is not supported, so its service could appear healthy."
+                    "{place}: a check with {key} is not supported, so its service could appear \
+                     healthy."
                 );
                 self.report.add(
                     &name,
@@ -212,7 +215,8 @@ impl Translation<'_> {
                 .any(|setting| self.source.is_on(setting))
         {
             self.report.warn(format!(
-                "{}: Thane will run this check's command, although these files do not enable script checks.",
+                "{}: Thane will run this check's command, although these files do not enable \
+                 script checks.",
                 file.place(at)
             ));
         }

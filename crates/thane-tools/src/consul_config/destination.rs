@@ -10,8 +10,8 @@ use thane_wire::text;
 
 use crate::new_files::{self, Access, NewFile};
 
-/// The settings that could open the agent to more clients than Consul admitted, if another file in the directory sets
-/// them.
+/// The settings that could open the agent to more clients than Consul admitted, if another file in
+/// the directory sets them.
 const OPENING: [&str; 7] = [
     "acl_anonymous_policy",
     "acl_dns_policy",
@@ -102,7 +102,8 @@ impl Destination {
             .collect()
     }
 
-    /// Validates the directory as it would be with these files, and warns about the settings that its other files add or replace.
+    /// Validates the directory as it would be with these files, and warns about the settings that
+    /// its other files add or replace.
     pub(super) fn validate_with(&self, files: &[OutputFile]) -> Findings {
         let new = files
             .iter()
@@ -119,7 +120,8 @@ impl Destination {
             if !opening.is_empty() {
                 let opening = opening.join(", ");
                 findings.warnings.push(format!(
-                    "{name} sets {opening}, so the agent may be less protected than Consul. Review that file."
+                    "{name} sets {opening}, so the agent may be less protected than Consul. Review \
+                     that file."
                 ));
             }
             shared.retain(|key| !matches!(&**key, "services" | "checks"));
@@ -139,7 +141,8 @@ impl Destination {
     /// # Errors
     /// A message for the user.
     pub(crate) fn write(&self, files: &[OutputFile]) -> anyhow::Result<()> {
-        // The secrets come first, so that an interruption never leaves a configuration that runs without them.
+        // The secrets come first, so that an interruption never leaves a configuration that runs
+        // without them.
         let files = files.iter().rev().map(|file| NewFile {
             name: file.name.to_owned(),
             contents: file.contents(),

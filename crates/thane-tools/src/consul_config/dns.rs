@@ -44,8 +44,8 @@ impl Translation<'_> {
         Ok(())
     }
 
-    /// Thane has one TTL for all records. Use the shortest of Consul's TTLs, so that no client can cache a service for
-    /// longer than before.
+    /// Thane has one TTL for all records. Use the shortest of Consul's TTLs, so that no client can
+    /// cache a service for longer than before.
     fn ttl(&mut self) -> Result<(), InvalidInput> {
         let services = self.source.map(SERVICE_TTL)?;
         let nodes = self.source.duration(NODE_TTL)?;
@@ -68,7 +68,8 @@ impl Translation<'_> {
             && shortest != longest
         {
             let note = format!(
-                "Thane has one TTL for all records. dns_ttl is the shortest that applied in Consul, {text}."
+                "Thane has one TTL for all records. dns_ttl is the shortest that applied in \
+                 Consul, {text}."
             );
             self.explain(&[SERVICE_TTL, NODE_TTL], Outcome::Unsupported, &note);
         }

@@ -36,8 +36,8 @@ impl Translation<'_> {
         let port = options.gossip_port.or(consuls_port).unwrap_or(GOSSIP_PORT);
         if Some(port) == consuls_port {
             self.report.warn(format!(
-                "Gossip uses Consul's port, {port}, so stop Consul on this host and on the seeds first. To run both side by side, \
-                 pass -gossip-port=7946."
+                "Gossip uses Consul's port, {port}, so stop Consul on this host and on the seeds \
+                 first. To run both side by side, pass -gossip-port=7946."
             ));
         }
         let from = if source.is_on("serf_lan") {
@@ -61,7 +61,8 @@ impl Translation<'_> {
             self.set("advertise", hostport::join(host, port), &["advertise_addr"]);
         } else if bind == "::" {
             self.report.require(
-                "The agent listens on every IPv6 address, and must advertise one. Pass -advertise=ADDRESS.",
+                "The agent listens on every IPv6 address, and must advertise one. Pass \
+                 -advertise=ADDRESS.",
             );
         }
         for name in ["retry_interval", "reconnect_timeout"] {
@@ -88,7 +89,8 @@ impl Translation<'_> {
                             let problem = format!("A seed cannot be translated: {reason}.");
                             self.explain(&[name], Outcome::Unsupported, &problem);
                             self.report.require(format!(
-                                "{problem} Pass all seeds as -retry-join=ADDRESS or -retry-join='{EXEC}COMMAND'."
+                                "{problem} Pass all seeds as -retry-join=ADDRESS or \
+                                 -retry-join='{EXEC}COMMAND'."
                             ));
                         }
                     }
@@ -99,7 +101,8 @@ impl Translation<'_> {
             self.set("retry_join", seeds, SEEDS);
         } else if self.options.voters.len() > 1 || !self.source.is_on("server") {
             self.report.warn(
-                "The files name no seeds. If Consul got them as flags, pass them as -retry-join=ADDRESS.",
+                "The files name no seeds. If Consul got them as flags, pass them as \
+                 -retry-join=ADDRESS.",
             );
         }
         Ok(())
@@ -110,11 +113,15 @@ impl Translation<'_> {
         if cloud_join::is_provider(seed) {
             let Equivalent { command, omitted } = cloud_join::equivalent(seed)?;
             let program = command.split(' ').next().unwrap_or_default();
-            self.report.warn(format!("Cloud auto-join became a command. Install '{program}', and check that the agent's user can run it."));
+            self.report.warn(format!(
+                "Cloud auto-join became a command. Install '{program}', and check that the agent's \
+                 user can run it."
+            ));
             if !omitted.is_empty() {
                 let omitted = omitted.join(", ");
                 self.report.warn(format!(
-                    "Credentials were not copied ({omitted}). Configure them for '{program}' instead."
+                    "Credentials were not copied ({omitted}). Configure them for '{program}' \
+                     instead."
                 ));
             }
             return Ok(format!("{EXEC}{command}"));
@@ -233,7 +240,8 @@ impl Translation<'_> {
         }
     }
 
-    /// Returns the hosts in a flag, or else in a Consul setting. `flag` shows how to write the flag.
+    /// Returns the hosts in a flag, or else in a Consul setting. `flag` shows how to write the
+    /// flag.
     fn hosts(
         &mut self,
         name: &str,
@@ -294,7 +302,8 @@ fn rpc_address(http: &[String]) -> Option<String> {
             first.with_file_name("thane-rpc.sock").display()
         ));
     }
-    // Agents that share a machine each have their own loopback address, so the RPC uses the same one as HTTP.
+    // Agents that share a machine each have their own loopback address, so the RPC uses the same
+    // one as HTTP.
     let [only] = http else { return None };
     let ip: IpAddr = hostport::split(only).ok()?.0.parse().ok()?;
     (ip.is_ipv4() && ip.is_loopback() && ip != IpAddr::from([127, 0, 0, 1]))

@@ -64,19 +64,21 @@ impl Translation<'_> {
             .or_else(|| consuls.map(sibling))
         else {
             self.report.warn(
-                "Without a data directory, the agent loses its registered services and rotated gossip keys when it restarts. \
-                 To keep them, pass -data-dir=DIR.",
+                "Without a data directory, the agent loses its registered services and rotated \
+                 gossip keys when it restarts. To keep them, pass -data-dir=DIR.",
             );
             return Ok(());
         };
         if consuls.is_some_and(|consuls| Path::new(&directory).starts_with(consuls)) {
             self.report.require(format!(
-                "{directory} is part of Consul's data directory, which you will remove. Pass a different -data-dir."
+                "{directory} is part of Consul's data directory, which you will remove. Pass a \
+                 different -data-dir."
             ));
         }
         if Path::new(&directory).is_relative() {
             self.report.warn(format!(
-                "{directory} is relative to the agent's working directory. To change it, pass -data-dir=DIR."
+                "{directory} is relative to the agent's working directory. To change it, pass \
+                 -data-dir=DIR."
             ));
         }
         // Consul always remembers the other members across a restart.
@@ -110,8 +112,9 @@ impl Translation<'_> {
         }
         if voters.is_empty() {
             if is_voter {
-                let message = "This agent is a server, and the files do not name the other servers. Pass the node names of all \
-                    servers, as 'consul operator raft list-peers' shows them: -voters=a,b,c.";
+                let message = "This agent is a server, and the files do not name the other \
+                               servers. Pass the node names of all servers, as 'consul operator \
+                               raft list-peers' shows them: -voters=a,b,c.";
                 self.report.require(message);
                 self.explain(SERVER, Outcome::Translated, "order_voters, from -voters");
             } else {
@@ -120,7 +123,10 @@ impl Translation<'_> {
                     Outcome::NotNeeded,
                     "An agent is a voter only if order_voters names it.",
                 );
-                self.report.warn("Pass the names of the servers as -voters=a,b,c, so that this agent can report a missing voter.");
+                self.report.warn(
+                    "Pass the names of the servers as -voters=a,b,c, so that this agent can report \
+                     a missing voter.",
+                );
             }
             return Ok(());
         }

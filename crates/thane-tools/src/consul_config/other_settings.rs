@@ -15,37 +15,43 @@ enum Verdict {
     Protective,
 }
 
-/// Settings, separated by spaces, with their verdict and advice. A `*` matches any text. The first match counts.
+/// Settings, separated by spaces, with their verdict and advice. A `*` matches any text. The first
+/// match counts.
 const ADVICE: &[(Verdict, &str, &str)] = &[
     (
         NotNeeded,
-        "node_name node_meta datacenter data_dir domain log_level syslog_facility encrypt bind_addr serf_lan advertise_addr \
-         client_addr retry_join start_join retry_interval reconnect_timeout recursor recursors dns_config.node_ttl \
-         dns_config.service_ttl telemetry.statsd_address telemetry.statsite_address",
+        "node_name node_meta datacenter data_dir domain log_level syslog_facility encrypt \
+         bind_addr serf_lan advertise_addr client_addr retry_join start_join retry_interval \
+         reconnect_timeout recursor recursors dns_config.node_ttl dns_config.service_ttl \
+         telemetry.statsd_address telemetry.statsite_address",
         "It is empty, or another setting overrides it.",
     ),
     // Access control
     (
         NotNeeded,
-        "acl.enabled acl_datacenter acl.default_policy acl_default_policy acl.tokens.default acl_token acl.tokens.dns",
+        "acl.enabled acl_datacenter acl.default_policy acl_default_policy acl.tokens.default \
+         acl_token acl.tokens.dns",
         "It has no effect, because ACLs are off or another setting overrides it.",
     ),
     (
         NotNeeded,
-        "acl.tokens.initial_management acl.tokens.master acl_master_token acl.tokens.agent_recovery acl.tokens.agent_master \
-         acl_agent_master_token",
-        "An agent has one root token, rpc_auth. 'thane migrate consul-data' copies the cluster's tokens.",
+        "acl.tokens.initial_management acl.tokens.master acl_master_token \
+         acl.tokens.agent_recovery acl.tokens.agent_master acl_agent_master_token",
+        "An agent has one root token, rpc_auth. 'thane migrate consul-data' copies the cluster's \
+         tokens.",
     ),
     (
         NotNeeded,
-        "acl.tokens.agent acl_agent_token acl.tokens.replication acl_replication_token acl.tokens.managed_service_provider \
-         acl.tokens.config_file_service_registration acl.enable_token_persistence acl.msp_disable_bootstrap",
+        "acl.tokens.agent acl_agent_token acl.tokens.replication acl_replication_token \
+         acl.tokens.managed_service_provider acl.tokens.config_file_service_registration \
+         acl.enable_token_persistence acl.msp_disable_bootstrap",
         "An agent needs no token for its own work.",
     ),
     (
         NotNeeded,
-        "acl.down_policy acl_down_policy acl.policy_ttl acl.role_ttl acl.token_ttl acl.disabled_ttl acl_ttl \
-         acl.enable_token_replication enable_acl_replication acl_enforce_version_8",
+        "acl.down_policy acl_down_policy acl.policy_ttl acl.role_ttl acl.token_ttl \
+         acl.disabled_ttl acl_ttl acl.enable_token_replication enable_acl_replication \
+         acl_enforce_version_8",
         "Every agent has a copy of all policies and tokens.",
     ),
     (
@@ -82,19 +88,22 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     (
         Unsupported,
         "enable_agent_tls_for_checks",
-        "Checks present no client certificate. To trust Consul's CA, set SSL_CERT_FILE in the agent's environment.",
+        "Checks present no client certificate. To trust Consul's CA, set SSL_CERT_FILE in the \
+         agent's environment.",
     ),
     (
         NotNeeded,
-        "tls_min_version tls_cipher_suites tls_prefer_server_cipher_suites tls.*.tls_min_version tls.*.tls_cipher_suites",
+        "tls_min_version tls_cipher_suites tls_prefer_server_cipher_suites tls.*.tls_min_version \
+         tls.*.tls_cipher_suites",
         "HTTPS uses TLS 1.2 or 1.3, and only AEAD ciphers.",
     ),
     (
         NotNeeded,
-        "ca_file ca_path cert_file key_file server_name verify_incoming verify_incoming_https verify_incoming_rpc \
-         verify_outgoing verify_server_hostname tls.*.ca_file tls.*.ca_path tls.*.cert_file tls.*.key_file \
-         tls.*.verify_incoming tls.*.verify_outgoing tls.*.verify_server_hostname auto_encrypt.tls auto_encrypt.allow_tls \
-         auto_encrypt.dns_san auto_encrypt.ip_san",
+        "ca_file ca_path cert_file key_file server_name verify_incoming verify_incoming_https \
+         verify_incoming_rpc verify_outgoing verify_server_hostname tls.*.ca_file tls.*.ca_path \
+         tls.*.cert_file tls.*.key_file tls.*.verify_incoming tls.*.verify_outgoing \
+         tls.*.verify_server_hostname auto_encrypt.tls auto_encrypt.allow_tls auto_encrypt.dns_san \
+         auto_encrypt.ip_san",
         "The gossip key or member identities encrypt all traffic between agents, including Raft.",
     ),
     (
@@ -120,7 +129,8 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         NotNeeded,
-        "primary_datacenter primary_gateways_interval serf_wan retry_interval_wan retry_max_wan reconnect_timeout_wan gossip_wan",
+        "primary_datacenter primary_gateways_interval serf_wan retry_interval_wan retry_max_wan \
+         reconnect_timeout_wan gossip_wan",
         "Cells have no primary datacenter and no WAN pool.",
     ),
     (
@@ -130,9 +140,10 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         Unsupported,
-        "translate_wan_addrs tagged_addresses advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan_ipv4 \
-         advertise_addr_wan_ipv6",
-        "Clients always get a node's advertised address. Members can use others: see advertise_networks.",
+        "translate_wan_addrs tagged_addresses advertise_addr_ipv4 advertise_addr_ipv6 \
+         advertise_addr_wan_ipv4 advertise_addr_wan_ipv6",
+        "Clients always get a node's advertised address. Members can use others: see \
+         advertise_networks.",
     ),
     (
         Unsupported,
@@ -154,9 +165,10 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     (Unsupported, "connect config_entries peering xds", NO_MESH),
     (
         NotNeeded,
-        "enable_central_service_config default_intention_policy ports.grpc ports.grpc_tls ports.sidecar_min_port \
-         ports.sidecar_max_port ports.expose_min_port ports.expose_max_port ports.proxy_min_port ports.proxy_max_port \
-         addresses.grpc addresses.grpc_tls tls.grpc locality",
+        "enable_central_service_config default_intention_policy ports.grpc ports.grpc_tls \
+         ports.sidecar_min_port ports.sidecar_max_port ports.expose_min_port ports.expose_max_port \
+         ports.proxy_min_port ports.proxy_max_port addresses.grpc addresses.grpc_tls tls.grpc \
+         locality",
         "It is for the service mesh and gRPC, which Thane does not have.",
     ),
     // Raft
@@ -172,20 +184,20 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         NotNeeded,
-        "performance raft_protocol raft_boltdb raft_logstore raft_prevote_disabled raft_snapshot_interval \
-         raft_snapshot_threshold raft_trailing_logs",
+        "performance raft_protocol raft_boltdb raft_logstore raft_prevote_disabled \
+         raft_snapshot_interval raft_snapshot_threshold raft_trailing_logs",
         "Raft has no tuning settings.",
     ),
     (
         NotNeeded,
-        "cache rpc use_streaming_backend discovery_max_stale http_config.use_cache dns_config.allow_stale \
-         dns_config.max_stale dns_config.use_cache dns_config.cache_max_age",
+        "cache rpc use_streaming_backend discovery_max_stale http_config.use_cache \
+         dns_config.allow_stale dns_config.max_stale dns_config.use_cache dns_config.cache_max_age",
         "Every agent responds from its own copy of the catalog.",
     ),
     (
         Unsupported,
-        "limits default_query_time max_query_time session_ttl_min http_config.max_header_bytes check_output_max_size \
-         check_deregister_interval_min",
+        "limits default_query_time max_query_time session_ttl_min http_config.max_header_bytes \
+         check_output_max_size check_deregister_interval_min",
         "Thane's limits are fixed. See Limits in the manual.",
     ),
     // DNS
@@ -196,9 +208,10 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         Unsupported,
-        "dns_config.a_record_limit dns_config.udp_answer_limit dns_config.soa dns_config.recursor_strategy \
-         dns_config.recursor_timeout dns_config.disable_compression dns_config.prefer_namespace \
-         dns_config.enable_additional_node_meta_txt dns_config.enable_truncate",
+        "dns_config.a_record_limit dns_config.udp_answer_limit dns_config.soa \
+         dns_config.recursor_strategy dns_config.recursor_timeout dns_config.disable_compression \
+         dns_config.prefer_namespace dns_config.enable_additional_node_meta_txt \
+         dns_config.enable_truncate",
         "This part of DNS is not configurable.",
     ),
     // HTTP
@@ -281,7 +294,8 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         NotNeeded,
-        "disable_update_check disable_anonymous_signature reporting license_path license_poll_base_time cloud",
+        "disable_update_check disable_anonymous_signature reporting license_path \
+         license_poll_base_time cloud",
         "Thane contacts no vendor, and needs no license.",
     ),
     (

@@ -1,4 +1,5 @@
-//! Encryption, TLS and the root token. The result is never less protected than the original, unless the operator accepts that.
+//! Encryption, TLS and the root token. The result is never less protected than the original, unless
+//! the operator accepts that.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -46,8 +47,8 @@ impl<'a> Translation<'a> {
         if has_acls {
             self.acls(client_certificates)?;
         } else if !http.is_served {
-            // The Consul agent served no HTTP API, so an RPC without a token would give clients access that they did
-            // not have before.
+            // The Consul agent served no HTTP API, so an RPC without a token would give clients
+            // access that they did not have before.
             self.generate_root_token();
         }
         let has_token = self.secrets.contains_key("rpc_auth");
@@ -65,19 +66,24 @@ impl<'a> Translation<'a> {
         } else if http.is_exposed && !has_token {
             self.set("http_trusted_network", true, &[]);
             self.report.warn(
-                "Like Consul, the agent serves HTTP beyond loopback without a token (http_trusted_network), so any host that \
-                 reaches it has full control. To require a token, pass -token-file=FILE.",
+                "Like Consul, the agent serves HTTP beyond loopback without a token \
+                 (http_trusted_network), so any host that reaches it has full control. To require \
+                 a token, pass -token-file=FILE.",
             );
         }
         let admits_anonymous = !has_token || self.settings.contains_key("acl_anonymous_policy");
         if http.is_exposed && admits_anonymous {
-            self.report.warn("If clients without a token reach the agent by a public DNS name, add that name to http_hosts.");
+            self.report.warn(
+                "If clients without a token reach the agent by a public DNS name, add that name to \
+                 http_hosts.",
+            );
         }
         self.socket_mode()
     }
 
-    /// Returns the setting that makes an interface require client certificates, if there is one. `own` and `legacy` are
-    /// the interface's settings in the `tls` block and in the flat form of Consul 1.11 and earlier.
+    /// Returns the setting that makes an interface require client certificates, if there is one.
+    /// `own` and `legacy` are the interface's settings in the `tls` block and in the flat form of
+    /// Consul 1.11 and earlier.
     fn verifies_incoming(
         &self,
         own: &'static str,
@@ -113,7 +119,8 @@ impl<'a> Translation<'a> {
         let uses_tls =
             certificates.is_some() || VERIFY_OUTGOING.iter().any(|name| source.is_on(name));
         if let Some(token_file) = &self.options.join_token_file {
-            // Identities authenticate and encrypt all traffic between members, so the gossip key protects nothing more.
+            // Identities authenticate and encrypt all traffic between members, so the gossip key
+            // protects nothing more.
             self.explain(
                 &["encrypt"],
                 Outcome::NotNeeded,
@@ -124,16 +131,21 @@ impl<'a> Translation<'a> {
             self.require_operator_key("An agent with an identity", "join tokens");
             return Ok(());
         }
-        let remedy = "Create a key with 'thane keygen > FILE', and pass the same -encrypt-file=FILE on every host.";
+        let remedy = "Create a key with 'thane keygen > FILE', and pass the same \
+                      -encrypt-file=FILE on every host.";
         if let Some(key) = key {
             self.set_secret("encrypt_key", key, &["encrypt"]);
             if has_acls {
-                self.report.warn("ACLs restrict clients, not members. Any host with the gossip key can read and change all data.");
+                self.report.warn(
+                    "ACLs restrict clients, not members. Any host with the gossip key can read and \
+                     change all data.",
+                );
             }
         } else if uses_tls {
             self.lose(
                 "encrypt",
-                "Consul uses TLS between agents, but Thane needs a gossip key to encrypt that traffic.",
+                "Consul uses TLS between agents, but Thane needs a gossip key to encrypt that \
+                 traffic.",
                 remedy,
             );
         } else if has_acls {
@@ -150,8 +162,10 @@ impl<'a> Translation<'a> {
             );
         }
         if let Some(name) = certificates {
-            let consequence = "Consul requires a certificate from every agent, but in Thane the gossip key is enough to join.";
-            let remedy = "Create a token for each host with 'thane identity token', and pass -join-token-file=FILE.";
+            let consequence = "Consul requires a certificate from every agent, but in Thane the gossip key is \
+                 enough to join.";
+            let remedy = "Create a token for each host with 'thane identity token', and pass \
+                          -join-token-file=FILE.";
             self.lose(name, consequence, remedy);
         }
         Ok(())
@@ -183,7 +197,8 @@ impl<'a> Translation<'a> {
             Ok(primary) => {
                 if configured != Some(&primary) {
                     self.report.warn(format!(
-                        "The gossip key comes from {shown}, which Consul uses in place of 'encrypt'."
+                        "The gossip key comes from {shown}, which Consul uses in place of \
+                         'encrypt'."
                     ));
                 }
                 Ok(Some(primary))
@@ -216,19 +231,26 @@ impl<'a> Translation<'a> {
         ] {
             let (name, configured) = self.first_text(names)?.unzip();
             let Some(path) = given.as_deref().or(configured) else {
-                self.report.require("Consul serves HTTPS, but the files name no certificate. Pass -cert-file=FILE and -key-file=FILE.");
+                self.report.require(
+                    "Consul serves HTTPS, but the files name no certificate. Pass -cert-file=FILE \
+                     and -key-file=FILE.",
+                );
                 continue;
             };
             self.set(key, path, name.as_slice());
         }
-        self.report.warn("The certificate and its key were not copied. Keep them in place, and let the agent's user read them.");
+        self.report.warn(
+            "The certificate and its key were not copied. Keep them in place, and let the agent's \
+             user read them.",
+        );
         if let Some((name, "tls13" | "TLSv1_3")) = self.first_text(TLS_VERSION)? {
             self.lose(name, "HTTPS also accepts TLS 1.2.", "");
         }
         Ok(())
     }
 
-    /// Trusts the operator's key, and makes sure that the agent can store the records signed with that key.
+    /// Trusts the operator's key, and makes sure that the agent can store the records signed with
+    /// that key.
     pub(super) fn require_operator_key(&mut self, agent: &str, records: &str) {
         if self.settings.contains_key("operator_public_keys") {
             return;
@@ -237,8 +259,9 @@ impl<'a> Translation<'a> {
         let keys = self.options.operator_public_keys.clone();
         if keys.is_empty() {
             self.report.require(format!(
-                "{agent} needs the key that signs {records}. Run 'thane operator keygen operator.key' once, and pass the \
-                 public key that it prints as -operator-public-key=KEY on every host."
+                "{agent} needs the key that signs {records}. Run 'thane operator keygen \
+                 operator.key' once, and pass the public key that it prints as \
+                 -operator-public-key=KEY on every host."
             ));
         }
         self.set("operator_public_keys", keys, &[]);
@@ -253,7 +276,10 @@ impl<'a> Translation<'a> {
         match getrandom::fill(&mut token) {
             Ok(()) => {
                 self.set_secret("rpc_auth", URL_SAFE_NO_PAD.encode(token), &[]);
-                self.report.warn("The agent has a new root token: rpc_auth in secrets.json. To choose it yourself, pass -token-file=FILE.");
+                self.report.warn(
+                    "The agent has a new root token: rpc_auth in secrets.json. To choose it \
+                     yourself, pass -token-file=FILE.",
+                );
             }
             Err(error) => {
                 self.report.require(format!(

@@ -14,7 +14,8 @@ use thane_wire::text;
 /// Maximum number of distinct settings. Consul has about 400.
 const SETTINGS_MAX: usize = 2000;
 
-/// The blocks whose entries count as separate settings, named `BLOCK.KEY`. Any other block is a single setting.
+/// The blocks whose entries count as separate settings, named `BLOCK.KEY`. Any other block is a
+/// single setting.
 const BLOCKS: [&str; 13] = [
     "acl",
     "acl.tokens",
@@ -162,8 +163,8 @@ impl Source {
         Ok(())
     }
 
-    /// Merges a setting of `file`, which is not in `self.files` yet. Lists are appended, maps are combined, and any other
-    /// value replaces the earlier one. (Consul: `agent/config/merge.go`.)
+    /// Merges a setting of `file`, which is not in `self.files` yet. Lists are appended, maps are
+    /// combined, and any other value replaces the earlier one. (Consul: `agent/config/merge.go`.)
     fn merge(&mut self, file: &File, name: String, tree: Tree) -> Result<(), InvalidInput> {
         if tree.value == Value::Null {
             return Ok(());
@@ -235,7 +236,8 @@ impl Source {
             .is_some_and(|setting| !is_off(&setting.tree))
     }
 
-    /// Returns the first of these names that is present. Put a setting's most specific and most recent name first.
+    /// Returns the first of these names that is present. Put a setting's most specific and most
+    /// recent name first.
     pub(super) fn first_of<'n>(&self, names: &[&'n str]) -> Option<&'n str> {
         names
             .iter()
@@ -243,7 +245,8 @@ impl Source {
             .find(|name| self.settings.contains_key(*name))
     }
 
-    /// Builds the error for a setting with an invalid value. The value is not shown, because it may be a secret.
+    /// Builds the error for a setting with an invalid value. The value is not shown, because it may
+    /// be a secret.
     pub(super) fn invalid(&self, name: &str, problem: &str) -> InvalidInput {
         InvalidInput(format!(
             "{}: {name}: {problem}",

@@ -1,7 +1,7 @@
 //! The common forms of Consul's address templates, such as `{{ GetInterfaceIP "eth0" }}`.
 //!
-//! A template becomes an interface or a network, which the agent resolves at every start. The result therefore still
-//! works in a machine image, and after the machine's address has changed.
+//! A template becomes an interface or a network, which the agent resolves at every start. The
+//! result therefore still works in a machine image, and after the machine's address has changed.
 
 use std::net::IpAddr;
 
@@ -25,7 +25,8 @@ enum Selection<'a> {
     Public,
 }
 
-/// Translates a list of hosts and templates that are separated by spaces. IPv6 addresses lose their brackets.
+/// Translates a list of hosts and templates that are separated by spaces. IPv6 addresses lose their
+/// brackets.
 ///
 /// # Errors
 /// If one of the templates cannot be translated.
@@ -80,7 +81,8 @@ fn selection(pipeline: &str) -> Option<Selection<'_>> {
             ["include", "name", name] if !is_named => {
                 selected = Some(Selection::Named(interface_name(name)?));
             }
-            // These stages choose among several addresses, or describe the address that Thane prefers anyway.
+            // These stages choose among several addresses, or describe the address that Thane
+            // prefers anyway.
             ["attr", "address"]
             | ["join", "address", ..]
             | ["limit", "1"]

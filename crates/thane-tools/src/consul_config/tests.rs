@@ -140,7 +140,8 @@ fn files_are_merged_as_in_consul() {
     let files = [
         (
             "10.hcl",
-            "node_name = \"a\"\nretry_join = [\"x\"]\nrejoin_after_leave = true\nports { http = 1 }\nnode_meta { a = \"1\" }",
+            "node_name = \"a\"\nretry_join = [\"x\"]\nrejoin_after_leave = true\nports { http = 1 \
+             }\nnode_meta { a = \"1\" }",
         ),
         (
             "9.json",
@@ -173,15 +174,16 @@ fn files_are_merged_as_in_consul() {
 fn nothing_is_lost_silently() {
     type Supply = fn(&mut Options);
     let https = format!(
-        "ports {{ https = 8501 }}\ncert_file = \"{CERTIFICATES}/certificate.pem\"\nkey_file = \"{CERTIFICATES}/key.pem\"\n"
+        "ports {{ https = 8501 }}\ncert_file = \"{CERTIFICATES}/certificate.pem\"\nkey_file = \
+         \"{CERTIFICATES}/key.pem\"\n"
     );
     let encrypt = format!("encrypt = \"{KEY}\"\n");
     let rows: [(String, &str, Supply); 12] = [
         ("bootstrap_expect = 3".into(), "-voters=a,b,c", |it| {
-            it.voters = names(&["s", "t", "u"])
+            it.voters = names(&["s", "t", "u"]);
         }),
         ("data_dir = \"\"".into(), "-data-dir=DIR", |it| {
-            it.data_dir = Some("/nowhere/else".into())
+            it.data_dir = Some("/nowhere/else".into());
         }),
         (
             "bind_addr = \"{{ GetInterfaceIP \\\"e.*\\\" }}\"".into(),
@@ -191,7 +193,7 @@ fn nothing_is_lost_silently() {
             },
         ),
         ("bind_addr = \"[::]\"".into(), "-advertise=ADDRESS", |it| {
-            it.advertise = Some("fd00::1".into())
+            it.advertise = Some("fd00::1".into());
         }),
         (
             "retry_join = [\"provider=vsphere\"]".into(),
@@ -347,7 +349,8 @@ fn acls_keep_their_default_policy() {
         );
     }
     let deny = format!(
-        "{SERVER}acl {{ enabled = true, default_policy = \"deny\", tokens {{ master = \"hidden\" }} }}\n"
+        "{SERVER}acl {{ enabled = true, default_policy = \"deny\", tokens {{ master = \"hidden\" \
+         }} }}\n"
     );
     assert_eq!(
         hcl(&deny, &options).file("secrets.json")["rpc_auth"],

@@ -1,5 +1,5 @@
-//! `thane demo cells`: three cells find each other through one seed without merging, share an event and a key, and then
-//! one of them fails.
+//! `thane demo cells`: three cells find each other through one seed without merging, share an event
+//! and a key, and then one of them fails.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -24,8 +24,10 @@ pub fn flags() -> FlagSet {
     FlagSet::new(
         "demo cells",
         "Show how separate clusters work together as cells",
-        "Demonstrates a fleet of cells: starts nine agents in three cells on 127.0.0.1, sends an event and a key to all of\n\
-         them, and kills one cell. Takes about ten seconds and cleans up afterward. Exits with status 0 only if every step\n\
+        "Demonstrates a fleet of cells: starts nine agents in three cells on 127.0.0.1, sends an \
+         event and a key to all of\n\
+         them, and kills one cell. Takes about ten seconds and cleans up afterward. Exits with \
+         status 0 only if every step\n\
          succeeds.",
     )
 }
@@ -45,8 +47,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
             format!("-retry-join={seed}"),
         ]
     })?;
-    stage
-        .say("Starting nine agents in the cells eu, us and asia. They all use the same seed: ash, in eu.")?;
+    stage.say(
+        "Starting nine agents in the cells eu, us and asia. They all use the same seed: ash, \
+              in eu.",
+    )?;
     stage.wait("find their cells", |stage| {
         let mut lists = stage
             .clients
@@ -55,7 +59,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         Ok(lists.all(|cells| cells.len() == 3 && cells.iter().all(|cell| cell.live == 3)))
     })?;
     stage.say(
-        "Each agent lists the three members of its cell, and keeps only a summary of each other cell:",
+        "Each agent lists the three members of its cell, and keeps only a summary of each other \
+         cell:",
     )?;
     show_cells(stage)?;
 
@@ -86,7 +91,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
             .map_err(|error| failed("stop an agent", error))?;
     }
     stage.say(
-        "Killed every agent in asia. The other cells keep working, and commands report the missing cell:",
+        "Killed every agent in asia. The other cells keep working, and commands report the missing \
+         cell:",
     )?;
     show_cells(stage)?;
     expect(

@@ -1,4 +1,5 @@
-//! `thane demo kv`: three agents share a store, one is partitioned, both sides write, and the writes are merged.
+//! `thane demo kv`: three agents share a store, one is partitioned, both sides write, and the
+//! writes are merged.
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -17,8 +18,10 @@ pub fn flags() -> FlagSet {
     FlagSet::new(
         "demo kv",
         "Show how the key-value store merges after a partition",
-        "Demonstrates the key-value store: starts three agents on 127.0.0.1, partitions one from the others, writes on both\n\
-         sides, and heals the partition. Takes about fifteen seconds and cleans up afterward. Exits with status 0 only if\n\
+        "Demonstrates the key-value store: starts three agents on 127.0.0.1, partitions one from \
+         the others, writes on both\n\
+         sides, and heals the partition. Takes about fifteen seconds and cleans up afterward. \
+         Exits with status 0 only if\n\
          every step succeeds.",
     )
 }
@@ -84,8 +87,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     ))?;
     show(stage)?;
     stage.say(
-        "No write is lost: the counter sums both sides' increments. Until the next write, 'thane kv get' \
-         prints\n         the newer color, and '-all' prints both.",
+        "No write is lost: the counter sums both sides' increments. Until the next write, 'thane \
+         kv get' prints\n         the newer color, and '-all' prints both.",
     )?;
     put(stage, BIRCH, "config/color", "white")?;
     wait_for_the_same(stage)?;

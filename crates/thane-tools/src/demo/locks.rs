@@ -1,5 +1,5 @@
-//! `thane demo locks`: two workers compete for a lock. The holder dies together with the Raft leader, and the other
-//! worker takes over.
+//! `thane demo locks`: two workers compete for a lock. The holder dies together with the Raft
+//! leader, and the other worker takes over.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -22,8 +22,10 @@ pub fn flags() -> FlagSet {
     FlagSet::new(
         "demo locks",
         "Show how a lock is released when its holder fails",
-        "Demonstrates lock failover: starts three voters on 127.0.0.1, has two workers compete for a lock, and kills the\n\
-         holder's agent. Takes about ten seconds and cleans up afterward. Exits with status 0 only if every step succeeds.",
+        "Demonstrates lock failover: starts three voters on 127.0.0.1, has two workers compete for \
+         a lock, and kills the\n\
+         holder's agent. Takes about ten seconds and cleans up afterward. Exits with status 0 only \
+         if every step succeeds.",
     )
 }
 
@@ -152,7 +154,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     let seconds = since.elapsed().as_secs_f64();
     let name = NAMES[new_leader.unwrap_or_default()];
     stage.say(&format!(
-        "After {seconds:.1} s, {name} is the leader. The lock stays held until its 3 s lease expires."
+        "After {seconds:.1} s, {name} is the leader. The lock stays held until its 3 s lease \
+         expires."
     ))?;
     let mut fence = None;
     while fence.is_none() {
@@ -174,8 +177,8 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         "the storage accepted a write from the previous holder",
     )?;
     stage.say(&format!(
-        "Suppose that the first worker was only paused, and now writes with its old token. The storage has seen a\n         \
-         higher token, so it rejects token {old}."
+        "Suppose that the first worker was only paused, and now writes with its old token. The \
+         storage has seen a\n         higher token, so it rejects token {old}."
     ))
 }
 

@@ -4,8 +4,8 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The range to search. It is above the well-known ports and below the ephemeral ports of Linux and macOS, so that a
-/// stopped agent finds its port still free when it restarts.
+/// The range to search. It is above the well-known ports and below the ephemeral ports of Linux and
+/// macOS, so that a stopped agent finds its port still free when it restarts.
 const RANGE: std::ops::Range<u16> = 15_000..32_000;
 
 /// The ports of one agent.
@@ -17,7 +17,8 @@ pub(super) struct Ports {
     pub(super) rpc: u16,
 }
 
-/// Finds ports for `count` agents by binding them briefly. Concurrent demos start their searches at different offsets.
+/// Finds ports for `count` agents by binding them briefly. Concurrent demos start their searches at
+/// different offsets.
 ///
 /// # Errors
 ///

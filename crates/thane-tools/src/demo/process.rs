@@ -16,7 +16,8 @@ pub(super) struct AgentProcess {
 }
 
 impl AgentProcess {
-    /// Starts this binary as the agent that `plan` describes, with extra `flags`. Its output is appended to its log.
+    /// Starts this binary as the agent that `plan` describes, with extra `flags`. Its output is
+    /// appended to its log.
     pub(super) fn start(plan: &Plan, scratch: &Scratch, flags: &[String]) -> io::Result<Self> {
         let log = File::options()
             .create(true)
@@ -38,8 +39,8 @@ impl AgentProcess {
             .stdin(Stdio::null())
             .stderr(log.try_clone()?)
             .stdout(log);
-        // Use a separate process group, so that Ctrl-C reaches only the demo, which then decides what to do with its
-        // agents.
+        // Use a separate process group, so that Ctrl-C reaches only the demo, which then decides
+        // what to do with its agents.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         Ok(Self {
@@ -105,7 +106,7 @@ impl Scratch {
                     });
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists && attempt < 100 => {
-                    attempt += 1
+                    attempt += 1;
                 }
                 Err(error) => {
                     return Err(io::Error::new(

@@ -1,4 +1,5 @@
-//! Simulated partitions. Each agent is reached through a port of the demo, which forwards or drops its traffic.
+//! Simulated partitions. Each agent is reached through a port of the demo, which forwards or drops
+//! its traffic.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
@@ -74,7 +75,8 @@ impl Relay {
         cut_off != NOBODY && (cut_off == self.agent) != (Some(cut_off) == sender)
     }
 
-    /// Forwards packets. Each sender gets a separate socket, so that responses can be routed back to it.
+    /// Forwards packets. Each sender gets a separate socket, so that responses can be routed back
+    /// to it.
     fn pass_packets(&self, outer: &Arc<UdpSocket>) {
         let mut senders: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
         let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
@@ -119,7 +121,8 @@ impl Relay {
         Ok(socket)
     }
 
-    /// Forwards streams. We cannot tell who opened a stream, so all streams are dropped during a partition.
+    /// Forwards streams. We cannot tell who opened a stream, so all streams are dropped during a
+    /// partition.
     fn pass_streams(&self, outer: &TcpListener) {
         for stream in outer.incoming().flatten() {
             if self.cut_off.load(Ordering::Relaxed) == NOBODY

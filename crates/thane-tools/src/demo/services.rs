@@ -1,4 +1,5 @@
-//! `thane demo services`: a small service has two instances, one dies, and requests keep succeeding.
+//! `thane demo services`: a small service has two instances, one dies, and requests keep
+//! succeeding.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -21,8 +22,10 @@ pub fn flags() -> FlagSet {
     FlagSet::new(
         "demo services",
         "Show service discovery while instances fail",
-        "Demonstrates service discovery: starts three agents on 127.0.0.1 and a small service next to two of them. One instance\n\
-         fails, then a whole machine, while a client keeps sending requests. Takes about fifteen seconds and cleans up\n\
+        "Demonstrates service discovery: starts three agents on 127.0.0.1 and a small service next \
+         to two of them. One instance\n\
+         fails, then a whole machine, while a client keeps sending requests. Takes about fifteen \
+         seconds and cleans up\n\
          afterward. Exits with status 0 only if every step succeeds.",
     )
 }
@@ -99,7 +102,8 @@ struct Requests {
 }
 
 impl Requests {
-    /// Sends a request to the next healthy instance, and falls back to the following ones if it fails.
+    /// Sends a request to the next healthy instance, and falls back to the following ones if it
+    /// fails.
     fn send(&mut self, stage: &mut Stage<'_>) -> Result<(), Failure> {
         let instances = healthy(stage)?;
         self.turn += 1;

@@ -91,7 +91,8 @@ impl Show {
         self.began.elapsed()
     }
 
-    /// Returns how long to pause after a step so that the user can see the result. There is no pause for a pipe.
+    /// Returns how long to pause after a step so that the user can see the result. There is no
+    /// pause for a pipe.
     pub(super) fn pause(&self) -> Duration {
         match self.mode {
             Mode::Plain => Duration::ZERO,
@@ -186,8 +187,8 @@ impl Show {
             up => format!("\x1b[{up}A\r"),
         };
         for line in &lines {
-            // Clear line by line, since clearing everything at once would flicker. Clear before drawing, since the
-            // cursor stays on the last character of a full line.
+            // Clear line by line, since clearing everything at once would flicker. Clear before
+            // drawing, since the cursor stays on the last character of a full line.
             text.push_str("\x1b[K");
             text.push_str(line);
             text.push('\n');
@@ -197,7 +198,8 @@ impl Show {
         self.write(&text)
     }
 
-    /// Restores the terminal, and replaces the last frame with the table and a summary that fit on one screen.
+    /// Restores the terminal, and replaces the last frame with the table and a summary that fit on
+    /// one screen.
     pub(super) fn end(&mut self) -> io::Result<()> {
         match &mut self.mode {
             Mode::Live {

@@ -72,8 +72,8 @@ impl<'a> Stage<'a> {
         Self::begin_named(scratch, output, &NAMES, ports, flags)
     }
 
-    /// Like `begin`, but with custom agent names. Watches for interrupts, which do not reach the agents and would
-    /// otherwise leave them running.
+    /// Like `begin`, but with custom agent names. Watches for interrupts, which do not reach the
+    /// agents and would otherwise leave them running.
     pub(super) fn begin_named(
         scratch: &Scratch,
         output: &'a mut Output,

@@ -189,7 +189,8 @@ pub(super) struct Story<'a> {
 }
 
 impl<'a> Story<'a> {
-    /// Runs the story. With `keep` it ends before the agents leave, and returns them. With `has_page` it can be watched in a browser.
+    /// Runs the story. With `keep` it ends before the agents leave, and returns them. With
+    /// `has_page` it can be watched in a browser.
     ///
     /// # Errors
     /// The first step that did not complete. All agents are stopped by then.
@@ -555,7 +556,8 @@ impl<'a> Story<'a> {
         Ok(())
     }
 
-    /// Handles one notification if it arrives in time, and checks that the agents are still running.
+    /// Handles one notification if it arrives in time, and checks that the agents are still
+    /// running.
     fn listen(&mut self, timeout: Duration) -> Result<(), Problem> {
         match self.news.recv_timeout(timeout) {
             Ok(News::Interrupted) => return Err(Problem::Interrupted),

@@ -27,7 +27,8 @@ pub(super) enum News {
     FromAgent {
         /// The agent's index.
         agent: usize,
-        /// How many times the agent has started, used to recognize late reports from a previous run.
+        /// How many times the agent has started, used to recognize late reports from a previous
+        /// run.
         life: u32,
         /// The report.
         word: Word,
@@ -115,8 +116,8 @@ fn follow_client(client: &mut Client, send: impl Fn(Word) -> bool) -> Result<(),
     }
 }
 
-/// Sends `request` to the agent at `address` in the background, and reports the result as [`News::Answer`]. In the
-/// meantime, the story keeps redrawing and can be interrupted.
+/// Sends `request` to the agent at `address` in the background, and reports the result as
+/// [`News::Answer`]. In the meantime, the story keeps redrawing and can be interrupted.
 pub(super) fn ask(
     number: u32,
     address: String,
@@ -144,7 +145,8 @@ pub(super) fn watch_for_interrupts(news: Sender<News>) {
             return;
         };
         runtime.block_on(async {
-            // If signals cannot be caught, the default action applies: the demo dies and its agents keep running.
+            // If signals cannot be caught, the default action applies: the demo dies and its agents
+            // keep running.
             if interrupted().await.is_ok() {
                 let _story_over = news.send(News::Interrupted);
             }

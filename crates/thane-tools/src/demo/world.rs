@@ -209,8 +209,8 @@ impl World {
         self.agents[agent].has_answered
     }
 
-    /// Applies an agent's report, where `at` is the time from the start of the demo to its arrival. Returns the line
-    /// added to the feed, if any.
+    /// Applies an agent's report, where `at` is the time from the start of the demo to its arrival.
+    /// Returns the line added to the feed, if any.
     pub(super) fn observe(
         &mut self,
         agent: usize,
@@ -296,7 +296,8 @@ impl World {
         }
     }
 
-    /// Combines all views of a member into the worst state. If no view is left, returns how its process ended.
+    /// Combines all views of a member into the worst state. If no view is left, returns how its
+    /// process ended.
     pub(super) fn worst_sight(&self, member: usize) -> Sight {
         let worst = self
             .numbers()

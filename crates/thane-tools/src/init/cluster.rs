@@ -34,7 +34,8 @@ pub(super) struct Cluster {
     pub(super) key: OperatorKey,
     /// The hosts whose files are in the directory.
     pub(super) hosts: Vec<Host>,
-    /// The same in all files, because voters with different lists cannot start a log together. `thane voters` updates it.
+    /// The same in all files, because voters with different lists cannot start a log together.
+    /// `thane voters` updates it.
     pub(super) voters: Vec<String>,
     pub(super) seeds: Vec<String>,
     pub(super) kv: String,
@@ -44,7 +45,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Creates a cluster with a new operator key. Also returns the secret of its administrator's token.
+    /// Creates a cluster with a new operator key. Also returns the secret of its administrator's
+    /// token.
     pub(super) fn generate() -> Result<(Self, String), thane::Error> {
         let key = OperatorKey::generate()?;
         let admin = NewToken::generate("admin", ["admin"])?;
@@ -98,9 +100,11 @@ impl Cluster {
         {
             return Err(Failure::with_hint(
                 format!(
-                    "{shown} exists, but the directory has no hosts' files, or has one that does not trust this key."
+                    "{shown} exists, but the directory has no hosts' files, or has one that does \
+                     not trust this key."
                 ),
-                "To add hosts, keep only this cluster's files there, and at least one. For a new cluster, use another directory.",
+                "To add hosts, keep only this cluster's files there, and at least one. For a new \
+                 cluster, use another directory.",
             ));
         }
         // Voters and seeds may have been added after the first files were written.
@@ -122,7 +126,8 @@ impl Cluster {
         }))
     }
 
-    /// Makes every agent start with the voters' join tokens, so that their names are reserved before they have joined.
+    /// Makes every agent start with the voters' join tokens, so that their names are reserved
+    /// before they have joined.
     pub(super) fn reserve_voters(&mut self, tokens: &[JoinToken]) {
         let of_voters = tokens
             .iter()
@@ -146,11 +151,20 @@ impl Cluster {
             Kind::Group => ("any machine that is not a voter".to_owned(), String::new()),
         };
         format!(
-            "# Written by 'thane init' for {subject}. Copy it to /etc/thane.d, and keep it secret.\n\
-             {node_name}voters = {}\nretry_join = {}\nkv = {}\n\n\
-             {FIXED_SETTINGS}\noperator_public_keys = {}\n\n\
-             {about_token}\njoin_token = \"{token}\"\n\n\
-             # The hash of the administrator's token, and the names that are reserved for voters. These are not secret.\n\
+            "# Written by 'thane init' for {subject}. Copy it to /etc/thane.d, and keep it \
+             secret.\n\
+             {node_name}voters = {}\n\
+             retry_join = {}\n\
+             kv = {}\n\
+             \n\
+             {FIXED_SETTINGS}\n\
+             operator_public_keys = {}\n\
+             \n\
+             {about_token}\n\
+             join_token = \"{token}\"\n\
+             \n\
+             # The hash of the administrator's token, and the names that are reserved for voters. \
+             These are not secret.\n\
              operator_records = {}\n",
             Json::from(&*self.voters),
             Json::from(&*self.seeds),

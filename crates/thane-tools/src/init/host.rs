@@ -38,7 +38,8 @@ impl Host {
         Err(Failure::with_hint(
             format!("Invalid name of {}.", host.describe()),
             format!(
-                "Use 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' and '_', and start with a letter or a digit. Addresses belong in -seeds."
+                "Use 1 to {NAME_BYTES_MAX} letters, digits, '.', '-' and '_', and start with a \
+                 letter or a digit. Addresses belong in -seeds."
             ),
         ))
     }

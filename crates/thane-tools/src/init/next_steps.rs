@@ -55,7 +55,8 @@ pub(super) fn describe(
             format!("ssh root@{target} rm -f {} && ", replaced.join(" "))
         };
         lines.push(format!(
-            "     scp {file} root@{target}:/etc/thane.d/ && {remove}ssh root@{target} systemctl restart thane{note}"
+            "     scp {file} root@{target}:/etc/thane.d/ && {remove}ssh root@{target} systemctl \
+             restart thane{note}"
         ));
     }
     let is_last = |name: &&str| {
@@ -68,14 +69,20 @@ pub(super) fn describe(
         .filter(is_last)
         .unwrap_or("~local.toml");
     lines.extend([
-        format!("\n   Put a host's own settings in /etc/thane.d/{own_file}, which is read last and therefore wins."),
+        format!(
+            "\n   Put a host's own settings in /etc/thane.d/{own_file}, which is read last and \
+                 therefore wins."
+        ),
         "   Without systemd, run: thane agent -config-file=FILE".to_owned(),
         "3. Open a tunnel to the first host, and check the cluster:\n".to_owned(),
         format!(
             "     ssh -fN -L 17373:127.0.0.1:7373 -L 18500:127.0.0.1:8500 root@{}",
             cluster.voters.first().map_or("HOST", String::as_str)
         ),
-        format!("     . {} && export THANE_RPC_ADDR=127.0.0.1:17373", path(ENV_FILE)),
+        format!(
+            "     . {} && export THANE_RPC_ADDR=127.0.0.1:17373",
+            path(ENV_FILE)
+        ),
     ]);
     let joining = hosts
         .iter()
@@ -84,7 +91,11 @@ pub(super) fn describe(
     lines.push("     thane doctor".to_owned());
     lines.push("\n   The web UI is then at http://127.0.0.1:18500/ui/".to_owned());
     if cluster.seeds.is_empty() {
-        lines.push("\nThese files have no seeds. Set retry_join in them, or run 'thane join ADDRESS' once on each new host.".to_owned());
+        lines.push(
+            "\nThese files have no seeds. Set retry_join in them, or run 'thane join \
+                    ADDRESS' once on each new host."
+                .to_owned(),
+        );
     }
     lines.join("\n")
 }

@@ -18,36 +18,109 @@ use crate::consul_config::{Destination, Migration, Options, Outcome, Report, tra
 
 pub(super) fn flags() -> FlagSet {
     with_format(FlagSet::new(
-        "migrate consul-config -out=DIR [flags] PATH...", "Translate a Consul agent's configuration",
-        "Translates a Consul agent's files and directories, in JSON or HCL, into a directory for 'thane agent -config-dir'. Run \
-         it on each host, with the paths in the order in which Consul gets them. It reports every setting as translated, not \
-         needed or unsupported. If the result would be less protected than the original, or the files lack something, it \
+        "migrate consul-config -out=DIR [flags] PATH...",
+        "Translate a Consul agent's configuration",
+        "Translates a Consul agent's files and directories, in JSON or HCL, into a directory for \
+         'thane agent -config-dir'. Run it on each host, with the paths in the order in which \
+         Consul gets them. It reports every setting as translated, not needed or unsupported. If \
+         the result would be less protected than the original, or the files lack something, it \
          names the flag to pass and writes nothing. It never overwrites a file.",
     ))
-    .string("out", "", "Directory to write to. It is created if necessary.")
+    .string(
+        "out",
+        "",
+        "Directory to write to. It is created if necessary.",
+    )
     .bool("dry-run", false, "Print the report, and write nothing.")
-    .list("accept", "Consul setting whose protection may be lost, as named in the report.")
+    .list(
+        "accept",
+        "Consul setting whose protection may be lost, as named in the report.",
+    )
     .section("Cluster")
-    .list("voters", "Node names of all Consul servers, as a,b,c. They become the Raft voters.")
-    .string("data-dir", "", "Thane's data directory. Defaults to a directory next to Consul's.")
-    .list("retry-join", "Seed to use in place of Consul's seeds, as an address or exec=COMMAND.")
+    .list(
+        "voters",
+        "Node names of all Consul servers, as a,b,c. They become the Raft voters.",
+    )
+    .string(
+        "data-dir",
+        "",
+        "Thane's data directory. Defaults to a directory next to Consul's.",
+    )
+    .list(
+        "retry-join",
+        "Seed to use in place of Consul's seeds, as an address or exec=COMMAND.",
+    )
     .section("Addresses")
-    .int("gossip-port", 0, "Gossip port, if not Consul's. Set it to run Thane and Consul side by side.")
-    .string("bind", "", "IP address, interface or network for gossip, in place of bind_addr.")
-    .string("advertise", "", "IP address, interface or network to advertise, in place of advertise_addr.")
-    .string("client-addr", "", "Addresses for HTTP and DNS, separated by spaces, in place of client_addr and addresses.")
+    .int(
+        "gossip-port",
+        0,
+        "Gossip port, if not Consul's. Set it to run Thane and Consul side by side.",
+    )
+    .string(
+        "bind",
+        "",
+        "IP address, interface or network for gossip, in place of bind_addr.",
+    )
+    .string(
+        "advertise",
+        "",
+        "IP address, interface or network to advertise, in place of advertise_addr.",
+    )
+    .string(
+        "client-addr",
+        "",
+        "Addresses for HTTP and DNS, separated by spaces, in place of client_addr and addresses.",
+    )
     .section("Security")
-    .string("encrypt-file", "", "File with the gossip key, in place of Consul's.")
-    .string("token-file", "", "File with the agent's root token, rpc_auth.")
-    .string("cert-file", "", "Certificate for HTTPS, in place of Consul's.")
-    .string("key-file", "", "Private key for HTTPS, in place of Consul's.")
-    .string("join-token-file", "", "This host's token from 'thane identity token', in place of Consul's agent certificate.")
-    .bool("acl", false, "Whether Consul's servers enforce ACLs. A client whose files do not show that needs -acl or -acl=false.")
-    .list("operator-public-key", "Public key from 'thane operator keygen'. ACLs and join tokens require one.")
-    .string("acl-anonymous-policy", "", "Policy for requests without a token, in place of Consul's default token.")
-    .string("acl-dns-policy", "", "Policy that decides what DNS serves. 'discovery' serves everything.")
+    .string(
+        "encrypt-file",
+        "",
+        "File with the gossip key, in place of Consul's.",
+    )
+    .string(
+        "token-file",
+        "",
+        "File with the agent's root token, rpc_auth.",
+    )
+    .string(
+        "cert-file",
+        "",
+        "Certificate for HTTPS, in place of Consul's.",
+    )
+    .string(
+        "key-file",
+        "",
+        "Private key for HTTPS, in place of Consul's.",
+    )
+    .string(
+        "join-token-file",
+        "",
+        "This host's token from 'thane identity token', in place of Consul's agent certificate.",
+    )
+    .bool(
+        "acl",
+        false,
+        "Whether Consul's servers enforce ACLs. A client whose files do not show that needs -acl \
+         or -acl=false.",
+    )
+    .list(
+        "operator-public-key",
+        "Public key from 'thane operator keygen'. ACLs and join tokens require one.",
+    )
+    .string(
+        "acl-anonymous-policy",
+        "",
+        "Policy for requests without a token, in place of Consul's default token.",
+    )
+    .string(
+        "acl-dns-policy",
+        "",
+        "Policy that decides what DNS serves. 'discovery' serves everything.",
+    )
     .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
-    .example("thane migrate consul-config -dry-run -voters=s1,s2,s3 -gossip-port=7946 /etc/consul.d")
+    .example(
+        "thane migrate consul-config -dry-run -voters=s1,s2,s3 -gossip-port=7946 /etc/consul.d",
+    )
 }
 
 /// The JSON form of the result.
@@ -152,7 +225,8 @@ fn expand(path: &str) -> Result<PathBuf, Failure> {
     home::expand(path).map_err(Failure::new)
 }
 
-/// Returns a flag's value as an absolute path, so that it does not depend on the agent's working directory.
+/// Returns a flag's value as an absolute path, so that it does not depend on the agent's working
+/// directory.
 fn absolute(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
     if !parsed.is_set(flag) {
         return Ok(None);
@@ -162,7 +236,8 @@ fn absolute(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
         .map_err(|error| Failure::new(format!("Invalid -{flag}: {error}")))
 }
 
-/// Reads the file that a flag names. An empty file is an error, because it would silently turn the protection off.
+/// Reads the file that a flag names. An empty file is an error, because it would silently turn the
+/// protection off.
 fn secret(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
     if !parsed.is_set(flag) {
         return Ok(None);

@@ -1,7 +1,9 @@
-//! `thane migrate consul-data`: copies the data of a running Consul into the cluster, and catches up when it is run again.
+//! `thane migrate consul-data`: copies the data of a running Consul into the cluster, and catches
+//! up when it is run again.
 //!
-//! The command first reads everything from Consul. The [`Copier`] then handles one kind of data at a time. It compares each item in Consul,
-//! in Thane and in the [ledger] of the previous run, [decides](merge) what to write, and reads the result back.
+//! The command first reads everything from Consul. The [`Copier`] then handles one kind of data at
+//! a time. It compares each item in Consul, in Thane and in the [ledger] of the previous run,
+//! [decides](merge) what to write, and reads the result back.
 
 mod acl;
 mod catalog;
@@ -32,21 +34,53 @@ pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
         "migrate consul-data [flags]",
         "Copy keys, external services, queries and tokens from Consul",
-        "Copies keys, external services and prepared queries from a running Consul into the cluster, and verifies the copy.\n\
-         With -operator-key, it also copies ACL policies and tokens with their secrets. Consul is only read.\n\n\
-         Run it again to catch up with changes and deletions in Consul. Data that was changed only in Thane is kept. If an\n\
-         item was changed on both sides, or cannot be copied, the command copies the rest, lists it, and exits with status 1.",
+        "Copies keys, external services and prepared queries from a running Consul into the \
+         cluster, and verifies the copy.\n\
+         With -operator-key, it also copies ACL policies and tokens with their secrets. Consul is \
+         only read.\n\
+         \n\
+         Run it again to catch up with changes and deletions in Consul. Data that was changed only \
+         in Thane is kept. If an\n\
+         item was changed on both sides, or cannot be copied, the command copies the rest, lists \
+         it, and exits with status 1.",
     );
     endpoint::with_consul(with_operator_key(flags))
-        .bool("dry-run", false, "Show what would change, and write nothing.")
-        .list("only", "Copy only this kind of data: keys, services, queries or acl.")
-        .string("prefer", "", "The side that wins if an item was changed on both: consul or thane.")
-        .bool("overwrite", false, "Like -prefer=consul, but also undo changes made only in Thane to items that Consul has.")
-        .bool("forget", false, "Disregard earlier runs, in order to copy from a different Consul.")
-        .bool("allow-open-agents", false, "Copy from a Consul with ACLs even if some agents do not enforce ACLs.")
+        .bool(
+            "dry-run",
+            false,
+            "Show what would change, and write nothing.",
+        )
+        .list(
+            "only",
+            "Copy only this kind of data: keys, services, queries or acl.",
+        )
+        .string(
+            "prefer",
+            "",
+            "The side that wins if an item was changed on both: consul or thane.",
+        )
+        .bool(
+            "overwrite",
+            false,
+            "Like -prefer=consul, but also undo changes made only in Thane to items that Consul \
+             has.",
+        )
+        .bool(
+            "forget",
+            false,
+            "Disregard earlier runs, in order to copy from a different Consul.",
+        )
+        .bool(
+            "allow-open-agents",
+            false,
+            "Copy from a Consul with ACLs even if some agents do not enforce ACLs.",
+        )
         .bool("verbose", false, "List every item that is written or kept.")
         .example("thane migrate consul-data -from=127.0.0.1:8500 -dry-run")
-        .example("thane migrate consul-data -from=127.0.0.1:8500 -token-file=consul.token -operator-key=operator.key")
+        .example(
+            "thane migrate consul-data -from=127.0.0.1:8500 -token-file=consul.token \
+                  -operator-key=operator.key",
+        )
 }
 
 /// The kinds of data to copy.

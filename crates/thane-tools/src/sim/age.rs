@@ -18,16 +18,25 @@ const GROWING: [&str; 3] = ["memory", "disk", "join"];
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "sim age [flags]", "Simulate years of member churn, and check that no data is lost",
-        "Simulates years of churn in a cluster with four permanent members. Short-lived members publish, count, write,\n\
-         register a service and get a token, and some return after months. For each month, the command prints the memory\n\
-         of the whole simulation, the disk use and idle traffic of a member, and the bytes that a new member receives,\n\
-         without compression. It fails if acknowledged data is lost, deleted data returns, or the idle traffic varies by more\n\
+        "sim age [flags]",
+        "Simulate years of member churn, and check that no data is lost",
+        "Simulates years of churn in a cluster with four permanent members. Short-lived members \
+         publish, count, write,\n\
+         register a service and get a token, and some return after months. For each month, the \
+         command prints the memory\n\
+         of the whole simulation, the disk use and idle traffic of a member, and the bytes that a \
+         new member receives,\n\
+         without compression. It fails if acknowledged data is lost, deleted data returns, or the \
+         idle traffic varies by more\n\
          than 10% after three months.",
     )
     .int("months", 36, "Number of months of 30 days.")
     .int("members", 200, "Number of short-lived members per day.")
-    .int("seed", 1, "Random seed. The same seed reproduces the same run.")
+    .int(
+        "seed",
+        1,
+        "Random seed. The same seed reproduces the same run.",
+    )
     .example("thane sim age")
     .example("thane sim age -months=6 -members=1000")
 }

@@ -71,7 +71,8 @@ pub(super) fn count_up_to(
     }
 }
 
-/// Rejects flags that have no effect in the situation that `case` describes, such as "without -nodes".
+/// Rejects flags that have no effect in the situation that `case` describes, such as "without
+/// -nodes".
 pub(super) fn none_of(parsed: &Parsed, names: &[&'static str], case: &str) -> Result<(), Failure> {
     match names.iter().find(|name| parsed.is_set(name)) {
         None => Ok(()),

@@ -9,9 +9,12 @@ use super::run::{Runs, begun, setup_failure, with_argument, with_runs, with_setu
 
 pub(super) fn flags() -> FlagSet {
     with_runs(with_setup(FlagSet::new(
-        "sim compare [flags] A B", "Compare two configurations using the same seeds",
-        "Simulates two configurations with the same seeds, and compares their measurements. The flags apply to both. A and B\n\
-         specify the differences: each is a scenario, a file, a comma-separated list of KEY=VALUE pairs, or - for no change.",
+        "sim compare [flags] A B",
+        "Compare two configurations using the same seeds",
+        "Simulates two configurations with the same seeds, and compares their measurements. The \
+         flags apply to both. A and B\n\
+         specify the differences: each is a scenario, a file, a comma-separated list of KEY=VALUE \
+         pairs, or - for no change.",
     )))
     .example("thane sim compare -scenario crash -seeds 5 - suspicion_mult=2")
     .example("thane sim compare -scenario lossy detector=serf detector=thane")

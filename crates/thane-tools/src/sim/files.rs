@@ -29,7 +29,8 @@ pub(super) fn text(path: &str) -> anyhow::Result<String> {
     decode(&bytes).map(Cow::into_owned).map_err(Into::into)
 }
 
-/// Reads a table of numbers. Its names are only compared with each other, so any code page is acceptable.
+/// Reads a table of numbers. Its names are only compared with each other, so any code page is
+/// acceptable.
 ///
 /// # Errors
 /// A sentence that explains why the file cannot be read.
@@ -56,7 +57,8 @@ pub(super) fn table(path: &str) -> anyhow::Result<String> {
     }
 }
 
-/// Resolves a path in a scenario file: relative to that file if it exists there, or else to the working directory.
+/// Resolves a path in a scenario file: relative to that file if it exists there, or else to the
+/// working directory.
 pub(super) fn beside(scenario: &str, name: &str) -> String {
     let there = Path::new(scenario).parent().map(|folder| folder.join(name));
     match there

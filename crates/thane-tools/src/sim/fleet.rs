@@ -20,28 +20,65 @@ const DRILLED: Shape = Shape {
     cells: 20,
     members: 50,
 };
-/// A member's memory use: a base amount, plus an amount per member of its cell, plus an amount per cell once the
-/// directory changes.
+/// A member's memory use: a base amount, plus an amount per member of its cell, plus an amount per
+/// cell once the directory changes.
 const MEMBER_BYTES: u64 = 20_000;
 const PEER_BYTES: u64 = 100;
 const SUMMARY_BYTES: u64 = 1_200;
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "sim fleet [flags]", "Simulate 100,000 members in cells, idle or with faults",
-        "Simulates a fleet of cells, with 100,000 members by default: an idle minute, an event to all members, and a search\n\
-         by name. This needs 4 GiB of memory and takes a few minutes. Round trips between cells take 20 to 120 ms. All\n\
+        "sim fleet [flags]",
+        "Simulate 100,000 members in cells, idle or with faults",
+        "Simulates a fleet of cells, with 100,000 members by default: an idle minute, an event to \
+         all members, and a search\n\
+         by name. This needs 4 GiB of memory and takes a few minutes. Round trips between cells \
+         take 20 to 120 ms. All\n\
          guarantees of cells are checked throughout the run.",
     )
-    .int("cells", 500, "Number of cells. Defaults to 20 with -faults.")
-    .int("members", 200, "Number of members per cell. Defaults to 50 with -faults.")
-    .int("seconds", 60, "Duration of the idle (calm) phase, in seconds.")
-    .int("seed", 1, "Random seed. The same seed reproduces the same run.")
-    .bool("cold", false, "Start the members over one minute, each knowing only three seed members.")
-    .bool("aged", false, "Simulate a fleet that has run for hours, so that cells renew their summaries during the idle phase.")
+    .int(
+        "cells",
+        500,
+        "Number of cells. Defaults to 20 with -faults.",
+    )
+    .int(
+        "members",
+        200,
+        "Number of members per cell. Defaults to 50 with -faults.",
+    )
+    .int(
+        "seconds",
+        60,
+        "Duration of the idle (calm) phase, in seconds.",
+    )
+    .int(
+        "seed",
+        1,
+        "Random seed. The same seed reproduces the same run.",
+    )
+    .bool(
+        "cold",
+        false,
+        "Start the members over one minute, each knowing only three seed members.",
+    )
+    .bool(
+        "aged",
+        false,
+        "Simulate a fleet that has run for hours, so that cells renew their summaries during the \
+         idle phase.",
+    )
     .bool("shared", false, "Write a shared key after the idle phase.")
-    .int("end", 0, "At the end, crash this percentage of the processes simultaneously, and send another event.")
-    .int("faults", 0, "Run this many fault scenarios instead, each generated from a seed.")
+    .int(
+        "end",
+        0,
+        "At the end, crash this percentage of the processes simultaneously, and send \
+                    another event.",
+    )
+    .int(
+        "faults",
+        0,
+        "Run this many fault scenarios instead, each generated from a seed.",
+    )
     .example("thane sim fleet")
     .example("thane sim fleet -cells=20 -members=500 -end=80")
     .example("thane sim fleet -faults=40")
@@ -97,7 +134,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else {
         fleet.is_aged = parsed.bool("aged");
         fleet.start_warm(|cells| {
-            progress.note(&format!("starting: {cells} of {} cells", shape.cells))
+            progress.note(&format!("starting: {cells} of {} cells", shape.cells));
         });
     }
     run(&mut fleet, ANNOUNCING, "members announce themselves")?;
@@ -204,7 +241,8 @@ fn event(fleet: &mut Fleet) -> Result<String, Failure> {
         format!("; missed: {}", missed.join(", "))
     };
     Ok(format!(
-        "reaches {} members: half after {half:.2} s, 99.9 % after {most:.2} s, the last after {last:.2} s{missed}",
+        "reaches {} members: half after {half:.2} s, 99.9 % after {most:.2} s, the last after \
+         {last:.2} s{missed}",
         delays.len()
     ))
 }

@@ -1,4 +1,5 @@
-//! `thane sim list` and `thane sim keys`, which list the built-in scenarios and the available settings.
+//! `thane sim list` and `thane sim keys`, which list the built-in scenarios and the available
+//! settings.
 
 use thane_sim::lab::{FAULT_KINDS, GALLERY, KEYS};
 use thane_term::goflags::{FlagSet, Parsed};
@@ -29,9 +30,12 @@ pub(super) fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
 
 pub(super) fn keys_flags() -> FlagSet {
     FlagSet::new(
-        "sim keys", "List all simulation settings",
-        "Lists all simulation settings. Set them in a file or with -set KEY=VALUE. With the prefix 'other.', a setting applies\n\
-         to the members selected by other_share. Member settings have the same names as in the library.",
+        "sim keys",
+        "List all simulation settings",
+        "Lists all simulation settings. Set them in a file or with -set KEY=VALUE. With the prefix \
+         'other.', a setting applies\n\
+         to the members selected by other_share. Member settings have the same names as in the \
+         library.",
     )
     .example("thane sim -set gossip_interval=100ms -set other_share=50% -set other.detector=serf")
 }

@@ -16,25 +16,63 @@ use super::room;
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "sim heal [flags]", "Partition clusters and measure how long they take to heal",
-        "Partitions clusters, restores the network, and compares the time they take to merge again with the maximum that their\n\
-         settings allow. By default it generates random cases: 2 to 500 members, partitions of 1 s to 72 h, seed members that\n\
-         survive or die, and up to 30 % packet loss. Use -nodes to specify a single partition instead.",
+        "sim heal [flags]",
+        "Partition clusters and measure how long they take to heal",
+        "Partitions clusters, restores the network, and compares the time they take to merge again \
+         with the maximum that their\n\
+         settings allow. By default it generates random cases: 2 to 500 members, partitions of 1 s \
+         to 72 h, seed members that\n\
+         survive or die, and up to 30 % packet loss. Use -nodes to specify a single partition \
+         instead.",
     )
     .int("cases", 20, "Number of random cases.")
-    .int("base", 0, "Base number from which the cases are generated. Change it to get different cases.")
-    .int("seed", 0, "Run only the case generated from this seed. With -nodes, the seed for that partition.")
+    .int(
+        "base",
+        0,
+        "Base number from which the cases are generated. Change it to get different cases.",
+    )
+    .int(
+        "seed",
+        0,
+        "Run only the case generated from this seed. With -nodes, the seed for that partition.",
+    )
     .int(
         "inputs",
         3_000_000,
-        "Budget per case, in messages and timers. Larger clusters and longer partitions run at a slower pace to fit.",
+        "Budget per case, in messages and timers. Larger clusters and longer partitions run at a \
+         slower pace to fit.",
     )
-    .int("nodes", 0, "Simulate one partition of a cluster of this size, instead of random cases.")
-    .int("here", 1, "With -nodes: number of members on the first member's side.")
-    .int("seconds", 3600, "With -nodes: duration of the partition, in seconds.")
-    .int("loss", 0, "With -nodes: percentage of packets lost throughout the run.")
-    .int("dead-seeds", 0, "With -nodes: number of members, starting with the first, that die when the partition begins.")
-    .int("pace", 1, "With -nodes: factor by which probing and gossip are slower than in the LAN profile.")
+    .int(
+        "nodes",
+        0,
+        "Simulate one partition of a cluster of this size, instead of random cases.",
+    )
+    .int(
+        "here",
+        1,
+        "With -nodes: number of members on the first member's side.",
+    )
+    .int(
+        "seconds",
+        3600,
+        "With -nodes: duration of the partition, in seconds.",
+    )
+    .int(
+        "loss",
+        0,
+        "With -nodes: percentage of packets lost throughout the run.",
+    )
+    .int(
+        "dead-seeds",
+        0,
+        "With -nodes: number of members, starting with the first, that die when the partition \
+         begins.",
+    )
+    .int(
+        "pace",
+        1,
+        "With -nodes: factor by which probing and gossip are slower than in the LAN profile.",
+    )
     .example("thane sim heal -cases 100 -base 7")
     .example("thane sim heal -nodes 50 -here 25 -seconds 259200 -loss 10 -pace 100")
 }
@@ -57,7 +95,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let threads = available_parallelism().map_or(1, NonZeroUsize::get);
     let progress = Progress::start(&format!("0 of {count} partitions"));
     let results = heal_all(&divisions, threads, |done| {
-        progress.note(&format!("{done} of {count} partitions"))
+        progress.note(&format!("{done} of {count} partitions"));
     });
     drop(progress);
     let mut failed = 0;
@@ -100,7 +138,8 @@ fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure>
     let cases = count_up_to(parsed, "cases", CASES_MAX)?;
     let base = number(parsed, "base")?;
     output.line(&format!(
-        "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs {inputs}"
+        "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs \
+         {inputs}"
     ))?;
     Ok(seeds(base, cases)
         .into_iter()
@@ -137,7 +176,8 @@ fn given(parsed: &Parsed) -> Result<Division, Failure> {
                 "Invalid partition: -nodes {hosts} -here {here} -dead-seeds {dead} -pace {}",
                 division.pace
             ),
-            "-here must be at least 1 and less than -nodes, -dead-seeds less than -here, and -pace at least 1.",
+            "-here must be at least 1 and less than -nodes, -dead-seeds less than -here, and -pace \
+             at least 1.",
         ));
     }
     // Estimate the cost from a setup of the same size and duration.

@@ -19,7 +19,8 @@ pub(super) fn with_page(flags: FlagSet) -> FlagSet {
 pub(super) struct Page(Option<(String, File)>);
 
 impl Page {
-    /// Opens the file. Call this before simulating, so that no run is wasted if the report cannot be written.
+    /// Opens the file. Call this before simulating, so that no run is wasted if the report cannot
+    /// be written.
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
         let path: &str = parsed.string("html");
         if path.is_empty() {

@@ -1,4 +1,5 @@
-//! `thane sim paper`: reproduces published experiments, and prints the results next to the published figures.
+//! `thane sim paper`: reproduces published experiments, and prints the results next to the
+//! published figures.
 
 use serde::Serialize;
 use thane_cli::encoding::{Format, as_json, with_format};
@@ -14,8 +15,10 @@ pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
         "sim paper [flags] [NAME]",
         "Reproduce published experiments and compare the results",
-        "Reproduces a published experiment with the same code that an agent runs, and prints the results next to the paper's\n\
-         figures. Without a name, lists the papers. This validates the simulator: its results for other rules can be trusted\n\
+        "Reproduces a published experiment with the same code that an agent runs, and prints the \
+         results next to the paper's\n\
+         figures. Without a name, lists the papers. This validates the simulator: its results for \
+         other rules can be trusted\n\
          only if the original rules give the published results.",
     );
     with_format(flags)
@@ -135,7 +138,7 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     };
     let progress = Progress::start(&format!("{}: starting", paper.name));
     let tables = (paper.run)(&options, &|done, all| {
-        progress.note(&format!("{done} of {all} runs"))
+        progress.note(&format!("{done} of {all} runs"));
     });
     drop(progress);
     if format == Format::Json {

@@ -27,27 +27,48 @@ use self::moment::Clocks;
 use self::timeline::{Filter, Line, Timeline};
 use super::ui;
 
-/// Maximum size of a recording, which is read into memory. No sensible recording limit produces a larger file.
+/// Maximum size of a recording, which is read into memory. No sensible recording limit produces a
+/// larger file.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of names listed. This many fit on a line or two.
 const NAMES_SHOWN: usize = 8;
 
 pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
-        "sim replay [flags] FILE", "Replay an agent's recording and explain its decisions",
-        "Replays a file recorded with 'thane agent -record FILE', and explains the agent's decisions. The timeline shows each\n\
-         member change with its evidence, the commands that the agent received, and warnings. The last line reports whether\n\
-         the replay made the same decisions as the agent. If this version diverges, the recorded outcomes are shown instead.\n\
+        "sim replay [flags] FILE",
+        "Replay an agent's recording and explain its decisions",
+        "Replays a file recorded with 'thane agent -record FILE', and explains the agent's \
+         decisions. The timeline shows each\n\
+         member change with its evidence, the commands that the agent received, and warnings. The \
+         last line reports whether\n\
+         the replay made the same decisions as the agent. If this version diverges, the recorded \
+         outcomes are shown instead.\n\
          \n\
-         A time can be a local time of day (03:14:05), a date and time (2026-03-01 03:14:05, or RFC 3339 with a zone), or a\n\
-         duration since the agent started (90s, 2h5m). You can also use any time that the timeline prints.",
+         A time can be a local time of day (03:14:05), a date and time (2026-03-01 03:14:05, or \
+         RFC 3339 with a zone), or a\n\
+         duration since the agent started (90s, 2h5m). You can also use any time that the timeline \
+         prints.",
     )
     .string("member", "", "Show only lines about this member.")
     .string("from", "", "Show only lines at or after this time.")
     .string("to", "", "Show only lines at or before this time.")
-    .string("until", "", "Stop at this time and print the member list. With -member, print what 'thane explain' would have shown.")
-    .bool("ui", false, "Show the recording in the web UI, with a time slider.")
-    .bool("all", false, "Also show routine activity: notices of all levels, internal commands, and all packets and streams.");
+    .string(
+        "until",
+        "",
+        "Stop at this time and print the member list. With -member, print what 'thane explain' \
+         would have shown.",
+    )
+    .bool(
+        "ui",
+        false,
+        "Show the recording in the web UI, with a time slider.",
+    )
+    .bool(
+        "all",
+        false,
+        "Also show routine activity: notices of all levels, internal commands, and all packets and \
+         streams.",
+    );
     with_format(flags)
         .example("thane sim replay -member web-3 agent.rec")
         .example("thane sim replay -member web-3 -until 03:14:05 agent.rec")
@@ -102,7 +123,8 @@ impl Selection {
         let no_moment = |flag: &str, problem: &str| {
             Failure::with_hint(
                 format!("Invalid time -{flag}={}: {problem}", parsed.string(flag)),
-                "Use a time such as 03:14:05 or \"2026-03-01 03:14:05\", or a duration since the start such as 2h5m.",
+                "Use a time such as 03:14:05 or \"2026-03-01 03:14:05\", or a duration since the \
+                 start such as 2h5m.",
             )
         };
         let moment = |flag: &'static str| match parsed.string(flag) {
@@ -239,7 +261,8 @@ impl Playback<'_> {
         }
     }
 
-    /// Returns the number of outputs that matched the recording, and the number of inputs that led to them.
+    /// Returns the number of outputs that matched the recording, and the number of inputs that led
+    /// to them.
     fn same(&self) -> (u64, u64) {
         self.replay
             .as_ref()
@@ -263,8 +286,8 @@ impl Playback<'_> {
     }
 }
 
-/// Passes each item of a recording to `show`, up to the requested time or the end. The recording is replayed for as
-/// long as this version makes the same decisions.
+/// Passes each item of a recording to `show`, up to the requested time or the end. The recording is
+/// replayed for as long as this version makes the same decisions.
 fn play_back<'a>(
     recording: &Recording<'a>,
     mut show: impl FnMut(Shown<'_>) -> Result<(), Failure>,
@@ -589,13 +612,14 @@ fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
     };
     if rest.story.has_outcomes() {
         format!(
-            "Showing the recorded outcomes {from}, because this version ({here}) makes different decisions than the \
-             version that made the recording ({version})"
+            "Showing the recorded outcomes {from}, because this version ({here}) makes different \
+             decisions than the version that made the recording ({version})"
         )
     } else {
         format!(
-            "Showing only the agent's inputs {from}, because this version ({here}) makes different decisions and \
-             recording format 1 has no outcomes. For a full replay, use the build of {version} that made the recording"
+            "Showing only the agent's inputs {from}, because this version ({here}) makes different \
+             decisions and recording format 1 has no outcomes. For a full replay, use the build of \
+             {version} that made the recording"
         )
     }
 }
@@ -615,16 +639,16 @@ struct Document<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     explanation: Option<ExplanationDocument<'a>>,
     same_as_recorded: bool,
-    /// The time at which this version's decisions diverge, after which the recorded outcomes are shown. `null` if
-    /// everything was replayed.
+    /// The time at which this version's decisions diverge, after which the recorded outcomes are
+    /// shown. `null` if everything was replayed.
     #[serde(rename = "told_from")]
     shown_from: Option<String>,
     /// The first difference, or the problem with the file. `null` if there is neither.
     problem: Option<String>,
     outputs: u64,
     inputs: u64,
-    /// `stopped`, `size-limit` or `behind`. `null` if the agent was killed or is still running, or the replay ended
-    /// early.
+    /// `stopped`, `size-limit` or `behind`. `null` if the agent was killed or is still running, or
+    /// the replay ended early.
     end: Option<&'static str>,
 }
 

@@ -49,25 +49,29 @@ pub(super) fn runs_at_once(setup: &Setup, wanted: NonZeroUsize) -> Result<NonZer
     }
 }
 
-/// Builds the failure for a cluster that does not fit into memory. `fitting` is a size that would fit.
+/// Builds the failure for a cluster that does not fit into memory. `fitting` is a size that would
+/// fit.
 pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -> Failure {
     // The estimate is only good to two significant digits.
     let scale = 10_usize.pow(fitting.checked_ilog10().unwrap_or(0).saturating_sub(1));
     let fitting = fitting / scale * scale;
     Failure::with_hint(
         format!(
-            "{nodes} members need about {} of memory, but {} leaves only {}; {fitting} members would fit",
+            "{nodes} members need about {} of memory, but {} leaves only {}; {fitting} members \
+             would fit",
             size_text(needed),
             room.limit,
             size_text(room.bytes)
         ),
         format!(
-            "Try -nodes {fitting}, or a machine with more memory. Memory use grows with the square of the cluster size."
+            "Try -nodes {fitting}, or a machine with more memory. Memory use grows with the square \
+             of the cluster size."
         ),
     )
 }
 
-/// Warns about long runs, and rejects runs that would practically never finish. `what` names the parameters to reduce.
+/// Warns about long runs, and rejects runs that would practically never finish. `what` names the
+/// parameters to reduce.
 pub(super) fn check_run_time(work: Duration, what: &str) -> Result<(), Failure> {
     if work > ENDLESS {
         return Err(Failure::with_hint(
@@ -158,8 +162,8 @@ fn kilobytes(text: &str, name: &str) -> Option<u64> {
         .checked_mul(1024)
 }
 
-/// Returns the free memory in this process's tightest cgroup (v1 or v2). Cached files can be dropped, so they count as
-/// free.
+/// Returns the free memory in this process's tightest cgroup (v1 or v2). Cached files can be
+/// dropped, so they count as free.
 fn control_group(root: &Path, own: &str) -> Option<u64> {
     let mut rooms = Vec::new();
     for line in own.lines() {
@@ -182,7 +186,8 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
             ),
             _ => continue,
         };
-        // In a container, the path may be the host's. Only the root group exists then, and it is the container's own.
+        // In a container, the path may be the host's. Only the root group exists then, and it is
+        // the container's own.
         for group in Path::new(path.trim_start_matches('/')).ancestors() {
             let folder = root.join(top).join(group);
             let text = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
@@ -251,7 +256,8 @@ mod tests {
                 limit: "other memory use on this machine"
             })
         );
-        let limits = "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    2147483648    bytes\n";
+        let limits = "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    \
+                      2147483648    bytes\n";
         let narrow = Machine::with(
             "narrow",
             &[

@@ -33,18 +33,33 @@ pub(super) fn flags() -> FlagSet {
             .map_or("", |key: &Key| key.help)
     };
     let flags: FlagSet = FlagSet::new(
-        "sim rules [flags]", "Compare the rules for when to stop gossiping a message",
-        "Simulates gossiping one message under Serf's stop rule and each stop rule that a topic can use. Reports how many members\n\
-         miss the message, how much each member sends, and how long delivery takes. It models gossip rounds, not full members.",
+        "sim rules [flags]",
+        "Compare the rules for when to stop gossiping a message",
+        "Simulates gossiping one message under Serf's stop rule and each stop rule that a topic \
+         can use. Reports how many members\n\
+         miss the message, how much each member sends, and how long delivery takes. It models \
+         gossip rounds, not full members.",
     )
     .string("nodes", NODES, help("nodes"))
     .string("profile", "", help("profile"))
-    .string("interval", "", "Interval between gossip rounds, such as 200ms. Defaults to the profile's interval.")
+    .string(
+        "interval",
+        "",
+        "Interval between gossip rounds, such as 200ms. Defaults to the profile's interval.",
+    )
     .string("loss", "", help("loss"))
     .int("bytes", 256, "Message size in bytes.")
     .int("runs", 300, "Number of runs per rule.")
-    .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
-    .int("threads", 0, "Number of parallel runs; 0 means one per CPU.");
+    .int(
+        "base",
+        0,
+        "Base number from which the seeds are generated. Change it to get different seeds.",
+    )
+    .int(
+        "threads",
+        0,
+        "Number of parallel runs; 0 means one per CPU.",
+    );
     with_format(with_page(flags))
         .example("thane sim rules")
         .example("thane sim rules -nodes 50 -loss 5% -bytes 2000")
@@ -134,8 +149,8 @@ fn print_result(compared: &Compared, command: &str, output: &mut Output) -> Resu
         ..
     } = compared;
     output.line(&format!(
-        "A message of {bytes} bytes among {nodes} members, with a round every {gossip_interval} s and {} % of packets lost; {runs} runs of \
-         each rule.\n",
+        "A message of {bytes} bytes among {nodes} members, with a round every {gossip_interval} s \
+         and {} % of packets lost; {runs} runs of each rule.\n",
         compared.lost_percent()
     ))?;
     output.line(&compared.text())?;

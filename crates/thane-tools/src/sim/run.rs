@@ -41,12 +41,20 @@ pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
         .filter(|key| key.has_flag)
         .fold(flags, |flags, key| flags.string(key.name, "", key.help));
     flags
-        .string("crash", "", "Number of processes to crash. Same as -fault 'crash N at 10s'.")
+        .string(
+            "crash",
+            "",
+            "Number of processes to crash. Same as -fault 'crash N at 10s'.",
+        )
         .list(
             "fault",
-            "A fault to inject, such as 'partition 30% at 10s for 60s'. Can be specified multiple times.",
+            "A fault to inject, such as 'partition 30% at 10s for 60s'. Can be specified multiple \
+             times.",
         )
-        .list("set", "A setting, as KEY=VALUE; see 'thane sim keys'. Can be specified multiple times.")
+        .list(
+            "set",
+            "A setting, as KEY=VALUE; see 'thane sim keys'. Can be specified multiple times.",
+        )
 }
 
 /// Adds the flags for the number of runs and the results.
@@ -275,8 +283,8 @@ impl Runs {
         }
     }
 
-    /// Returns the number of parallel runs for a setup. Fails if the setup does not fit into memory or would take too
-    /// long.
+    /// Returns the number of parallel runs for a setup. Fails if the setup does not fit into memory
+    /// or would take too long.
     pub(super) fn at_once(&self, setup: &Setup) -> Result<NonZeroUsize, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
         let work = setup
@@ -319,13 +327,19 @@ impl Runs {
                 ..
             } = *progress;
             line.note(&if progress.is_forming {
-                format!("{what}{run}forming the cluster: {up} of {} nodes up, {differing} with an incomplete member list", setup.nodes)
+                format!(
+                    "{what}{run}forming the cluster: {up} of {} nodes up, {differing} with an \
+                         incomplete member list",
+                    setup.nodes
+                )
             } else {
                 let speed = speed(now, since.elapsed());
                 let now = now.as_secs_f64();
                 let of = of.as_secs_f64();
-                format!("{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, {differing} with an \
-                     incorrect member list")
+                format!(
+                    "{what}{run}{now:.0} of {of:.0} s of virtual time{speed}, {up} nodes up, \
+                         {differing} with an incorrect member list"
+                )
             });
             !stop.load(Ordering::Relaxed)
         });

@@ -12,15 +12,34 @@ use super::files;
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
-        "sim sweep [flags]", "Search for bugs in Thane by injecting random faults",
-        "Generates a random cluster, settings and faults from each seed, runs them, and checks the protocol's invariants after\n\
-         every step. A run that violates an invariant is reported in full, with the command that reproduces it.",
+        "sim sweep [flags]",
+        "Search for bugs in Thane by injecting random faults",
+        "Generates a random cluster, settings and faults from each seed, runs them, and checks the \
+         protocol's invariants after\n\
+         every step. A run that violates an invariant is reported in full, with the command that \
+         reproduces it.",
     )
     .int("seeds", 100, "Number of runs.")
-    .int("base", 0, "Base number from which the seeds are generated. Change it to get different seeds.")
-    .int("seed", 0, "Run only this seed, and print the generated plan.")
-    .string("plan", "", "Run the plan in this file. A failed run prints its plan as one line, which you can edit.")
-    .int("threads", 0, "Number of parallel runs; 0 means one per CPU.")
+    .int(
+        "base",
+        0,
+        "Base number from which the seeds are generated. Change it to get different seeds.",
+    )
+    .int(
+        "seed",
+        0,
+        "Run only this seed, and print the generated plan.",
+    )
+    .string(
+        "plan",
+        "",
+        "Run the plan in this file. A failed run prints its plan as one line, which you can edit.",
+    )
+    .int(
+        "threads",
+        0,
+        "Number of parallel runs; 0 means one per CPU.",
+    )
     .example("thane sim sweep -seeds 1000 -base 7")
     .example("thane sim sweep -seed 123")
     .example("thane sim sweep -plan failure.json")
@@ -65,7 +84,8 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ))),
         (_, left) => {
             let conclusion = format!(
-                "{failed} of {run} runs violated an invariant; the sweep stopped early and skipped {left} runs."
+                "{failed} of {run} runs violated an invariant; the sweep stopped early and skipped \
+                 {left} runs."
             );
             Err(Failure::Aside(conclusion))
         }
@@ -78,7 +98,8 @@ fn at_once(failure: &thane_sim::Failure) -> String {
     let at = failure.at;
     let cause = &failure.cause;
     format!(
-        "seed {seed} FAILED at {at}: {cause}\n  again: thane sim sweep -seed {seed}\n  Minimizing the failing case."
+        "seed {seed} FAILED at {at}: {cause}\n  again: thane sim sweep -seed {seed}\n  Minimizing \
+         the failing case."
     )
 }
 

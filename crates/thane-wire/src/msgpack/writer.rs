@@ -1,6 +1,7 @@
 //! Writes msgpack in the dialect of gossip or of the RPC.
 
-/// Space for the short fields that follow a long value. Without it, they would make the buffer double.
+/// Space for the short fields that follow a long value. Without it, they would make the buffer
+/// double.
 const TRAILER_BYTES: usize = 96;
 
 /// How a [`Writer`] writes text and bytes.
@@ -10,11 +11,12 @@ enum Dialect {
     Rpc,
 }
 
-/// Appends values to a buffer, each in its shortest form. The caller is responsible for sorting map keys.
+/// Appends values to a buffer, each in its shortest form. The caller is responsible for sorting map
+/// keys.
 ///
 /// # Panics
-/// If a string, byte array or container has 2³² or more bytes or elements. msgpack cannot express that, so it is a bug
-/// in the caller.
+/// If a string, byte array or container has 2³² or more bytes or elements. msgpack cannot express
+/// that, so it is a bug in the caller.
 #[derive(Debug)]
 pub struct Writer<'o> {
     out: &'o mut Vec<u8>,
@@ -22,8 +24,8 @@ pub struct Writer<'o> {
 }
 
 impl<'o> Writer<'o> {
-    /// Creates a writer for the dialect that every memberlist and Serf release reads: the raw family for strings and
-    /// bytes, never `str8` or `bin`.
+    /// Creates a writer for the dialect that every memberlist and Serf release reads: the raw
+    /// family for strings and bytes, never `str8` or `bin`.
     pub fn gossip(out: &'o mut Vec<u8>) -> Self {
         Self {
             out,
@@ -31,7 +33,8 @@ impl<'o> Writer<'o> {
         }
     }
 
-    /// Creates a writer for modern msgpack: the `str` family with `str8` for strings, and the `bin` family for bytes.
+    /// Creates a writer for modern msgpack: the `str` family with `str8` for strings, and the `bin`
+    /// family for bytes.
     pub fn rpc(out: &'o mut Vec<u8>) -> Self {
         Self {
             out,
@@ -146,7 +149,8 @@ impl<'o> Writer<'o> {
         self
     }
 
-    /// Writes a length: inside the marker up to `fix`'s limit, and otherwise after the shortest suitable marker.
+    /// Writes a length: inside the marker up to `fix`'s limit, and otherwise after the shortest
+    /// suitable marker.
     fn length(
         &mut self,
         length: usize,

@@ -3,8 +3,8 @@
 use super::kv::KeyEntry;
 use crate::wire::wire;
 
-/// Downloads the next part of a backup. The first request on a connection, or the first after a final part, starts a
-/// new backup.
+/// Downloads the next part of a backup. The first request on a connection, or the first after a
+/// final part, starts a new backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SaveBackup {
     /// Whether to use the agent's own data without contacting the voters.
@@ -31,7 +31,8 @@ pub struct UploadBackup {
     pub data: Vec<u8>,
 }
 
-/// Restores the uploaded backup. Repeat the request until the response reports that the restore is done.
+/// Restores the uploaded backup. Repeat the request until the response reports that the restore is
+/// done.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RestoreBackup {
     /// The sections to restore: `consistent`, `store` and `topics`. Empty for all.
@@ -72,7 +73,8 @@ pub struct RestoreReport {
     pub kept_topics: Vec<String>,
 }
 
-/// Reads one page of an export. All pages that one connection reads in order are from the same moment.
+/// Reads one page of an export. All pages that one connection reads in order are from the same
+/// moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ExportKeys {
     /// The key space: `store`, `shared` or `consistent`.
@@ -96,7 +98,8 @@ pub struct ExportPage {
     pub revision: u64,
     /// The key space that the agent serves at `/v1/kv`. Empty if it does not serve HTTP.
     pub consul_space: String,
-    /// Whether the agent was cut off from the other replicas, so that recent changes may be missing.
+    /// Whether the agent was cut off from the other replicas, so that recent changes may be
+    /// missing.
     pub is_stale: bool,
 }
 

@@ -23,7 +23,8 @@ pub struct RemoveCell {
 pub struct CellEntry {
     /// The cell's name.
     pub name: String,
-    /// `own`, `alive`, `unreachable` (did not respond to the ping) or `silent` (no update for an hour).
+    /// `own`, `alive`, `unreachable` (did not respond to the ping) or `silent` (no update for an
+    /// hour).
     pub status: String,
     /// The number of live members.
     pub live: u64,
@@ -37,7 +38,8 @@ pub struct CellEntry {
     pub contacts: Vec<String>,
 }
 
-/// Executes a command in cells. With an empty command, waits for more responses to the connection's previous command.
+/// Executes a command in cells. With an empty command, waits for more responses to the connection's
+/// previous command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AskCells {
     /// The cells. Empty means all cells.
@@ -66,8 +68,8 @@ pub struct CellAnswer {
     pub error: String,
     /// Whether the command may have been executed despite the error.
     pub is_uncertain: bool,
-    /// Everything that an agent in the cell would send for the command with sequence number 0: header, body and
-    /// records.
+    /// Everything that an agent in the cell would send for the command with sequence number 0:
+    /// header, body and records.
     pub response: Vec<u8>,
 }
 

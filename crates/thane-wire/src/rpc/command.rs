@@ -100,7 +100,8 @@ impl Command {
         }
     }
 
-    /// Whether the request has a body. An unknown command has none, so whatever follows is read as the next header.
+    /// Whether the request has a body. An unknown command has none, so whatever follows is read as
+    /// the next header.
     pub fn has_body(&self) -> bool {
         match self {
             Self::Members | Self::Leave | Self::ListKeys | Self::Stats | Self::Unknown(_) => false,
@@ -110,8 +111,8 @@ impl Command {
 
     /// Whether a response with this error (empty for success) has a body.
     ///
-    /// A Serf command with a response body sends it even on failure, because Serf clients always read one. There is
-    /// never a body if the agent rejected the request before dispatching it.
+    /// A Serf command with a response body sends it even on failure, because Serf clients always
+    /// read one. There is never a body if the agent rejected the request before dispatching it.
     pub fn has_response_body(&self, error: &str) -> bool {
         match self {
             Self::Join

@@ -12,7 +12,8 @@ pub struct ReadConsistentKeys {
     pub is_whole: bool,
     /// Start after this key. Empty starts at the first key.
     pub after: String,
-    /// Whether to read the agent's replica immediately, instead of first catching up with all committed writes.
+    /// Whether to read the agent's replica immediately, instead of first catching up with all
+    /// committed writes.
     pub is_stale: bool,
 }
 
@@ -21,7 +22,8 @@ pub struct ReadConsistentKeys {
 pub struct WatchConsistentKeys {
     /// The key prefix.
     pub prefix: String,
-    /// The watch number from the first response, or 0 to start a watch. A watch ends with its connection.
+    /// The watch number from the first response, or 0 to start a watch. A watch ends with its
+    /// connection.
     pub watch: u64,
     /// How long to wait for an update if there is none, in nanoseconds.
     pub wait_ns: u64,
@@ -45,7 +47,8 @@ pub struct WriteConsistentKeys {
 pub struct ConsistentEdit {
     /// The key.
     pub key: String,
-    /// `put`, `delete` or `delete-tree`, or `acquire` or `release` to use the key as a lock in a session.
+    /// `put`, `delete` or `delete-tree`, or `acquire` or `release` to use the key as a lock in a
+    /// session.
     pub action: String,
     /// The value, unless the key is deleted.
     pub value: Vec<u8>,
@@ -141,7 +144,8 @@ pub struct SessionEntry {
     pub name: String,
     /// The member that the session belongs to.
     pub member: String,
-    /// The session expires unless it is renewed within this many milliseconds. 0 means that it needs no renewal.
+    /// The session expires unless it is renewed within this many milliseconds. 0 means that it
+    /// needs no renewal.
     pub lease_ms: u64,
     /// When the session was created, in milliseconds since 1970.
     pub time: u64,

@@ -1,4 +1,5 @@
-//! Incremental decoders that turn the bytes from a socket into complete requests, responses and records.
+//! Incremental decoders that turn the bytes from a socket into complete requests, responses and
+//! records.
 
 use std::collections::VecDeque;
 
@@ -13,8 +14,8 @@ const IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Splits a byte stream into msgpack values.
 ///
-/// The work is linear in the input, however it is split. Memory use is proportional to the bytes that have arrived but
-/// not been consumed, so take all values after each [`push`](Self::push).
+/// The work is linear in the input, however it is split. Memory use is proportional to the bytes
+/// that have arrived but not been consumed, so take all values after each [`push`](Self::push).
 #[derive(Debug, Default)]
 pub struct ValueDecoder {
     buffer: Vec<u8>,
@@ -48,8 +49,8 @@ impl ValueDecoder {
     /// Takes the next value, or `None` until more bytes arrive.
     ///
     /// # Errors
-    /// If the bytes are not a valid value, or the value is larger than [`RPC_BODY_BYTES_MAX`]. The error is permanent:
-    /// every later call returns it again.
+    /// If the bytes are not a valid value, or the value is larger than [`RPC_BODY_BYTES_MAX`]. The
+    /// error is permanent: every later call returns it again.
     pub fn next_value(&mut self) -> Result<Option<&[u8]>, DecodeError> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -94,8 +95,8 @@ impl RequestDecoder {
         self.values.push(bytes);
     }
 
-    /// Takes the next request with its sequence number, or `None` until more bytes arrive. An unknown command is
-    /// returned as [`Request::Unknown`].
+    /// Takes the next request with its sequence number, or `None` until more bytes arrive. An
+    /// unknown command is returned as [`Request::Unknown`].
     ///
     /// # Errors
     /// If the bytes are not a request. An agent then closes the connection without responding.
@@ -126,13 +127,14 @@ impl RequestDecoder {
         )))
     }
 
-    /// Whether the latest handshake asked for errors in the form of [`encode_typed_error`](super::encode_typed_error).
+    /// Whether the latest handshake asked for errors in the form of
+    /// [`encode_typed_error`](super::encode_typed_error).
     pub fn wants_typed_errors(&self) -> bool {
         self.wants_typed_errors
     }
 
-    /// The header of a request whose body has not arrived yet. An agent that will reject the request need not wait for
-    /// the body.
+    /// The header of a request whose body has not arrived yet. An agent that will reject the
+    /// request need not wait for the body.
     pub fn pending_header(&self) -> Option<&RequestHeader> {
         self.body_due.then_some(&self.header)
     }
@@ -155,8 +157,8 @@ pub enum Incoming {
 
 /// Decodes the responses and records on one connection, on the client's side.
 ///
-/// The meaning of a header depends on the request, so register each request with [`expect`](Self::expect) before its
-/// response arrives.
+/// The meaning of a header depends on the request, so register each request with
+/// [`expect`](Self::expect) before its response arrives.
 #[derive(Debug, Default)]
 pub struct ResponseDecoder {
     values: ValueDecoder,
@@ -231,19 +233,22 @@ impl ResponseDecoder {
         }))
     }
 
-    /// The error of the response that [`next_incoming`](Self::next_incoming) has just returned, or `None` for a success.
+    /// The error of the response that [`next_incoming`](Self::next_incoming) has just returned, or
+    /// `None` for a success.
     ///
     /// If the agent sent no kind, the error is [classified by its message](crate::legacy_errors).
     pub fn error_of(&self, response: &Response) -> Option<Error> {
         (!response.error.is_empty()).then(|| self.class.error(&response.error))
     }
 
-    /// How long the replica has been stale from which the response that has just been returned was read.
+    /// How long the replica has been stale from which the response that has just been returned was
+    /// read.
     pub fn stale_age(&self) -> Option<std::time::Duration> {
         self.class.stale_age
     }
 
-    /// The offer in the response that has just been returned. It is empty unless that was a handshake's.
+    /// The offer in the response that has just been returned. It is empty unless that was a
+    /// handshake's.
     pub fn login_offer(&self) -> &super::LoginOffer {
         &self.class.login
     }
@@ -256,8 +261,8 @@ impl ResponseDecoder {
                 .has_response_body(&header.error)
                 .then_some(Follows::Body(command));
         }
-        // Only records arrive unsolicited, and their headers never have an error. Go agents reject a request before
-        // `auth` twice, the second time for its body.
+        // Only records arrive unsolicited, and their headers never have an error. Go agents reject
+        // a request before `auth` twice, the second time for its body.
         header.error.is_empty().then_some(Follows::Record)
     }
 }

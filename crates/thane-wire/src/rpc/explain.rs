@@ -1,4 +1,5 @@
-//! The Thane-only commands `explain` and `diagnose`, which report what an agent knows about a member and about itself.
+//! The Thane-only commands `explain` and `diagnose`, which report what an agent knows about a
+//! member and about itself.
 //!
 //! Timestamps are nanoseconds since 1970 on the agent's clock, and durations are nanoseconds.
 
@@ -28,13 +29,15 @@ pub struct Explanation {
     pub name: String,
     /// The member's address, as `ip:port`.
     pub addr: String,
-    /// The address that the agent uses to reach the member, as `ip:port`. Empty if the agent does not report it.
+    /// The address that the agent uses to reach the member, as `ip:port`. Empty if the agent does
+    /// not report it.
     pub reached_at: String,
     /// The shared network over which the agent reaches the member, or empty if there is none.
     pub network: String,
     /// The member's Serf status: `alive`, `leaving`, `left` or `failed`.
     pub status: String,
-    /// The member's state in the failure detector: `alive`, `suspect`, `dead`, `left` or `forgotten`.
+    /// The member's state in the failure detector: `alive`, `suspect`, `dead`, `left` or
+    /// `forgotten`.
     pub state: String,
     /// When the member entered that state.
     pub since_ns: i64,
@@ -90,8 +93,8 @@ pub struct EvidenceRecord {
     pub incarnation: u32,
     /// The agent's own health score at the time.
     pub health: u32,
-    /// The kind of the cause, one of a fixed set: `announced`, `refuted`, `probe-failed`, `accused`,
-    /// `suspicion-expired`, ...
+    /// The kind of the cause, one of a fixed set: `announced`, `refuted`, `probe-failed`,
+    /// `accused`, `suspicion-expired`, ...
     pub kind: String,
     /// A sentence that describes the cause.
     pub text: String,

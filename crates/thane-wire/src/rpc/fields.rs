@@ -1,7 +1,8 @@
 //! Reading and writing the values in bodies.
 //!
-//! An agent rejects strings that are not UTF-8, because no Thane name or tag can contain them. A client replaces
-//! invalid bytes, because a Serf agent may have such names and the rest of its response is still useful.
+//! An agent rejects strings that are not UTF-8, because no Thane name or tag can contain them. A
+//! client replaces invalid bytes, because a Serf agent may have such names and the rest of its
+//! response is still useful.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use crate::DecodeError;
 use crate::msgpack::Reader;
 use crate::serf::check_count;
 
-/// Maximum number of entries in a list or map. An entry may take one byte on the wire but a hundred in memory.
+/// Maximum number of entries in a list or map. An entry may take one byte on the wire but a hundred
+/// in memory.
 pub const LIST_ENTRIES_MAX: usize = 1 << 17;
 
 /// Reads a string from an agent, replacing invalid UTF-8.

@@ -37,8 +37,9 @@ pub struct MemberIdentity {
     pub name: String,
     /// `alive`, `leaving`, `left` or `failed`.
     pub status: String,
-    /// `valid`, `refused`, `missing`, or `unsigned` if it has an identity whose signature has not arrived yet. A
-    /// filtered list also has `publisher` for each former member whose signed messages are retained.
+    /// `valid`, `refused`, `missing`, or `unsigned` if it has an identity whose signature has not
+    /// arrived yet. A filtered list also has `publisher` for each former member whose signed
+    /// messages are retained.
     pub identity: String,
     /// `member`, `locks` or `voter`. Empty if it has no valid identity.
     pub role: String,
@@ -53,9 +54,11 @@ pub struct MemberIdentity {
 pub struct JoinTokenEntry {
     /// Its public key.
     pub id: String,
-    /// The name that it is for, or a prefix followed by `*`. Empty if it was closed before any member used it.
+    /// The name that it is for, or a prefix followed by `*`. Empty if it was closed before any
+    /// member used it.
     pub names: String,
-    /// The role of the members that it admits. Empty if the token was closed before any member used it.
+    /// The role of the members that it admits. Empty if the token was closed before any member used
+    /// it.
     pub role: String,
     /// Whether it admits no new members.
     pub is_closed: bool,
@@ -70,7 +73,8 @@ pub struct RevokedMember {
     pub key: String,
 }
 
-/// Like [`ListOperatorRecords`](super::ListOperatorRecords), but lists only the records about identities.
+/// Like [`ListOperatorRecords`](super::ListOperatorRecords), but lists only the records about
+/// identities.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListIdentityRecords {
     /// 0, or the `next` of the previous page.

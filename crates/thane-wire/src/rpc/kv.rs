@@ -86,7 +86,8 @@ named! {
     }
 }
 
-/// The action of an edit that deletes all keys whose names start with the edit's key, in either key space.
+/// The action of an edit that deletes all keys whose names start with the edit's key, in either key
+/// space.
 pub const DELETE_TREE: &str = "delete-tree";
 
 /// The value of a key.
@@ -137,7 +138,8 @@ pub struct Written {
 pub struct WatchKeys {
     /// The key prefix.
     pub prefix: String,
-    /// The watch number from the first response, or 0 to start a watch. A watch ends with its connection.
+    /// The watch number from the first response, or 0 to start a watch. A watch ends with its
+    /// connection.
     pub watch: u64,
     /// How long to wait for an update if there is none, in nanoseconds.
     pub wait_ns: u64,

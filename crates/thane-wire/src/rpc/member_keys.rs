@@ -1,8 +1,10 @@
-//! Thane-only RPC commands for gossip keys, and for members' signing keys, which prove who published a topic message.
+//! Thane-only RPC commands for gossip keys, and for members' signing keys, which prove who
+//! published a topic message.
 
 use crate::wire::wire;
 
-/// Like `use-key` or `remove-key`, but also succeeds while members are down. The response is the number of live members.
+/// Like `use-key` or `remove-key`, but also succeeds while members are down. The response is the
+/// number of live members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ForceKeyChange {
     /// The gossip key in base64.
@@ -15,7 +17,8 @@ pub struct ForceKeyChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberKeys;
 
-/// Makes the agent trust a member's key. The response lists that member's keys, as it does for the next two commands.
+/// Makes the agent trust a member's key. The response lists that member's keys, as it does for the
+/// next two commands.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TrustMemberKey {
     /// The member's name.
@@ -46,8 +49,8 @@ pub struct MemberKey {
     pub key: String,
     /// When the key was created, in milliseconds since 1970, or 0 if unknown.
     pub made: u64,
-    /// `trusted` if the agent accepts messages signed with the key, `doubted` if it drops them until an operator
-    /// confirms the key, or `distrusted` if an operator has rejected it.
+    /// `trusted` if the agent accepts messages signed with the key, `doubted` if it drops them
+    /// until an operator confirms the key, or `distrusted` if an operator has rejected it.
     pub trust: String,
 }
 

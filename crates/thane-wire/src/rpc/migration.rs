@@ -27,7 +27,8 @@ pub struct ReplacedKey {
 /// Reads one page of a section that a migration compares. An empty page ends the section.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadMigrated {
-    /// `nodes` for external nodes, `queries` for prepared queries, or `ledger` for the record of earlier runs.
+    /// `nodes` for external nodes, `queries` for prepared queries, or `ledger` for the record of
+    /// earlier runs.
     pub section: String,
     /// The last name of the previous page. Empty for the first page.
     pub after: String,

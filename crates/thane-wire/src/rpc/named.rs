@@ -1,6 +1,8 @@
-//! Enums for fields that are strings on the wire. The fields stay strings, because a later release may add values.
+//! Enums for fields that are strings on the wire. The fields stay strings, because a later release
+//! may add values.
 
-/// Defines an enum whose variants have names. A variant can be compared with such a field, and converted into one.
+/// Defines an enum whose variants have names. A variant can be compared with such a field, and
+/// converted into one.
 macro_rules! named {
     ($(#[$doc:meta])* enum $name:ident { $($(#[$about:meta])* $variant:ident = $word:literal,)+ }) => {
         $(#[$doc])*

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::wire::wire;
 
-/// Reads one page of the agent's operator records. A change between two pages can repeat records, but cannot skip a
-/// record that already existed: if a checkpoint has removed records, the listing starts over.
+/// Reads one page of the agent's operator records. A change between two pages can repeat records,
+/// but cannot skip a record that already existed: if a checkpoint has removed records, the listing
+/// starts over.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListOperatorRecords {
     /// 0, or the `next` of the previous page.
@@ -37,7 +38,8 @@ pub struct SubmitOperatorRecords {
 pub struct OperatorSubmission {
     /// The number of records that the agent did not have yet.
     pub new: u64,
-    /// The number of records that had no effect, because the agent has a later version or a revocation.
+    /// The number of records that had no effect, because the agent has a later version or a
+    /// revocation.
     pub outdated: u64,
     /// Whether the records are on the agent's disk. False if the agent has no data directory.
     pub is_durable: bool,
@@ -47,7 +49,8 @@ pub struct OperatorSubmission {
     pub missed_cells: BTreeMap<String, String>,
 }
 
-/// Asks up to which time the agent has all operator records, which limits the horizon of a checkpoint.
+/// Asks up to which time the agent has all operator records, which limits the horizon of a
+/// checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadOperatorCoverage;
 

@@ -38,9 +38,11 @@ pub enum EventName {
     MemberUpdate,
     /// `member-reap`: removed from the member list.
     MemberReap,
-    /// `member-suspect`: suspected of having failed. Thane-only, and sent only to streams that request it by name.
+    /// `member-suspect`: suspected of having failed. Thane-only, and sent only to streams that
+    /// request it by name.
     MemberSuspect,
-    /// `member-unreachable`: its observers get no response, but it has not failed. Sent only on request, like `member-suspect`.
+    /// `member-unreachable`: its observers get no response, but it has not failed. Sent only on
+    /// request, like `member-suspect`.
     MemberUnreachable,
     /// `member-reachable`: no longer unreachable. Sent only on request, like `member-suspect`.
     MemberReachable,
@@ -97,7 +99,8 @@ pub struct MemberEvent {
     pub event: EventName,
     /// One or more members, in their current state.
     pub members: Vec<Member>,
-    /// The accuser, if the event has one. Encoded as the Thane-only key `By`, which is omitted for `None`.
+    /// The accuser, if the event has one. Encoded as the Thane-only key `By`, which is omitted for
+    /// `None`.
     pub by: Option<String>,
 }
 
@@ -132,8 +135,8 @@ pub struct QueryEvent {
 pub struct QueryRecord {
     /// The kind of reply.
     pub kind: QueryRecordKind,
-    /// The sender, or empty in the final record. Go agents sometimes send earlier records with an empty name, which
-    /// should be ignored.
+    /// The sender, or empty in the final record. Go agents sometimes send earlier records with an
+    /// empty name, which should be ignored.
     pub from: String,
     /// The response payload.
     pub payload: Option<Vec<u8>>,
@@ -223,7 +226,8 @@ impl Record {
         }
     }
 
-    /// Decodes the record that follows a header, which is one msgpack value. Unknown keys are skipped.
+    /// Decodes the record that follows a header, which is one msgpack value. Unknown keys are
+    /// skipped.
     ///
     /// # Errors
     /// If the bytes are malformed or are not a record.

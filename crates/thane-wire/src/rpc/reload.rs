@@ -2,7 +2,8 @@
 
 use crate::wire::wire;
 
-/// Makes the agent read its configuration files again. If a file is invalid, the command fails and nothing changes.
+/// Makes the agent read its configuration files again. If a file is invalid, the command fails and
+/// nothing changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reload;
 

@@ -16,12 +16,13 @@ use crate::wire::Wire;
 pub struct RequestHeader {
     /// The command.
     pub command: Command,
-    /// Chosen by the client, and echoed in every response and record for the request. It can be any value, and may
-    /// repeat.
+    /// Chosen by the client, and echoed in every response and record for the request. It can be any
+    /// value, and may repeat.
     pub seq: u64,
 }
 
-/// The state before a connection's first request: a command without a name, which no agent supports.
+/// The state before a connection's first request: a command without a name, which no agent
+/// supports.
 impl Default for RequestHeader {
     fn default() -> Self {
         Self {
@@ -32,9 +33,9 @@ impl Default for RequestHeader {
 }
 
 impl RequestHeader {
-    /// Decodes the next header over the previous one: a missing field keeps its value, and a nil header resets both
-    /// fields. No client relies on this deliberately, but it is how Serf treats a client that sends an unexpected body.
-    /// (Serf: `ipc.go`, handleClient.)
+    /// Decodes the next header over the previous one: a missing field keeps its value, and a nil
+    /// header resets both fields. No client relies on this deliberately, but it is how Serf treats
+    /// a client that sends an unexpected body. (Serf: `ipc.go`, handleClient.)
     ///
     /// # Errors
     /// If the bytes are not a header. An agent then closes the connection without responding.
@@ -113,8 +114,8 @@ pub enum Request {
     Stream {
         /// Comma-separated event filters. Empty means `*`.
         filter: String,
-        /// Whether to send each event immediately, without coalescing. This key is Thane-only, and Serf agents ignore
-        /// it.
+        /// Whether to send each event immediately, without coalescing. This key is Thane-only, and
+        /// Serf agents ignore it.
         immediate: bool,
     },
     /// Stream the recent log lines, followed by new ones.
@@ -255,8 +256,8 @@ pub struct Query {
     pub name: String,
     /// Its payload.
     pub payload: Option<Vec<u8>>,
-    /// Whether the query ends as soon as all targeted members have responded, instead of at the deadline. This key is
-    /// Thane-only, and Serf agents ignore it.
+    /// Whether the query ends as soon as all targeted members have responded, instead of at the
+    /// deadline. This key is Thane-only, and Serf agents ignore it.
     pub end_when_answered: bool,
 }
 
@@ -314,7 +315,7 @@ impl Request {
                 w.str("Payload").opt_bytes(payload.as_deref());
             }
             Self::ForceLeave { node, prune } => {
-                _ = w.map(2).str("Node").str(node).str("Prune").bool(*prune)
+                _ = w.map(2).str("Node").str(node).str("Prune").bool(*prune);
             }
             Self::Join { existing, replay } => {
                 existing.write(w.map(2).str("Existing"));
@@ -367,11 +368,11 @@ impl Request {
         }
     }
 
-    /// Decodes a request from its command and body. The body is one msgpack value, and is ignored for a command that
-    /// has none ([`Command::has_body`]).
+    /// Decodes a request from its command and body. The body is one msgpack value, and is ignored
+    /// for a command that has none ([`Command::has_body`]).
     ///
-    /// Keys may appear in any order. Unknown keys are skipped, and missing keys have their zero value. A body may also
-    /// be nil, or an array of its values.
+    /// Keys may appear in any order. Unknown keys are skipped, and missing keys have their zero
+    /// value. A body may also be nil, or an array of its values.
     ///
     /// # Errors
     /// If the body is malformed. An agent then closes the connection without responding.
@@ -510,7 +511,8 @@ fn read_respond(reader: &mut Reader<'_>) -> Result<Request, DecodeError> {
 
 impl Query {
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        // Thane's own field comes last, since a body may also be an array of its values, in Serf's order.
+        // Thane's own field comes last, since a body may also be an array of its values, in Serf's
+        // order.
         let mut query = Self::default();
         fields!(reader, "query", |r, key| {
             "FilterNodes" => query.filter_nodes = Wire::read(r, key)?,

@@ -124,7 +124,8 @@ pub enum ResponseBody {
     KeysStatus(BTreeMap<String, String>),
     /// The response to `read-topic`.
     TopicPart(TopicPart),
-    /// The response to `member-keys` (all keys), and to the commands that change a member's keys (that member's keys).
+    /// The response to `member-keys` (all keys), and to the commands that change a member's keys
+    /// (that member's keys).
     MemberKeys(Vec<MemberKey>),
     /// The voters, with their state.
     OrderVoters(Vec<OrderVoter>),
@@ -145,12 +146,13 @@ pub struct Member {
     pub tags: Tags,
     /// `alive`, `leaving`, `left`, `failed` or `none`.
     pub status: String,
-    /// memberlist's and Serf's minimum, maximum and current protocol, in the order of memberlist's version bytes.
+    /// memberlist's and Serf's minimum, maximum and current protocol, in the order of memberlist's
+    /// version bytes.
     pub versions: [u8; 6],
 }
 
-/// The response to `members` and `members-filtered`. Unlike [`ResponseBody::Members`], it includes the Thane-only key
-/// `Unreachable`, which only unreachable members have.
+/// The response to `members` and `members-filtered`. Unlike [`ResponseBody::Members`], it includes
+/// the Thane-only key `Unreachable`, which only unreachable members have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct MemberList {
@@ -205,8 +207,8 @@ impl MemberList {
 /// The members' combined responses to a key command.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyReply {
-    /// The number of members that have each key, indexed by the key in base64. `None` (encoded as nil) except for
-    /// `list-keys`.
+    /// The number of members that have each key, indexed by the key in base64. `None` (encoded as
+    /// nil) except for `list-keys`.
     pub keys: Option<BTreeMap<String, u64>>,
     /// Errors and other messages, by member name.
     pub messages: BTreeMap<String, String>,

@@ -11,8 +11,8 @@ pub struct ListServices {
     pub name: String,
 }
 
-/// Lists the instances of a service that have a tag. Unlike a filter in the client, this keeps unreachable instances if no others
-/// have the tag.
+/// Lists the instances of a service that have a tag. Unlike a filter in the client, this keeps
+/// unreachable instances if no others have the tag.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListTagged {
     /// The name of the service.
@@ -34,7 +34,8 @@ pub struct ServiceEntry {
     pub address: String,
     /// The port, or 0 for none.
     pub port: i64,
-    /// `passing`, `warning` or `critical`: the worst status among the instance's checks and its node's checks.
+    /// `passing`, `warning` or `critical`: the worst status among the instance's checks and its
+    /// node's checks.
     pub health: String,
     /// Its tags.
     pub tags: Vec<String>,
@@ -90,7 +91,8 @@ pub struct ServicesChanged {
     pub changed: u64,
 }
 
-/// Registers the services and checks from a definition file with the agent. The response lists the service IDs.
+/// Registers the services and checks from a definition file with the agent. The response lists the
+/// service IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RegisterServices {
     /// The name of the file. Its extension determines the format.
@@ -106,7 +108,8 @@ pub struct DeregisterService {
     pub id: String,
 }
 
-/// Enables or disables maintenance mode, which excludes a service from results for healthy instances.
+/// Enables or disables maintenance mode, which excludes a service from results for healthy
+/// instances.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MaintainService {
     /// The service ID, or empty for all services on the agent's node.

@@ -52,24 +52,27 @@ pub enum TimeoutClass {
     Short,
     /// The agent waits for other members, for a bounded time.
     Long,
-    /// The agent waits for other members, for a time that depends on its configuration. A client sets no deadline.
+    /// The agent waits for other members, for a time that depends on its configuration. A client
+    /// sets no deadline.
     Endless,
 }
 
-/// Whether `ask-cells` may forward a request to an agent in another cell. No such request stops a member, changes its
-/// membership, or keeps state in the connection.
+/// Whether `ask-cells` may forward a request to an agent in another cell. No such request stops a
+/// member, changes its membership, or keeps state in the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forwarding {
     /// The request must be sent to an agent in that cell.
     Never,
     /// Any member may forward it.
     Allowed,
-    /// It is about consistent keys, sessions or locks, so the forwarding member needs the role `locks`.
+    /// It is about consistent keys, sessions or locks, so the forwarding member needs the role
+    /// `locks`.
     NeedsLocks,
 }
 
 impl Request {
-    /// The rule for forwarding this request. Events and member lists reach other cells without being forwarded.
+    /// The rule for forwarding this request. Events and member lists reach other cells without
+    /// being forwarded.
     pub fn forwarding(&self) -> Forwarding {
         match self {
             Self::Query(_) | Self::Stats => Forwarding::Allowed,
@@ -159,9 +162,9 @@ pub(super) struct Row {
 /// }
 /// ```
 ///
-/// A row has the command's name, request type and response type. Each type is either a [`wire!`](crate::wire::wire)
-/// message or has an empty encoding. An agent must implement [`Service`] or [`Handler`] for every request, or it will
-/// not compile.
+/// A row has the command's name, request type and response type. Each type is either a
+/// [`wire!`](crate::wire::wire) message or has an empty encoding. An agent must implement
+/// [`Service`] or [`Handler`] for every request, or it will not compile.
 macro_rules! commands {
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
@@ -211,7 +214,8 @@ macro_rules! commands {
             /// Executes the command with `service`, and returns the encoded response.
             ///
             /// # Errors
-            /// The service's error. Its encoding depends on the client's handshake, so it is left to the caller.
+            /// The service's error. Its encoding depends on the client's handshake, so it is left
+            /// to the caller.
             pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
                 Ok(match self { $(Self::$command(request) => response::<$command>(seq, Ok(service.call(request).await?))),+ })
             }
@@ -310,8 +314,8 @@ macro_rules! nothing {
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
 nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange }
 
-/// Maps the [`Request`] variants that predate the table to their request types. External code constructs and matches
-/// these variants.
+/// Maps the [`Request`] variants that predate the table to their request types. External code
+/// constructs and matches these variants.
 macro_rules! variants {
     ($($command:ident $variant:tt = $request:tt;)+) => {
         impl From<ThaneRequest> for Request {

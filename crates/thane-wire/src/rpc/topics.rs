@@ -31,7 +31,8 @@ pub struct Publish {
     pub topic: String,
     /// The messages.
     pub messages: Vec<Vec<u8>>,
-    /// The shard key, which may be empty. In a topic with `shard=key`, messages with the same key are totally ordered.
+    /// The shard key, which may be empty. In a topic with `shard=key`, messages with the same key
+    /// are totally ordered.
     pub key: Vec<u8>,
 }
 
@@ -46,10 +47,11 @@ pub struct ReadTopic {
     pub count: u64,
     /// How long to wait for the first message if there is none, in nanoseconds.
     pub wait_ns: u64,
-    /// For a totally ordered topic, whether the agent first catches up with everything published before the request.
+    /// For a totally ordered topic, whether the agent first catches up with everything published
+    /// before the request.
     pub catches_up: bool,
-    /// Whether cursors include a version vector, so that another agent can resume at exactly the same position. Such
-    /// cursors are longer, and earlier versions cannot read them.
+    /// Whether cursors include a version vector, so that another agent can resume at exactly the
+    /// same position. Such cursors are longer, and earlier versions cannot read them.
     pub portable: bool,
 }
 
@@ -68,8 +70,8 @@ pub struct Topic {
     pub bytes: u64,
     /// The number of messages that have arrived but are waiting for earlier ones.
     pub waiting: u64,
-    /// How long other members' copies of the topic have differed from the agent's copy even though no new messages
-    /// arrived, in seconds.
+    /// How long other members' copies of the topic have differed from the agent's copy even though
+    /// no new messages arrived, in seconds.
     pub differs: u64,
 }
 
@@ -105,8 +107,8 @@ pub struct Message {
     pub payload: Option<Vec<u8>>,
     /// The number of missing messages in a gap, or 0 for a message.
     pub missing: u64,
-    /// The reason for a gap: `trimmed` or `lost`. `unordered` marks a message that has no position in its topic's total
-    /// order.
+    /// The reason for a gap: `trimmed` or `lost`. `unordered` marks a message that has no position
+    /// in its topic's total order.
     pub why: String,
     /// The authority that assigned the numbers, or empty if the publisher did.
     pub ordered_by: String,

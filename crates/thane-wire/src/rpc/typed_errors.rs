@@ -1,8 +1,9 @@
 //! Error kinds and staleness in the RPC's response headers.
 //!
-//! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The header of each
-//! failed response then has the field `ErrorKind`, and `ErrorCode` if there is a code. A response from a stale replica has
-//! `StaleMs`. If ACLs are enforced, the response to the handshake has a [`LoginOffer`]. Other clients get Serf's header.
+//! A client opts in by adding `"TypedErrors": true` to its handshake, which Serf agents ignore. The
+//! header of each failed response then has the field `ErrorKind`, and `ErrorCode` if there is a
+//! code. A response from a stale replica has `StaleMs`. If ACLs are enforced, the response to the
+//! handshake has a [`LoginOffer`]. Other clients get Serf's header.
 
 use std::time::Duration;
 
@@ -103,7 +104,8 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// Reads the classification from a header. Names that this release does not know are treated as absent.
+    /// Reads the classification from a header. Names that this release does not know are treated as
+    /// absent.
     pub(super) fn of(header: &[u8]) -> Self {
         let mut class = Self::default();
         if header.first() == Some(&PLAIN_HEADER) {

@@ -1,5 +1,5 @@
-//! Reading message bodies. The keys of each struct are in Go's declaration order, which is the order of
-//! the values when a struct arrives as an array.
+//! Reading message bodies. The keys of each struct are in Go's declaration order, which is the
+//! order of the values when a struct arrives as an array.
 
 use std::net::SocketAddr;
 
@@ -83,7 +83,8 @@ fn read_left_members<'a>(reader: &mut Reader<'a>) -> Result<Option<Vec<&'a str>>
 fn read_event_slots<'a>(
     reader: &mut Reader<'a>,
 ) -> Result<Option<Vec<Option<UserEvents<'a>>>>, DecodeError> {
-    // Limit the total number of slots and events: each takes one byte on the wire, but about 40 in memory.
+    // Limit the total number of slots and events: each takes one byte on the wire, but about 40 in
+    // memory.
     let mut events_left = EVENTS_MAX;
     list(reader, "Events", EVENTS_MAX, |r| {
         if r.nil()? {
@@ -176,8 +177,8 @@ fn read_filter<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
     Ok(reader.bytes("Filters")?.unwrap_or_default())
 }
 
-/// Go accepts an unsigned number over 2^63 as a duration and lets it wrap, which yields a negative, already expired
-/// timeout.
+/// Go accepts an unsigned number over 2^63 as a duration and lets it wrap, which yields a negative,
+/// already expired timeout.
 fn read_duration_ns(reader: &mut Reader<'_>) -> Result<i64, DecodeError> {
     let unread = *reader;
     match reader.i64("Timeout") {
@@ -285,7 +286,8 @@ impl<'a> Relay<'a> {
     }
 }
 
-/// An unusable address is not an error: the message is well-formed, so the receiver decides what to do.
+/// An unusable address is not an error: the message is well-formed, so the receiver decides what to
+/// do.
 fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError> {
     let mut ip = None;
     let mut port = 0;
@@ -294,7 +296,8 @@ fn read_dest(reader: &mut Reader<'_>) -> Result<Option<SocketAddr>, DecodeError>
         "Port" => port = r.i64(key)?,
         "Zone" => _ = r.text(key)?,
     })?;
-    // Go stores IPv4 addresses in either length, but an IPv4 socket can send only to the 4-byte form.
+    // Go stores IPv4 addresses in either length, but an IPv4 socket can send only to the 4-byte
+    // form.
     let ip = ip_from_bytes(&ip.unwrap_or_default()).map(|ip| ip.to_canonical());
     Ok(ip.zip(u16::try_from(port).ok()).map(SocketAddr::from))
 }

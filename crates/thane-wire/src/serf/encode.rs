@@ -1,4 +1,5 @@
-//! Writing message bodies: maps with all keys in ascending byte order, in the dialect that every released Serf reads.
+//! Writing message bodies: maps with all keys in ascending byte order, in the dialect that every
+//! released Serf reads.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -45,7 +46,7 @@ impl PushPullState<'_> {
         });
         w.str("LTime").uint(self.ltime).str("LeftMembers");
         write_list(&mut w, self.left_members.as_deref(), |w, name| {
-            _ = w.str(name)
+            _ = w.str(name);
         });
         w.str("QueryLTime")
             .uint(self.query_ltime)
@@ -91,7 +92,7 @@ impl Query<'_> {
         let mut w = Writer::gossip(out);
         w.map(11).str("Addr").bytes(self.addr).str("Filters");
         write_list(&mut w, self.filters.as_deref(), |w, filter| {
-            _ = w.bytes(filter)
+            _ = w.bytes(filter);
         });
         w.str("Flags")
             .uint(self.flags)

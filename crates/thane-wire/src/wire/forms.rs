@@ -1,5 +1,5 @@
-//! Forms, which select a field's encoding if its type does not determine it or a list needs a limit. Also implements
-//! `Wire` for standard types that need no form.
+//! Forms, which select a field's encoding if its type does not determine it or a list needs a
+//! limit. Also implements `Wire` for standard types that need no form.
 
 use std::marker::PhantomData;
 use std::ops::Range;
@@ -90,7 +90,8 @@ impl<T, F: Form<T>, const MAX: usize> Form<Vec<T>> for Most<MAX, F> {
     }
 }
 
-/// A list whose header counts all `N` values of each element, so that versions without this field can skip it.
+/// A list whose header counts all `N` values of each element, so that versions without this field
+/// can skip it.
 #[derive(Debug)]
 pub struct Flat<const N: usize>;
 
@@ -157,8 +158,8 @@ impl<T, F: Form<T>> Form<Option<T>> for Maybe<F> {
     }
 }
 
-/// The last field of a message or part. It is omitted if it has its default value, which matches the encoding of
-/// earlier versions.
+/// The last field of a message or part. It is omitted if it has its default value, which matches
+/// the encoding of earlier versions.
 #[derive(Debug)]
 pub struct Last<F = Plain>(PhantomData<F>);
 

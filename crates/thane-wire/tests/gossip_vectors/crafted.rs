@@ -1,9 +1,10 @@
 //! Crafted inputs, each with its expected verdict.
 //!
-//! Packet verdicts: `accept` (every message decodes), `partial` (some decode, and some parts are dropped), `nothing`
-//! (no message and no error), `drop`, `any` (must not crash). Stream verdicts: `accept`, `close` (an error without a
-//! reply), `reply` (an error that is reported to the peer), `wait` (incomplete). `member` decodes like `accept`; the
-//! membership layer decides what happens next, and its tests have the same cases.
+//! Packet verdicts: `accept` (every message decodes), `partial` (some decode, and some parts are
+//! dropped), `nothing` (no message and no error), `drop`, `any` (must not crash). Stream verdicts:
+//! `accept`, `close` (an error without a reply), `reply` (an error that is reported to the peer),
+//! `wait` (incomplete). `member` decodes like `accept`; the membership layer decides what happens
+//! next, and its tests have the same cases.
 
 use serde_json::Value;
 use thane_wire::gossip::{Message, Ping};

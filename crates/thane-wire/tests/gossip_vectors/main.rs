@@ -1,4 +1,5 @@
-//! Test vectors: bytes captured from memberlist and Serf agents, and crafted inputs with their expected verdicts.
+//! Test vectors: bytes captured from memberlist and Serf agents, and crafted inputs with their
+//! expected verdicts.
 
 #![allow(
     clippy::unwrap_used,

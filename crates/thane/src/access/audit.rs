@@ -88,7 +88,8 @@ pub struct AuditEntry<'a> {
 
 /// The destination of an audit log.
 pub trait Audit: fmt::Debug + Send + Sync {
-    /// Records a refusal, a change or an anonymous request. This runs while the request waits, so it must not block.
+    /// Records a refusal, a change or an anonymous request. This runs while the request waits, so
+    /// it must not block.
     fn record(&self, entry: AuditEntry<'_>);
 }
 
@@ -136,8 +137,8 @@ impl Refusals {
 }
 
 impl RefusalLog {
-    /// Counts a refusal. If the refusal should be logged, returns the number of refusals that were not logged since the
-    /// last line.
+    /// Counts a refusal. If the refusal should be logged, returns the number of refusals that were
+    /// not logged since the last line.
     fn add(&mut self, reason: Reason, origin: &Origin, now: Instant) -> Option<u64> {
         match reason {
             Reason::Unauthenticated => self.counts.unauthenticated += 1,

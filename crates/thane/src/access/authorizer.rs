@@ -27,10 +27,11 @@ const SIGNED_AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct AuthorizerSettings {
-    /// The root token, which may do everything. If it is not set and ACLs are not enforced, every client may do
-    /// everything.
+    /// The root token, which may do everything. If it is not set and ACLs are not enforced, every
+    /// client may do everything.
     pub root_token: Option<String>,
-    /// The policy for requests without a token, if ACLs are enforced. By default they may do nothing.
+    /// The policy for requests without a token, if ACLs are enforced. By default they may do
+    /// nothing.
     pub anonymous_policy: Option<String>,
     /// The policy for DNS, if ACLs are enforced. The default is `discovery`.
     pub dns_policy: Option<String>,
@@ -79,10 +80,11 @@ impl fmt::Debug for AuthorizerSettings {
     }
 }
 
-/// Authenticates the clients of all of a member's interfaces. Clones are cheap, and share their settings.
+/// Authenticates the clients of all of a member's interfaces. Clones are cheap, and share their
+/// settings.
 ///
-/// It decides from the member's own copy of the tokens, so it works without voters and in a partition. The default lets every client do
-/// everything.
+/// It decides from the member's own copy of the tokens, so it works without voters and in a
+/// partition. The default lets every client do everything.
 #[derive(Debug, Clone, Default)]
 pub struct Authorizer(pub(super) Arc<Shared>);
 
@@ -104,8 +106,8 @@ pub(super) enum Credential {
 }
 
 impl Authorizer {
-    /// Creates an authorizer. With `access`, it enforces those policies and tokens. Without `access`, it accepts only
-    /// the root token.
+    /// Creates an authorizer. With `access`, it enforces those policies and tokens. Without
+    /// `access`, it accepts only the root token.
     pub fn new(access: Option<Access>, settings: AuthorizerSettings) -> Self {
         let settings = watch::Sender::new(Arc::new(settings));
         Self(Arc::new(Shared {
@@ -130,7 +132,8 @@ impl Authorizer {
         self.0.access.is_some()
     }
 
-    /// Whether requests must be checked for permissions. They must if ACLs are enforced or requests are audited.
+    /// Whether requests must be checked for permissions. They must if ACLs are enforced or requests
+    /// are audited.
     pub fn checks_requests(&self) -> bool {
         self.is_enforcing() || self.0.settings.borrow().audit.is_some()
     }
@@ -150,11 +153,13 @@ impl Authorizer {
         self.0.refusals.counts()
     }
 
-    /// Identifies a client by its secret, which is empty if it has sent none. A refusal is logged and audited.
+    /// Identifies a client by its secret, which is empty if it has sent none. A refusal is logged
+    /// and audited.
     ///
     /// # Errors
-    /// `Denied` if the secret is invalid, or if it is missing and the root token is the only way in. `Unavailable` if this member cannot tell
-    /// yet, because it has not exchanged tokens with another member since it started.
+    /// `Denied` if the secret is invalid, or if it is missing and the root token is the only way
+    /// in. `Unavailable` if this member cannot tell yet, because it has not exchanged tokens with
+    /// another member since it started.
     pub fn authenticate(&self, secret: &str, origin: &Origin) -> Result<Principal, Error> {
         let settings = self.settings();
         let credential = match secret {
@@ -165,9 +170,10 @@ impl Authorizer {
         self.admit(credential, settings, origin)
     }
 
-    /// Like [`Authorizer::authenticate`], for a connection that may also use two other secrets if ACLs are enforced. The
-    /// [response](super::OperatorKey::login) of a trusted operator key to `challenge` grants the policy `admin`, whatever any
-    /// clock says. `host_token` results in a [host principal](Principal::is_host).
+    /// Like [`Authorizer::authenticate`], for a connection that may also use two other secrets if
+    /// ACLs are enforced. The [response](super::OperatorKey::login) of a trusted operator key to
+    /// `challenge` grants the policy `admin`, whatever any clock says. `host_token` results in a
+    /// [host principal](Principal::is_host).
     ///
     /// # Errors
     /// Like [`Authorizer::authenticate`].
@@ -323,8 +329,9 @@ fn token(access: &Access, id: &TokenId) -> Result<Arc<Token>, Error> {
     };
     if token.expires.is_some() && token.signed > now + SIGNED_AHEAD_MAX {
         return Err(Error::unavailable(
-            "cannot tell whether the token has expired, because it was signed in the future; correct this agent's clock, \
-             or create the token again on a machine with a correct clock",
+            "cannot tell whether the token has expired, because it was signed in the future; \
+             correct this agent's clock, or create the token again on a machine with a correct \
+             clock",
         ));
     }
     Ok(token)

@@ -1,4 +1,5 @@
-//! Whether each member enforces ACLs. Members announce this, so every member knows it without sending a request.
+//! Whether each member enforces ACLs. Members announce this, so every member knows it without
+//! sending a request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +20,9 @@ pub enum Enforcement {
 }
 
 impl Enforcement {
-    /// Makes a node announce this value. Call it from [`Builder::configure`](crate::Builder::configure). A node without
-    /// operator keys need not announce anything, because it cannot enforce ACLs.
+    /// Makes a node announce this value. Call it from
+    /// [`Builder::configure`](crate::Builder::configure). A node without operator keys need not
+    /// announce anything, because it cannot enforce ACLs.
     pub fn announce(self, config: &mut Config) {
         let announced = match self {
             Self::Enforced => Capabilities::ENFORCES_ACL,
@@ -51,13 +53,15 @@ impl Enforcement {
 }
 
 impl Node {
-    /// Returns whether each live member enforces ACLs, including this node. Members that replicate no data are omitted.
+    /// Returns whether each live member enforces ACLs, including this node. Members that replicate
+    /// no data are omitted.
     #[doc(hidden)]
     pub async fn acl_enforcement(&self) -> BTreeMap<Arc<str>, Enforcement> {
         self.enforcement_of(|status| status == Status::Alive).await
     }
 
-    /// Like [`Node::acl_enforcement`], but for the members that are not alive. Returns their last announcements.
+    /// Like [`Node::acl_enforcement`], but for the members that are not alive. Returns their last
+    /// announcements.
     #[doc(hidden)]
     pub async fn acl_enforcement_of_departed(&self) -> BTreeMap<Arc<str>, Enforcement> {
         self.enforcement_of(|status| status != Status::Alive).await

@@ -16,15 +16,16 @@ use crate::cells::{Listing, service};
 const CALL_MAX: Duration = Duration::from_secs(4);
 /// Maximum time by which other cells can delay a revocation in this cell.
 const AHEAD_MAX: Duration = Duration::from_millis(500);
-/// Maximum time for a session with another cell. If copying the records takes longer, the next session continues it.
+/// Maximum time for a session with another cell. If copying the records takes longer, the next
+/// session continues it.
 const SESSION_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of cells to try in one round of reconciliation. The round ends once a cell with current records
-/// responds.
+/// Maximum number of cells to try in one round of reconciliation. The round ends once a cell with
+/// current records responds.
 const ATTEMPTS_MAX: usize = 3;
 
 impl Access {
-    /// Responds to the requests of other cells for as long as the node runs. They need no authorization, because records
-    /// are signed and contain no secrets.
+    /// Responds to the requests of other cells for as long as the node runs. They need no
+    /// authorization, because records are signed and contain no secrets.
     pub(crate) fn serve_fleet(&self) {
         let node = Arc::downgrade(&self.node.inner);
         let serving = self
@@ -50,9 +51,9 @@ impl Access {
         }
     }
 
-    /// Offers revocations to the other cells before they take effect here. The revoked member may be the only gateway
-    /// between two cells, which could then never pass the revocation on. Its response proves nothing, so the regular
-    /// delivery follows in any case.
+    /// Offers revocations to the other cells before they take effect here. The revoked member may
+    /// be the only gateway between two cells, which could then never pass the revocation on. Its
+    /// response proves nothing, so the regular delivery follows in any case.
     pub(super) async fn send_revocations_ahead(&self, records: &[Record]) {
         let revocations: Vec<_> = records
             .iter()
@@ -124,7 +125,8 @@ impl Access {
                 Some(Err(error)) => {
                     tracing::debug!(target: "thane::serf", kind = "operator_cell", "cannot compare operator records with the cell {}: {error}", cell.name);
                 }
-                // A cell that is still loading may be missing records that a third cell has, so try another cell.
+                // A cell that is still loading may be missing records that a third cell has, so try
+                // another cell.
                 Some(Ok(session)) if !(session.is_complete() && session.is_peer_current()) => {}
                 Some(Ok(_)) | None => break,
             }

@@ -1,8 +1,9 @@
-//! Requests that a member forwards to another cell on behalf of a client. The member that receives the request in that
-//! cell (its contact) enforces the rules.
+//! Requests that a member forwards to another cell on behalf of a client. The member that receives
+//! the request in that cell (its contact) enforces the rules.
 //!
-//! Each such service has two service numbers: a plain number and a newer one. A request sent to the newer number starts
-//! with a header that identifies the client's principal, and never contains the client's secret:
+//! Each such service has two service numbers: a plain number and a newer one. A request sent to the
+//! newer number starts with a header that identifies the client's principal, and never contains the
+//! client's secret:
 //!
 //! | bytes | contents |
 //! | --- | --- |
@@ -11,8 +12,8 @@
 //! | 32 | the token's ID, only for a token |
 //! | 1 + n | the length and the name of the forwarding member |
 //!
-//! Only members that enforce ACLs call or serve the newer number. They treat requests sent to the plain number as
-//! anonymous.
+//! Only members that enforce ACLs call or serve the newer number. They treat requests sent to the
+//! plain number as anonymous.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +62,9 @@ impl ClientService {
         }
     }
 
-    /// Sets whether a request is about consistent keys, sessions or locks. If [identities](crate::identity) are required,
-    /// such a request is never sent to a member with the role `member`.
+    /// Sets whether a request is about consistent keys, sessions or locks. If
+    /// [identities](crate::identity) are required, such a request is never sent to a member with
+    /// the role `member`.
     #[must_use]
     pub const fn for_locks(self, needs_locks_role: bool) -> Self {
         Self {
@@ -80,8 +82,9 @@ impl ClientService {
 pub enum Attempt {
     /// The usual request.
     First,
-    /// The request is repeated without its principal, for a cell that does not enforce ACLs. It must carry a mark that earlier releases
-    /// ignore. A contact that does enforce ACLs refuses it, because a response for an anonymous client could look complete.
+    /// The request is repeated without its principal, for a cell that does not enforce ACLs. It
+    /// must carry a mark that earlier releases ignore. A contact that does enforce ACLs refuses it,
+    /// because a response for an anonymous client could look complete.
     Fallback,
 }
 
@@ -95,8 +98,8 @@ impl Cells {
     /// Like [`Cells::call`], on behalf of a client.
     ///
     /// # Errors
-    /// Like [`Cells::call`]. If the client's permissions are restricted, a cell that does not enforce ACLs counts as
-    /// unreachable.
+    /// Like [`Cells::call`]. If the client's permissions are restricted, a cell that does not
+    /// enforce ACLs counts as unreachable.
     pub async fn call_as(
         &self,
         principal: &Principal,
@@ -147,7 +150,8 @@ impl Cells {
         })
     }
 
-    /// Like [`Cells::serve_in_parts`], for requests on behalf of clients. `execute` receives the client's principal, or the reason to refuse it.
+    /// Like [`Cells::serve_in_parts`], for requests on behalf of clients. `execute` receives the
+    /// client's principal, or the reason to refuse it.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -186,7 +190,8 @@ impl Cells {
             })
         });
         self.serve_with_role(service.plain, move |request, role| {
-            // Capture the other service's guard, so that dropping the returned guard stops both services.
+            // Capture the other service's guard, so that dropping the returned guard stops both
+            // services.
             let _ = &with_principal;
             execute(
                 unidentified(&authorizer).map(|principal| principal.forwarded_by(role)),
@@ -196,8 +201,9 @@ impl Cells {
     }
 }
 
-/// Returns the anonymous principal for a request sent to the plain service number, which has no header to identify the
-/// client. If ACLs are not enforced, every cell that has the gossip key gets full access.
+/// Returns the anonymous principal for a request sent to the plain service number, which has no
+/// header to identify the client. If ACLs are not enforced, every cell that has the gossip key gets
+/// full access.
 fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
     let settings = authorizer.settings();
     let origin = Origin {
@@ -217,7 +223,8 @@ fn unidentified(authorizer: &Authorizer) -> Result<Principal, Error> {
     }
 }
 
-/// Whether the client may do everything, so that it is safe to forward its requests to a cell that checks no rules.
+/// Whether the client may do everything, so that it is safe to forward its requests to a cell that
+/// checks no rules.
 fn may_do_everything(principal: &Principal) -> bool {
     Kind::ALL
         .iter()

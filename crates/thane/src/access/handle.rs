@@ -25,7 +25,8 @@ use crate::{Error, Freshness};
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) view: View,
-    /// The latest snapshot, with a generation number of the view. The snapshot is at least as new as that generation.
+    /// The latest snapshot, with a generation number of the view. The snapshot is at least as new
+    /// as that generation.
     cached: RwLock<Option<(u64, Arc<Snapshot>)>>,
     /// Held while a snapshot is built, so that concurrent readers share the work.
     building: Mutex<()>,
@@ -109,7 +110,8 @@ pub struct Submitted {
     pub is_durable: bool,
     /// The failed members of this cell. They receive the records when they return.
     pub failed_members: Vec<String>,
-    /// The cells that did not accept the records, each with the reason. Contacts deliver the records later.
+    /// The cells that did not accept the records, each with the reason. Contacts deliver the
+    /// records later.
     pub missed_cells: BTreeMap<String, String>,
 }
 
@@ -131,12 +133,13 @@ impl Submitted {
             )))
         } else if untrusted > 0 {
             Err(Error::invalid(format!(
-                "{untrusted} of the records are signed by a key that is not in this member's operator_public_keys"
+                "{untrusted} of the records are signed by a key that is not in this member's \
+                 operator_public_keys"
             )))
         } else if full > 0 {
             Err(Error::conflict(format!(
-                "no room for {full} of the records: the maximum is {GRANTS_MAX} policies and tokens, and {} MiB; \
-                 forget expired tokens with 'thane operator checkpoint'",
+                "no room for {full} of the records: the maximum is {GRANTS_MAX} policies and \
+                 tokens, and {} MiB; forget expired tokens with 'thane operator checkpoint'",
                 GRANT_BYTES_MAX >> 20
             )))
         } else {
@@ -146,7 +149,8 @@ impl Submitted {
 }
 
 impl Node {
-    /// The policies and tokens of the cluster, or `None` without [`Builder::operator_keys`](crate::Builder::operator_keys).
+    /// The policies and tokens of the cluster, or `None` without
+    /// [`Builder::operator_keys`](crate::Builder::operator_keys).
     pub fn access(&self) -> Option<Access> {
         self.optional_feature().map(|replica| Access {
             node: self.clone(),
@@ -160,12 +164,14 @@ impl Access {
         Node::upgrade(node)?.access()
     }
 
-    /// Returns this member's current policies and tokens. It only clones an [`Arc`], except after a change.
+    /// Returns this member's current policies and tokens. It only clones an [`Arc`], except after a
+    /// change.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.replica.snapshot()
     }
 
-    /// Returns the time by which tokens expire: the later of this member's clock and the [other members'](Self::set_peer_time).
+    /// Returns the time by which tokens expire: the later of this member's clock and the [other
+    /// members'](Self::set_peer_time).
     pub fn now(&self) -> SystemTime {
         SystemTime::now().max(self.peer_time().unwrap_or(SystemTime::UNIX_EPOCH))
     }
@@ -175,13 +181,15 @@ impl Access {
         read_lock(&self.replica.peer_time).and_then(|(time, at)| time.checked_add(at.elapsed()))
     }
 
-    /// Records the current time on the other members' clocks, so that a slow local clock cannot prolong tokens.
+    /// Records the current time on the other members' clocks, so that a slow local clock cannot
+    /// prolong tokens.
     pub fn set_peer_time(&self, time: SystemTime) {
         *write_lock(&self.replica.peer_time) = Some((time, Instant::now()));
     }
 
-    /// Returns how current the records are. While they are loading, an unknown token may yet turn out to be valid. To
-    /// be sure that a token is invalid, call this first and [`Access::snapshot`] second.
+    /// Returns how current the records are. While they are loading, an unknown token may yet turn
+    /// out to be valid. To be sure that a token is invalid, call this first and
+    /// [`Access::snapshot`] second.
     pub fn freshness(&self) -> Freshness {
         let now = self.node.now();
         self.node
@@ -190,10 +198,12 @@ impl Access {
             .limit(self.replica.view.freshness(now), now)
     }
 
-    /// Waits until the records are no longer [loading](Access::freshness), for at most [`LOADING_WAIT_MAX`].
+    /// Waits until the records are no longer [loading](Access::freshness), for at most
+    /// [`LOADING_WAIT_MAX`].
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the node has stopped.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if they are still loading, or the
+    /// node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         let ensure_loaded = || {
             let loading = || {
@@ -210,8 +220,8 @@ impl Access {
         .await
     }
 
-    /// Returns a receiver that is woken when the records, the trusted keys or the freshness change. The expiry of a
-    /// token is not such a change.
+    /// Returns a receiver that is woken when the records, the trusted keys or the freshness change.
+    /// The expiry of a token is not such a change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.replica.changes.subscribe()
     }
@@ -221,8 +231,8 @@ impl Access {
         self.replica.view.status()
     }
 
-    /// Replaces the trusted keys. The records that a removed key has signed no longer apply, except for revocations.
-    /// They stay on disk, and apply again if the key is trusted again.
+    /// Replaces the trusted keys. The records that a removed key has signed no longer apply, except
+    /// for revocations. They stay on disk, and apply again if the key is trusted again.
     ///
     /// # Errors
     /// If there are more than [`KEYS_MAX`] keys, or the node has stopped.
@@ -242,14 +252,14 @@ impl Access {
         })
     }
 
-    /// Stores signed records, and spreads them to all members of all cells. Each record is accepted or rejected
-    /// independently: see [`Submitted::ensure_accepted`]. On return, the accepted records are in effect on this member,
-    /// and on its disk if it has one. A member's revocation goes to the other cells first, which delays it here by up
-    /// to 500 ms.
+    /// Stores signed records, and spreads them to all members of all cells. Each record is accepted
+    /// or rejected independently: see [`Submitted::ensure_accepted`]. On return, the accepted
+    /// records are in effect on this member, and on its disk if it has one. A member's revocation
+    /// goes to the other cells first, which delays it here by up to 500 ms.
     ///
     /// # Errors
-    /// If the records cannot be written to the disk, this member is [shut out](Node::ensure_admitted), or the node has
-    /// stopped.
+    /// If the records cannot be written to the disk, this member is [shut
+    /// out](Node::ensure_admitted), or the node has stopped.
     pub async fn submit(&self, records: &[Record]) -> Result<Submitted, Error> {
         self.node.ensure_admitted()?;
         // Boxed, so that the delivery does not enlarge every caller's future.
@@ -279,9 +289,10 @@ impl Access {
         Ok(submitted)
     }
 
-    /// Adds the records that a member is configured with, such as the first administrator's token. Unlike
-    /// [`Access::submit`], it waits for neither the disk nor other cells, so it suits a member that is starting. A record
-    /// that has been replaced, revoked or forgotten has no effect.
+    /// Adds the records that a member is configured with, such as the first administrator's token.
+    /// Unlike [`Access::submit`], it waits for neither the disk nor other cells, so it suits a
+    /// member that is starting. A record that has been replaced, revoked or forgotten has no
+    /// effect.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -305,9 +316,11 @@ impl Access {
     }
 }
 
-/// The error for a result that does not match the command. That is a bug in Thane, but must not crash the application.
+/// The error for a result that does not match the command. That is a bug in Thane, but must not
+/// crash the application.
 pub(super) fn unexpected(answer: &impl std::fmt::Debug) -> Error {
     Error::internal(format!(
-        "unexpected result from the operator records: {answer:?}; this is a bug in Thane, please report it"
+        "unexpected result from the operator records: {answer:?}; this is a bug in Thane, please \
+         report it"
     ))
 }

@@ -10,7 +10,8 @@ use thane_core::operator::{PublicKey, SigningKey, is_login};
 use crate::Error;
 use crate::system::random;
 
-/// The prefix of a private key's text form, so that the key cannot be mistaken for a public key or a gossip key.
+/// The prefix of a private key's text form, so that the key cannot be mistaken for a public key or
+/// a gossip key.
 const PRIVATE_PREFIX: &str = "thane-operator-private-key-1:";
 /// The prefix of the response to a challenge, which a client presents in place of a token.
 const LOGIN_PREFIX: &str = "thane-operator-login-1:";
@@ -31,7 +32,8 @@ impl FromStr for OperatorPublicKey {
         }
         decode(text).map(Self).ok_or_else(|| {
             Error::invalid(
-                "invalid operator public key: expected the 44 characters that 'thane operator keygen' prints",
+                "invalid operator public key: expected the 44 characters that 'thane operator \
+                 keygen' prints",
             )
         })
     }
@@ -49,7 +51,8 @@ impl fmt::Debug for OperatorPublicKey {
     }
 }
 
-/// The private key with which an operator signs policies, tokens and revocations. No member needs it.
+/// The private key with which an operator signs policies, tokens and revocations. No member needs
+/// it.
 pub struct OperatorKey {
     seed: [u8; 32],
     pub(crate) signing: SigningKey,
@@ -76,7 +79,8 @@ impl OperatorKey {
         OperatorPublicKey(self.signing.public_key())
     }
 
-    /// Returns the secret that proves possession of this key to [`Authorizer::log_in`](super::Authorizer::log_in).
+    /// Returns the secret that proves possession of this key to
+    /// [`Authorizer::log_in`](super::Authorizer::log_in).
     pub fn login(&self, challenge: &[u8]) -> String {
         let proof = [
             &self.public_key().0[..],
@@ -86,7 +90,8 @@ impl OperatorKey {
         format!("{LOGIN_PREFIX}{}", STANDARD.encode(proof))
     }
 
-    /// Returns the contents of a key file, which [`str::parse`] reads. The public key is in a comment.
+    /// Returns the contents of a key file, which [`str::parse`] reads. The public key is in a
+    /// comment.
     pub fn to_secret_text(&self) -> String {
         format!(
             "# public key: {}\n{PRIVATE_PREFIX}{}\n",
@@ -121,7 +126,8 @@ impl fmt::Debug for OperatorKey {
     }
 }
 
-/// Returns the key that has made this [login](OperatorKey::login), if the secret is one and matches the challenge.
+/// Returns the key that has made this [login](OperatorKey::login), if the secret is one and matches
+/// the challenge.
 pub(super) fn key_of_login(secret: &str, challenge: &[u8]) -> Option<OperatorPublicKey> {
     let proof = STANDARD.decode(secret.strip_prefix(LOGIN_PREFIX)?).ok()?;
     let (key, signature) = proof.split_first_chunk()?;

@@ -18,8 +18,9 @@ struct Login {
 }
 
 impl LastLogin {
-    /// Like [`Authorizer::authenticate`], but reuses the previous result if the secret, the settings and the operator
-    /// records are unchanged. Pass the same authorizer and origin every time.
+    /// Like [`Authorizer::authenticate`], but reuses the previous result if the secret, the
+    /// settings and the operator records are unchanged. Pass the same authorizer and origin every
+    /// time.
     ///
     /// # Errors
     /// Like [`Authorizer::authenticate`].

@@ -8,11 +8,12 @@ use crate::kv::SET_ASIDE_PREFIX;
 
 /// The prefix of the keys that hold Consul's flags. `.consul-flags/KEY` follows the rule for `KEY`.
 pub const FLAGS_PREFIX: &str = ".consul-flags/";
-/// The name of the event that wraps an event for selected members. Its payload names the real event, so only root may
-/// send the wrapper directly.
+/// The name of the event that wraps an event for selected members. Its payload names the real
+/// event, so only root may send the wrapper directly.
 pub const ENVELOPE_EVENT: &str = "consul-event-for-some";
 
-/// One permission that a request needs. [`Principal::require`](super::Principal::require) checks it.
+/// One permission that a request needs. [`Principal::require`](super::Principal::require) checks
+/// it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Need<'a> {
     demand: Demand,
@@ -57,7 +58,8 @@ impl<'a> Need<'a> {
         Self::of(Demand::Prefix(kind, level), prefix)
     }
 
-    /// A list, which every principal may request. The caller must filter it with [`Principal::sees`](super::Principal::sees).
+    /// A list, which every principal may request. The caller must filter it with
+    /// [`Principal::sees`](super::Principal::sees).
     pub fn list(kind: Kind, prefix: impl Into<Cow<'a, str>>) -> Self {
         Self::of(Demand::List(kind), prefix)
     }
@@ -76,7 +78,8 @@ impl<'a> Need<'a> {
         }
     }
 
-    /// The permissions to save or restore a backup: read or write access to every kind of data that it contains.
+    /// The permissions to save or restore a backup: read or write access to every kind of data that
+    /// it contains.
     pub fn backup(level: Level) -> Vec<Self> {
         use Kind::{Acl, Key, Node, Operator, Query, Service, Session, Topic};
         [Operator, Key, Session, Topic, Service, Node, Query, Acl]
@@ -84,7 +87,8 @@ impl<'a> Need<'a> {
             .into()
     }
 
-    /// Keeps a frequent request, such as a heartbeat, out of the audit log as long as it is allowed.
+    /// Keeps a frequent request, such as a heartbeat, out of the audit log as long as it is
+    /// allowed.
     #[must_use]
     pub fn routine(self) -> Self {
         Self {
@@ -163,7 +167,8 @@ impl fmt::Display for Need<'_> {
     }
 }
 
-/// Returns the key whose rule applies: flags and set-aside values are as confidential as the key that they belong to.
+/// Returns the key whose rule applies: flags and set-aside values are as confidential as the key
+/// that they belong to.
 fn ruling_key(key: &str) -> &str {
     let key = key.strip_prefix(SET_ASIDE_PREFIX).unwrap_or(key);
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)

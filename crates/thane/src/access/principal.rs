@@ -16,19 +16,20 @@ use super::{
 };
 use crate::Error;
 
-/// Maximum time between two checks of the wall clock while waiting for a token to expire. Timers do not follow a clock
-/// that is set forward.
+/// Maximum time between two checks of the wall clock while waiting for a token to expire. Timers do
+/// not follow a clock that is set forward.
 const EXPIRY_CHECK_MAX: Duration = Duration::from_secs(10);
 
 /// The authenticated sender of a request: root, a token, or an anonymous client. Clones are cheap.
 ///
-/// A principal has the rules that applied when it was created. Work that lasts longer than a moment must call [`Principal::refresh`], or
-/// end when [`Principal::changed`] completes.
+/// A principal has the rules that applied when it was created. Work that lasts longer than a moment
+/// must call [`Principal::refresh`], or end when [`Principal::changed`] completes.
 #[derive(Debug, Clone)]
 pub struct Principal {
     /// `None` for the application itself.
     client: Option<Arc<Authenticated>>,
-    /// The lowest role among the members that have forwarded the request from another cell, if roles are enforced.
+    /// The lowest role among the members that have forwarded the request from another cell, if
+    /// roles are enforced.
     role: Option<Role>,
 }
 
@@ -62,8 +63,8 @@ impl Principal {
         }
     }
 
-    /// Returns a principal for executing a request whose permissions have already been checked. It is
-    /// [internal](Self::internal), but keeps the limits of a forwarding member's role.
+    /// Returns a principal for executing a request whose permissions have already been checked. It
+    /// is [internal](Self::internal), but keeps the limits of a forwarding member's role.
     #[must_use]
     pub const fn for_steps(&self) -> Self {
         Self {
@@ -76,7 +77,8 @@ impl Principal {
         Self { role, ..self }
     }
 
-    /// Checks that the members which have forwarded this request from another cell may use consistent keys, sessions and locks.
+    /// Checks that the members which have forwarded this request from another cell may use
+    /// consistent keys, sessions and locks.
     ///
     /// # Errors
     /// `Denied` if one of them has the role `member`.
@@ -85,8 +87,9 @@ impl Principal {
             return Ok(());
         };
         let error = Error::denied(format!(
-            "Permission denied: the request came through a member with the role {role}, but consistent keys, sessions and locks in \
-             another cell require the role locks on the agent and on the gateways"
+            "Permission denied: the request came through a member with the role {role}, but \
+             consistent keys, sessions and locks in another cell require the role locks on the \
+             agent and on the gateways"
         ));
         if let Some(this) = &self.client {
             this.authorizer
@@ -119,8 +122,9 @@ impl Principal {
         }
     }
 
-    /// Returns this principal for another request, unless the settings have changed or the token has expired. The previous
-    /// request must have released it, because the two would share the record of what was hidden.
+    /// Returns this principal for another request, unless the settings have changed or the token
+    /// has expired. The previous request must have released it, because the two would share the
+    /// record of what was hidden.
     pub(super) fn for_next_request(&mut self) -> Option<Self> {
         if self
             .token()
@@ -175,8 +179,9 @@ impl Principal {
         }
     }
 
-    /// Whether the client has shown only that it can read this member's files. Rules cannot express what such a client may
-    /// do, so the application must limit it to diagnosing and reloading this member.
+    /// Whether the client has shown only that it can read this member's files. Rules cannot express
+    /// what such a client may do, so the application must limit it to diagnosing and reloading this
+    /// member.
     pub fn is_host(&self) -> bool {
         matches!(self.identity(), Identity::Host)
     }
@@ -199,7 +204,8 @@ impl Principal {
         self.rules().is_some()
     }
 
-    /// Whether [`Principal::require`] has any effect. If not, a caller can skip working out what a request needs.
+    /// Whether [`Principal::require`] has any effect. If not, a caller can skip working out what a
+    /// request needs.
     pub fn is_checked(&self) -> bool {
         self.client
             .as_ref()
@@ -213,7 +219,8 @@ impl Principal {
             .is_some_and(|this| this.authorizer.is_enforcing())
     }
 
-    /// Whether the rules grant the required permission. Unlike [`Principal::require`], this records nothing.
+    /// Whether the rules grant the required permission. Unlike [`Principal::require`], this records
+    /// nothing.
     pub fn meets(&self, need: &Need<'_>) -> bool {
         self.rules().is_none_or(|rules| need.is_met_by(rules))
     }
@@ -229,8 +236,8 @@ impl Principal {
             .is_none_or(|rules| rules.allows_any(kind, level))
     }
 
-    /// Whether this principal may see an element of a list. If not, the next call to [`Principal::take_hidden`] returns
-    /// true.
+    /// Whether this principal may see an element of a list. If not, the next call to
+    /// [`Principal::take_hidden`] returns true.
     pub fn sees(&self, kind: Kind, name: &str) -> bool {
         let is_visible = self.may(kind, name, Level::Read);
         if let Some(this) = self.client.as_ref().filter(|_| !is_visible) {
@@ -246,9 +253,11 @@ impl Principal {
             .is_some_and(|this| this.has_hidden.swap(false, Ordering::Relaxed))
     }
 
-    /// Extends the key of a cached response, so that only principals with identical rules share that response.
+    /// Extends the key of a cached response, so that only principals with identical rules share
+    /// that response.
     pub fn cache_key(&self, request: String) -> String {
-        // An unrestricted principal gets a suffix too, so that no request can imitate the key of a restricted one.
+        // An unrestricted principal gets a suffix too, so that no request can imitate the key of a
+        // restricted one.
         request + self.rules().map_or("*", Rules::digest_text)
     }
 
@@ -260,7 +269,8 @@ impl Principal {
         self.require_all(&[need])
     }
 
-    /// Like [`Principal::require`], for a request with several needs. If one is not met, only that one is recorded.
+    /// Like [`Principal::require`], for a request with several needs. If one is not met, only that
+    /// one is recorded.
     ///
     /// # Errors
     /// `Denied`, with a message that names the first missing permission.
@@ -283,7 +293,8 @@ impl Principal {
             return Err(error);
         }
         if this.settings.audit.is_some() {
-            // Before the anonymous policy is removed, an operator must find every client that relies on it.
+            // Before the anonymous policy is removed, an operator must find every client that
+            // relies on it.
             let is_migrating = self.is_anonymous() && self.is_restricted();
             let is_notable = |need: &&Need<'_>| {
                 is_migrating || !need.is_routine() && (need.is_change() || self.is_anonymous())
@@ -313,8 +324,8 @@ impl Principal {
         }
     }
 
-    /// Refuses an anonymous client if no anonymous policy is configured. Use this where returning an empty list would
-    /// mislead the client.
+    /// Refuses an anonymous client if no anonymous policy is configured. Use this where returning
+    /// an empty list would mislead the client.
     ///
     /// # Errors
     /// An error with the code `AuthRequired`.
@@ -334,7 +345,8 @@ impl Principal {
         }
     }
 
-    /// Applies the changes to tokens, policies and settings that were made since this principal was created.
+    /// Applies the changes to tokens, policies and settings that were made since this principal was
+    /// created.
     ///
     /// # Errors
     /// If the client would no longer be authenticated. The refusal is logged and audited.
@@ -345,7 +357,7 @@ impl Principal {
         let newer = self.newer();
         let newer = newer.inspect_err(|error| {
             this.authorizer
-                .report_unauthenticated(self.name(), &this.origin, error)
+                .report_unauthenticated(self.name(), &this.origin, error);
         });
         if let Some(newer) = newer? {
             self.client = newer.client;
@@ -373,7 +385,8 @@ impl Principal {
         if credential == Credential::Root && settings.root_token != this.settings.root_token {
             return Err(Error::denied(error_text::INVALID_AUTH_TOKEN));
         }
-        // A call from another cell has no token to present, whatever this member requires of its own clients.
+        // A call from another cell has no token to present, whatever this member requires of its
+        // own clients.
         if !this.authorizer.is_enforcing() && this.origin.interface == super::Interface::Cell {
             return Ok(None);
         }
@@ -382,8 +395,8 @@ impl Principal {
             .map(Some)
     }
 
-    /// Returns the principal of a token that was stored for use on behalf of this client, such as that of a prepared query. Without ACLs,
-    /// the token is ignored.
+    /// Returns the principal of a token that was stored for use on behalf of this client, such as
+    /// that of a prepared query. Without ACLs, the token is ignored.
     ///
     /// # Errors
     /// Like [`Authorizer::authenticate`].
@@ -409,7 +422,8 @@ impl Principal {
         self.rules().map(Rules::digest) == other.rules().map(Rules::digest)
     }
 
-    /// Completes when this principal is out of date: its token has expired, was revoked or replaced, or its rules have changed.
+    /// Completes when this principal is out of date: its token has expired, was revoked or
+    /// replaced, or its rules have changed.
     pub async fn changed(&self) {
         let Some(this) = &self.client else {
             return pending().await;

@@ -84,7 +84,8 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| kind.word() == word)
     }
 
-    /// Returns whether resources of this kind have names. The other kinds are a single resource each.
+    /// Returns whether resources of this kind have names. The other kinds are a single resource
+    /// each.
     pub const fn is_named(self) -> bool {
         !matches!(self, Self::Operator | Self::Keyring | Self::Acl)
     }
@@ -99,7 +100,8 @@ pub enum Level {
     Write,
 }
 
-/// The access that a rule grants. Among rules for the same name, `Deny` wins over `Write`, and `Write` over `Read`.
+/// The access that a rule grants. Among rules for the same name, `Deny` wins over `Write`, and
+/// `Write` over `Read`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Grant {
     /// [`Level::Read`] only.
@@ -173,8 +175,8 @@ impl Rule {
 
 /// The rules of one policy, or the merged rules of several.
 ///
-/// As in Consul, an exact rule wins, then the rule with the longest prefix. Whatever no rule covers is denied, so the
-/// default value denies everything.
+/// As in Consul, an exact rule wins, then the rule with the longest prefix. Whatever no rule covers
+/// is denied, so the default value denies everything.
 ///
 /// ```
 /// use thane::access::{Grant, Kind, Level, Rules, Scope};
@@ -237,7 +239,8 @@ impl Rules {
         self.sorted.iter()
     }
 
-    /// Returns whether these rules allow access to one resource. A kind without names ignores `name`.
+    /// Returns whether these rules allow access to one resource. A kind without names ignores
+    /// `name`.
     pub fn allows(&self, kind: Kind, name: impl AsRef<[u8]>, level: Level) -> bool {
         let name = name.as_ref();
         let exact = self
@@ -259,10 +262,12 @@ impl Rules {
             && narrower.all(|rule| rule.grant.allows(level))
     }
 
-    /// Returns the rules that forbid something which `other` allows. Replacing these rules with `other` lifts them.
+    /// Returns the rules that forbid something which `other` allows. Replacing these rules with
+    /// `other` lifts them.
     pub fn lifted_by<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Rule> {
         self.iter().filter(|rule| {
-            // No rule's name contains this byte, so it stands for the names that no narrower rule covers.
+            // No rule's name contains this byte, so it stands for the names that no narrower rule
+            // covers.
             let rest: &[u8] = if rule.scope == Scope::Prefix {
                 &[0xff]
             } else {
@@ -281,7 +286,8 @@ impl Rules {
             .any(|rule| rule.kind == kind && rule.grant.allows(level))
     }
 
-    /// Returns a hash that two sets of rules share if and only if they are equal. It is computed only once.
+    /// Returns a hash that two sets of rules share if and only if they are equal. It is computed
+    /// only once.
     pub fn digest(&self) -> [u8; 32] {
         *self
             .digest
@@ -294,7 +300,8 @@ impl Rules {
             .get_or_init(|| super::snapshot::hex(&self.digest()))
     }
 
-    /// Returns the canonical encoding: a version, and then the kind, scope, grant and name of each rule.
+    /// Returns the canonical encoding: a version, and then the kind, scope, grant and name of each
+    /// rule.
     pub fn encode(&self) -> Vec<u8> {
         let mut encoded = Vec::new();
         let mut writer = Writer::rpc(&mut encoded);
@@ -315,8 +322,8 @@ impl Rules {
         encoded
     }
 
-    /// Decodes the result of [`Rules::encode`]. Rules for kinds that a later release has added are skipped, because no
-    /// request to this release needs them.
+    /// Decodes the result of [`Rules::encode`]. Rules for kinds that a later release has added are
+    /// skipped, because no request to this release needs them.
     ///
     /// # Errors
     /// If the bytes are malformed, or have a later version.

@@ -1,4 +1,5 @@
-//! The changes that an operator can make. Each is checked against a [`Snapshot`], and results in signed records.
+//! The changes that an operator can make. Each is checked against a [`Snapshot`], and results in
+//! signed records.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -71,7 +72,8 @@ impl NewToken {
             "the secret must consist of printable ASCII characters, without spaces".to_owned()
         } else if !(SECRET_CHARS_MIN..=SECRET_CHARS_MAX).contains(&length) {
             format!(
-                "the secret has {length} characters, but must have {SECRET_CHARS_MIN} to {SECRET_CHARS_MAX}"
+                "the secret has {length} characters, but must have {SECRET_CHARS_MIN} to \
+                 {SECRET_CHARS_MAX}"
             )
         } else if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
             "the TTL of a token must be positive".to_owned()
@@ -103,8 +105,8 @@ impl OperatorKey {
     /// Creates or replaces a policy.
     ///
     /// # Errors
-    /// If the name is invalid or that of a built-in policy, or the rules are too large. Like every change, it also
-    /// fails if `known` does not trust this key.
+    /// If the name is invalid or that of a built-in policy, or the rules are too large. Like every
+    /// change, it also fails if `known` does not trust this key.
     pub fn set_policy(
         &self,
         known: &Snapshot,
@@ -149,10 +151,12 @@ impl OperatorKey {
         )
     }
 
-    /// Creates a token. If one with the same name and secret exists, this replaces its policies and expiry.
+    /// Creates a token. If one with the same name and secret exists, this replaces its policies and
+    /// expiry.
     ///
     /// # Errors
-    /// If the token is invalid, its secret was revoked, or another valid token has its name or secret.
+    /// If the token is invalid, its secret was revoked, or another valid token has its name or
+    /// secret.
     pub fn create_token(
         &self,
         known: &Snapshot,
@@ -176,7 +180,8 @@ impl OperatorKey {
             }
             if other.id != id && other.name == *name {
                 return Err(Error::conflict(format!(
-                    "a token named {name:?} already exists with another secret; revoke it first, or choose another name"
+                    "a token named {name:?} already exists with another secret; revoke it first, \
+                     or choose another name"
                 )));
             }
         }
@@ -191,7 +196,8 @@ impl OperatorKey {
             policies,
             expires,
         };
-        // If this version were forgotten before an earlier one expires, a member that returns would revive that one.
+        // If this version were forgotten before an earlier one expires, a member that returns would
+        // revive that one.
         match find(known, kind::TOKEN, &id.0)
             .map(last_expiry)
             .filter(|earlier| *earlier > expires.unwrap_or(u64::MAX))
@@ -201,8 +207,8 @@ impl OperatorKey {
         }
     }
 
-    /// Permanently revokes every token with this name. There can be several: expired ones, and ones that were created on
-    /// both sides of a partition. Repeating a revocation is harmless.
+    /// Permanently revokes every token with this name. There can be several: expired ones, and ones
+    /// that were created on both sides of a partition. Repeating a revocation is harmless.
     ///
     /// # Errors
     /// If no known token has this name.
@@ -233,7 +239,8 @@ impl OperatorKey {
             .collect()
     }
 
-    /// Replaces every token with this name by a token with a new secret. Returns the new token's record first.
+    /// Replaces every token with this name by a token with a new secret. Returns the new token's
+    /// record first.
     ///
     /// # Errors
     /// If the token is invalid.
@@ -270,10 +277,11 @@ impl OperatorKey {
         }
     }
 
-    /// Signs every record that is in effect and has another signer, so that the other signers' keys can be removed.
+    /// Signs every record that is in effect and has another signer, so that the other signers' keys
+    /// can be removed.
     ///
-    /// Each record's serial number increases by just one. A later change that `known` is still missing therefore wins
-    /// over the re-signed record.
+    /// Each record's serial number increases by just one. A later change that `known` is still
+    /// missing therefore wins over the re-signed record.
     ///
     /// # Errors
     /// If a record's present signature is invalid.
@@ -286,7 +294,8 @@ impl OperatorKey {
         let resign = |record: &Record| {
             if !record.has_valid_signature() {
                 return Err(Error::invalid(format!(
-                    "the {} {:?} has an invalid signature; do not trust the member that it came from",
+                    "the {} {:?} has an invalid signature; do not trust the member that it came \
+                     from",
                     record.kind(),
                     Snapshot::name_in(record)
                 )));
@@ -304,7 +313,8 @@ impl OperatorKey {
             .collect()
     }
 
-    /// Signs the checkpoints of a [plan](Snapshot::plan_checkpoint). There are none if the plan forgets nothing.
+    /// Signs the checkpoints of a [plan](Snapshot::plan_checkpoint). There are none if the plan
+    /// forgets nothing.
     ///
     /// # Errors
     /// If so many records stay that their list does not fit, or a record to forget is forged.
@@ -329,9 +339,10 @@ impl OperatorKey {
         )
     }
 
-    /// Returns the serial number that a new version of a record needs in order to replace the known version. Even
-    /// with a slow clock, it is after every checkpoint's horizon, and a revocation is later than its token. A checkpoint
-    /// that forgets the revocation therefore also keeps the token out.
+    /// Returns the serial number that a new version of a record needs in order to replace the known
+    /// version. Even with a slow clock, it is after every checkpoint's horizon, and a revocation is
+    /// later than its token. A checkpoint that forgets the revocation therefore also keeps the
+    /// token out.
     pub(crate) fn next_serial(
         &self,
         known: &Snapshot,
@@ -363,7 +374,8 @@ impl OperatorKey {
             return Ok(());
         }
         Err(Error::invalid(format!(
-            "the agent does not trust this operator key; add its public key {public} to operator_public_keys, and reload"
+            "the agent does not trust this operator key; add its public key {public} to \
+             operator_public_keys, and reload"
         )))
     }
 }
@@ -390,7 +402,8 @@ fn validate_name(what: &str, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::invalid(format!(
-        "invalid {what} name {name:?}: use 1 to {NAME_CHARS_MAX} letters, digits and the characters - _ . : @ /"
+        "invalid {what} name {name:?}: use 1 to {NAME_CHARS_MAX} letters, digits and the \
+         characters - _ . : @ /"
     )))
 }
 

@@ -21,7 +21,8 @@ use crate::system::unix_ms;
 pub struct TokenId(pub [u8; 32]);
 
 impl TokenId {
-    /// Returns the ID of the token with this secret. Surrounding whitespace, such as a file's last newline, is ignored.
+    /// Returns the ID of the token with this secret. Surrounding whitespace, such as a file's last
+    /// newline, is ignored.
     pub fn of(secret: &str) -> Self {
         Self(sha256(secret.trim().as_bytes()))
     }
@@ -84,8 +85,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Interprets the [keys](Snapshot::keys) and [records](Snapshot::records) of a member, for example in a client that
-    /// has fetched them. It does not verify signatures.
+    /// Interprets the [keys](Snapshot::keys) and [records](Snapshot::records) of a member, for
+    /// example in a client that has fetched them. It does not verify signatures.
     pub fn new(keys: Vec<OperatorPublicKey>, records: Vec<Record>) -> Self {
         let mut snapshot = Self {
             checkpoints: records.iter().filter_map(Checkpoint::of).collect(),
@@ -133,7 +134,8 @@ impl Snapshot {
             .map(|(name, rules)| (name.as_str(), rules))
     }
 
-    /// Returns the tokens that have not been revoked, including expired ones, in no particular order.
+    /// Returns the tokens that have not been revoked, including expired ones, in no particular
+    /// order.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.values()
     }
@@ -148,13 +150,14 @@ impl Snapshot {
         &self.keys
     }
 
-    /// Returns every stored record, including those of unknown kinds and of keys that are no longer trusted.
+    /// Returns every stored record, including those of unknown kinds and of keys that are no longer
+    /// trusted.
     pub fn records(&self) -> &[Record] {
         &self.records
     }
 
-    /// Returns a number that increases whenever a checkpoint removes some of the member's [records](Self::records), and
-    /// so moves the others to earlier positions.
+    /// Returns a number that increases whenever a checkpoint removes some of the member's
+    /// [records](Self::records), and so moves the others to earlier positions.
     pub fn removals(&self) -> u64 {
         self.removals
     }
@@ -165,8 +168,8 @@ impl Snapshot {
     }
 
     /// Plans checkpoints for the records that were signed before `cutoff`, which is usually the
-    /// [`RETENTION`](super::checkpoint::RETENTION) before the present. To retire join tokens, the member must have
-    /// all of those records: any that it is missing are dropped from the cluster.
+    /// [`RETENTION`](super::checkpoint::RETENTION) before the present. To retire join tokens, the
+    /// member must have all of those records: any that it is missing are dropped from the cluster.
     pub fn plan_checkpoint(&self, scope: Scope<'_>, cutoff: SystemTime) -> Plan {
         let keys: Vec<_> = self.keys.iter().map(|key| key.0).collect();
         Plan::new(&keys, &self.records, scope, unix_ms(cutoff))
@@ -183,13 +186,14 @@ impl Snapshot {
         untrusted.map(|record| format!("{} {:?}", record.kind(), Self::name_in(record)))
     }
 
-    /// Returns whether a stored record is in effect. A revocation stays in effect even if its key is no longer trusted.
+    /// Returns whether a stored record is in effect. A revocation stays in effect even if its key
+    /// is no longer trusted.
     pub fn is_in_effect(&self, record: &Record) -> bool {
         record.is_revocation() || self.trusts(record)
     }
 
-    /// Returns a display name for a record: the name of its policy or token, the member names that its join token
-    /// covers, or else its ID in hexadecimal.
+    /// Returns a display name for a record: the name of its policy or token, the member names that
+    /// its join token covers, or else its ID in hexadecimal.
     pub fn name_in(record: &Record) -> String {
         let name = match record.kind() {
             kind::POLICY => String::from_utf8(record.id().to_vec()).ok(),
@@ -211,8 +215,8 @@ impl Snapshot {
         of_kind.filter(|record| self.is_in_effect(record))
     }
 
-    /// Returns the policies, and the names of those that cannot be used: their key is no longer trusted, or this release
-    /// cannot decode them.
+    /// Returns the policies, and the names of those that cannot be used: their key is no longer
+    /// trusted, or this release cannot decode them.
     fn read_policies(&self) -> (BTreeMap<String, Arc<Rules>>, Vec<String>) {
         let mut policies = BTreeMap::new();
         let mut unusable = Vec::new();
@@ -225,7 +229,7 @@ impl Snapshot {
             let body = wire::decode::<PolicyBody>(record.body());
             match body.map(|body| body.rules.map(|rules| Rules::decode(&rules))) {
                 Ok(Some(Ok(rules))) if self.trusts(record) => {
-                    _ = policies.insert(name, Arc::new(rules))
+                    _ = policies.insert(name, Arc::new(rules));
                 }
                 Ok(None) => {}
                 Ok(Some(_)) | Err(_) => unusable.push(name),

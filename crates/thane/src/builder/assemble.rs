@@ -48,7 +48,8 @@ pub(super) fn start(
     let node = Node { inner };
     if has_services {
         let catalog = node.services().catalog().clone();
-        // A node without seeds counts as loaded from the start, so put the restored records in the catalog now.
+        // A node without seeds counts as loaded from the start, so put the restored records in the
+        // catalog now.
         catalog.refresh();
         tokio::spawn(catalog.follow());
     }
@@ -59,7 +60,8 @@ pub(super) fn start(
     Ok((node, events))
 }
 
-/// Writes the records of Thane's own layers to the storage. A test network has no pacer, because it must not block.
+/// Writes the records of Thane's own layers to the storage. A test network has no pacer, because it
+/// must not block.
 fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
     Box::new(move |records: &[Record]| {
         let mut write = || {

@@ -13,7 +13,8 @@ use crate::node::Node;
 
 const NAME: &str = "thane-node";
 
-/// Starts the node on a new thread, which exits when the node stops. Dropping the future stops the node.
+/// Starts the node on a new thread, which exits when the node stops. Dropping the future stops the
+/// node.
 pub(super) async fn start(builder: Builder) -> Result<(Node, Events), StartError> {
     let (report, started) = oneshot::channel();
     let life = move || {
@@ -23,7 +24,8 @@ pub(super) async fn start(builder: Builder) -> Result<(Node, Events), StartError
                 // The caller may have stopped waiting, here and below.
                 Err(error) => return drop(report.send(Err(no_thread(&error)))),
             };
-        // Unboxed, the future would be copied several times into stack frames that last as long as the thread.
+        // Unboxed, the future would be copied several times into stack frames that last as long as
+        // the thread.
         let start = Box::pin(builder.start_here());
         runtime.block_on(async move {
             match start.await {

@@ -253,8 +253,8 @@ impl Loader {
         self.load(layer, input, trust, |rows| Restore { rows }, Keep)
     }
 
-    /// Sends a layer its `begin` command. With storage, then sends all its rows in batches, and finally `keep`, which
-    /// makes the layer persist its changes.
+    /// Sends a layer its `begin` command. With storage, then sends all its rows in batches, and
+    /// finally `keep`, which makes the layer persist its changes.
     fn load<Command>(
         &mut self,
         layer: u8,
@@ -339,7 +339,8 @@ fn claim_for_cell(
         .collect();
     let Some(origin) = set_aside else {
         if !changes.is_empty() {
-            // A member must start even on a full disk, which the store reports. The next start retries this write.
+            // A member must start even on a full disk, which the store reports. The next start
+            // retries this write.
             _ = storage.write(&changes);
         }
         return Ok(());
@@ -357,8 +358,8 @@ fn claim_for_cell(
         .and_then(|copy| storage.write(&changes).map(|()| copy));
     let copy = copy.map_err(|problem| {
         unreadable(format!(
-            "it contains {what}, which must be set aside before this member starts in cell {cell}, but {problem}; \
-             use a new data directory, or the previous cell setting"
+            "it contains {what}, which must be set aside before this member starts in cell {cell}, \
+             but {problem}; use a new data directory, or the previous cell setting"
         ))
     })?;
     tracing::warn!(target: "thane::serf", kind = "cell_data_set_aside", "this member is now in cell {cell}; {what} were set aside in {copy}");

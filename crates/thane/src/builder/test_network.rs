@@ -9,9 +9,9 @@ use crate::node::Node;
 use crate::testing::Network;
 
 impl Builder {
-    /// Runs the node on an in-memory network instead of sockets: see [`testing`](crate::testing). Seeds are then the names
-    /// of other nodes. The settings for addresses, DNS servers and a dedicated thread are ignored, so that a test can use the
-    /// application's usual builder.
+    /// Runs the node on an in-memory network instead of sockets: see [`testing`](crate::testing).
+    /// Seeds are then the names of other nodes. The settings for addresses, DNS servers and a
+    /// dedicated thread are ignored, so that a test can use the application's usual builder.
     pub fn test_network(mut self, network: &Network) -> Self {
         self.test_network = Some(network.clone());
         self

@@ -1,4 +1,5 @@
-//! Calls by name. They share one numbered service, and carry the name and the handler's result in their bodies.
+//! Calls by name. They share one numbered service, and carry the name and the handler's result in
+//! their bodies.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,17 +17,19 @@ use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
 use crate::system::milliseconds;
 
-/// No release gives this number to applications, so earlier releases reject named calls as an unknown service. The
-/// core's keep-alive pings also use it, with an empty body.
+/// No release gives this number to applications, so earlier releases reject named calls as an
+/// unknown service. The core's keep-alive pings also use it, with an empty body.
 pub(super) const SERVICE: u8 = 0;
-/// A handler is canceled this long after its caller has timed out, so that the caller always sees a timeout.
+/// A handler is canceled this long after its caller has timed out, so that the caller always sees a
+/// timeout.
 const CANCEL_DELAY_MS: u64 = 100;
 
 /// A request to a handler: see [`Node::serve`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Request {
-    /// The name that the caller claims. It is authenticated only if this node requires [identities](crate::identity).
+    /// The name that the caller claims. It is authenticated only if this node requires
+    /// [identities](crate::identity).
     pub caller: String,
     /// The caller's role, if this node requires identities.
     pub role: Option<Role>,
@@ -92,7 +95,8 @@ fn decode(response: &Bytes) -> Result<Bytes, Error> {
     }
 }
 
-/// Starts the task that handles one call. It runs on the driver's task, so it must not run the application's code.
+/// Starts the task that handles one call. It runs on the driver's task, so it must not run the
+/// application's code.
 #[derive(Clone)]
 pub(super) struct Handler(pub(super) Arc<dyn Fn(Call, Duration) + Send + Sync>);
 
@@ -102,8 +106,8 @@ impl fmt::Debug for Handler {
     }
 }
 
-/// A call that a handler has received. If the handler panics, the caller must not get the busy error of a dropped [`Call`],
-/// which promises that the request had no effect.
+/// A call that a handler has received. If the handler panics, the caller must not get the busy
+/// error of a dropped [`Call`], which promises that the request had no effect.
 struct Running(Option<Call>);
 
 impl Running {
@@ -128,16 +132,17 @@ impl Drop for Running {
 }
 
 impl Node {
-    /// Handles the [calls](Node::call_named) with this name until the node stops, replacing any previous handler. See
-    /// [`calls`](crate::calls) for an example.
+    /// Handles the [calls](Node::call_named) with this name until the node stops, replacing any
+    /// previous handler. See [`calls`](crate::calls) for an example.
     ///
-    /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up to [`QUEUE_MAX`] calls
-    /// to one name run concurrently, and further callers get [`CallError::Busy`]. A task is canceled when its caller's timeout
-    /// has passed. A handler that holds a [`Node`] keeps it running until [`Node::shutdown`].
+    /// Each call runs as a task on the current Tokio runtime, or on the node's if there is none. Up
+    /// to [`QUEUE_MAX`] calls to one name run concurrently, and further callers get
+    /// [`CallError::Busy`]. A task is canceled when its caller's timeout has passed. A handler that
+    /// holds a [`Node`] keeps it running until [`Node::shutdown`].
     ///
     /// # Errors
-    /// [`Disabled`](ErrorKind::Disabled) on a node without [`Builder::calls`](crate::Builder::calls), or an error if the node
-    /// has stopped.
+    /// [`Disabled`](ErrorKind::Disabled) on a node without
+    /// [`Builder::calls`](crate::Builder::calls), or an error if the node has stopped.
     pub async fn serve<Response, Body>(
         &self,
         name: &str,
@@ -198,11 +203,12 @@ impl Node {
         Ok(())
     }
 
-    /// Calls the [handler](Node::serve) with this name on a member, which may be this node, and waits for the response.
+    /// Calls the [handler](Node::serve) with this name on a member, which may be this node, and
+    /// waits for the response.
     ///
     /// # Errors
-    /// [`CallError::Failed`] with the handler's error, or [`CallError::UnknownName`] if the member has no such handler. The
-    /// other variants mean that there was no response.
+    /// [`CallError::Failed`] with the handler's error, or [`CallError::UnknownName`] if the member
+    /// has no such handler. The other variants mean that there was no response.
     pub async fn call_named(
         &self,
         member: &str,

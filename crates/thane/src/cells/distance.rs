@@ -13,8 +13,9 @@ impl Cells {
         self.node.read(Links::of).await.unwrap_or_default()
     }
 
-    /// Returns the smoothed round-trip time to another cell, without contacting it. Every call updates it. It is `None`
-    /// before the first call, and after a call has found the cell unreachable.
+    /// Returns the smoothed round-trip time to another cell, without contacting it. Every call
+    /// updates it. It is `None` before the first call, and after a call has found the cell
+    /// unreachable.
     pub async fn round_trip(&self, cell: &str) -> Option<Duration> {
         self.links()
             .await
@@ -23,8 +24,8 @@ impl Cells {
             .map(|distance| distance.round_trip)
     }
 
-    /// Lists the other cells by ascending round-trip time. Cells that were not measured within the last minute are
-    /// pinged first, and left out if they do not respond within `timeout`.
+    /// Lists the other cells by ascending round-trip time. Cells that were not measured within the
+    /// last minute are pinged first, and left out if they do not respond within `timeout`.
     pub async fn nearest(&self, timeout: Duration) -> Vec<(String, Duration)> {
         let distances = self.links().await.distances;
         let now = self.node.now();

@@ -21,8 +21,8 @@ struct UserEvent {
 wire! { struct UserEvent { name, payload, coalesce } }
 
 impl Cells {
-    /// Sends a user event to each of these cells, at most once. It becomes an ordinary user event there, so Serf
-    /// members receive it too.
+    /// Sends a user event to each of these cells, at most once. It becomes an ordinary user event
+    /// there, so Serf members receive it too.
     ///
     /// A cell whose contacts do not respond is retried for 30 seconds, unless it is
     /// [silent](super::Listing::is_silent).

@@ -1,5 +1,5 @@
-//! Fleet-wide key management. Streams between cells are encrypted with the gossip keys, so all cells must rotate keys
-//! together.
+//! Fleet-wide key management. Streams between cells are encrypted with the gossip keys, so all
+//! cells must rotate keys together.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +34,8 @@ wire! {
 }
 
 impl Report {
-    /// Checks a command against this cell's key list. If it is unsafe, returns the number of affected members and the
-    /// reason.
+    /// Checks a command against this cell's key list. If it is unsafe, returns the number of
+    /// affected members and the reason.
     fn objection(&self, command: &KeyCommand) -> Option<(u32, String)> {
         let holders = |counts: &BTreeMap<String, u32>, key: &Key| {
             counts.get(&key.to_base64()).copied().unwrap_or(0)
@@ -73,8 +73,8 @@ impl Report {
 }
 
 impl Cells {
-    /// Like [`Node::keys`], but for all cells. A cell switches to a key, or removes a key, only if every cell can
-    /// safely do so.
+    /// Like [`Node::keys`], but for all cells. A cell switches to a key, or removes a key, only if
+    /// every cell can safely do so.
     ///
     /// The report's messages are keyed by `CELL/MEMBER` or `CELL`. Like failed members,
     /// [silent](super::Listing::is_silent) cells that do not respond are omitted.
@@ -96,7 +96,8 @@ impl Cells {
         Ok(self.key_round(&cells, command, &KeyCommand::List).await)
     }
 
-    /// Runs a command in each cell. If the `planned` command would be unsafe in a cell, that counts as an error.
+    /// Runs a command in each cell. If the `planned` command would be unsafe in a cell, that counts
+    /// as an error.
     async fn key_round(
         &self,
         cells: &[String],

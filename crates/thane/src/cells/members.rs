@@ -11,7 +11,8 @@ use super::{Answers, CALL_TIMEOUT, CallError, Cells, decode, failed, service};
 use crate::member_filter::MemberFilter;
 use crate::node::Node;
 
-/// Maximum number of members per page. Keeps a response within its size limit, even with the longest names and tags.
+/// Maximum number of members per page. Keeps a response within its size limit, even with the
+/// longest names and tags.
 const PAGE_MAX: usize = 1024;
 /// Maximum number of pages. No cluster is large enough to reach it.
 const PAGES_MAX: usize = 1024;
@@ -108,8 +109,8 @@ impl Record {
 impl Cells {
     /// Fetches the members of each of these cells that match the filter, ordered by name.
     ///
-    /// Suspicions are not shared between cells: `state` is derived from `status`, and `state_since` is the time of the
-    /// response.
+    /// Suspicions are not shared between cells: `state` is derived from `status`, and `state_since`
+    /// is the time of the response.
     pub fn members(
         &self,
         cells: impl IntoIterator<Item = impl Into<String>>,

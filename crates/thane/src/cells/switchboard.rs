@@ -20,7 +20,8 @@ use crate::driver::{LayerHandle, Registry};
 use crate::node::{Inner, Node};
 use crate::sync::lock;
 
-/// Maximum number of response bytes passed to the core at a time. The core copies them between two probes.
+/// Maximum number of response bytes passed to the core at a time. The core copies them between two
+/// probes.
 const PART_BYTES: usize = 32 << 10;
 /// The end of the error with which a contact declines a request in [`Cells::confirm_absence`].
 pub(crate) const CUT_OFF: &str =
@@ -29,8 +30,8 @@ pub(crate) const CUT_OFF: &str =
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// A response in consecutive pieces.
 type Parts = Vec<Bytes>;
-/// A request handler. If roles are enforced, it also receives the lowest role among the caller and the relaying
-/// gateways.
+/// A request handler. If roles are enforced, it also receives the lowest role among the caller and
+/// the relaying gateways.
 pub(super) type Execute =
     Arc<dyn Fn(Bytes, Option<Role>) -> BoxFuture<'static, Result<Parts, CallError>> + Send + Sync>;
 /// A response and its round-trip time.

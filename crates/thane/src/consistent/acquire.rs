@@ -13,22 +13,25 @@ use super::{Changes, ConsistentError, ConsistentKv, Scope};
 
 /// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
-/// How long a session keeps its place in the queue after its wait has timed out, so that a client can wait in several
-/// requests.
+/// How long a session keeps its place in the queue after its wait has timed out, so that a client
+/// can wait in several requests.
 const LINGER: Duration = Duration::from_secs(2);
 
 impl ConsistentKv {
-    /// Acquires the lock with this key for an existing session, which the caller must renew. Most applications use [`Lock`](super::Lock) instead.
+    /// Acquires the lock with this key for an existing session, which the caller must renew. Most
+    /// applications use [`Lock`](super::Lock) instead.
     ///
-    /// Sessions get the lock in the order in which they requested it. Acquiring a free lock without waiters takes one
-    /// round trip, and the holder may repeat the call. The call waits for up to `wait`, even while the voters are
-    /// unavailable. If the lock is free at that point but it is another waiter's turn, the call takes up to 3 s longer.
+    /// Sessions get the lock in the order in which they requested it. Acquiring a free lock without
+    /// waiters takes one round trip, and the holder may repeat the call. The call waits for up to
+    /// `wait`, even while the voters are unavailable. If the lock is free at that point but it is
+    /// another waiter's turn, the call takes up to 3 s longer.
     ///
-    /// After a timeout, the session keeps its place if it calls again within 2 s. Dropping the future gives up the place immediately.
+    /// After a timeout, the session keeps its place if it calls again within 2 s. Dropping the
+    /// future gives up the place immediately.
     ///
     /// # Errors
-    /// [`ConsistentError::TimedOut`] if the lock is still held, [`Why::NoSession`] as a refusal if the session has ended, and the last failure if the voters
-    /// could not decide in time.
+    /// [`ConsistentError::TimedOut`] if the lock is still held, [`Why::NoSession`] as a refusal if
+    /// the session has ended, and the last failure if the voters could not decide in time.
     pub async fn acquire(
         &self,
         key: Arc<str>,
@@ -79,7 +82,8 @@ impl ConsistentKv {
                 Ok(()) => failure = None,
                 Err(error) if !is_transient(&error) => return Err(error),
                 Err(error) => {
-                    // If an earlier attempt may have succeeded, a later failure does not remove that doubt.
+                    // If an earlier attempt may have succeeded, a later failure does not remove
+                    // that doubt.
                     let error = failure.take().filter(is_in_doubt).unwrap_or(error);
                     if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                         attempt.linger();
@@ -94,8 +98,8 @@ impl ConsistentKv {
     }
 }
 
-/// Returns the deadline of a wait that begins now. A wait of many years is treated as unlimited, which keeps later
-/// additions from overflowing.
+/// Returns the deadline of a wait that begins now. A wait of many years is treated as unlimited,
+/// which keeps later additions from overflowing.
 pub(super) fn deadline_after(wait: Duration) -> Option<Instant> {
     (wait.as_secs() < u64::from(u32::MAX)).then(|| Instant::now() + wait)
 }
@@ -133,7 +137,8 @@ impl Attempt<'_> {
     async fn submit(&mut self, purpose: Purpose, steps: Vec<Step>) -> Result<(), ConsistentError> {
         let result = if purpose == Purpose::Join {
             self.removal = Some(Duration::ZERO);
-            // `transact` would skip an identical entry, but only a new revision cancels its pending removal.
+            // `transact` would skip an identical entry, but only a new revision cancels its pending
+            // removal.
             let revision = self.kv.node().decide(
                 vec![Command::Transact(steps).encode()],
                 self.contender.slack(),
@@ -156,7 +161,8 @@ impl Attempt<'_> {
 
     async fn watch(&mut self, key: Arc<str>, pause: Duration) {
         let Some(watched) = self.watched.as_mut().filter(|watched| watched.key == key) else {
-            // The caller reads the replica again, so a change before this subscription is not missed.
+            // The caller reads the replica again, so a change before this subscription is not
+            // missed.
             let subscribe = |key: &str| self.kv.changes(Scope::Key(key.to_owned()));
             let changes = subscribe(&key);
             let own_entry = subscribe(self.contender.entry());
@@ -190,7 +196,8 @@ impl Drop for Attempt<'_> {
         let joined = self.contender.joined();
         self.kv.node().inner.runtime.spawn(async move {
             tokio::time::sleep(delay).await;
-            // An entry that has changed belongs to a later request of the same session. A write that is still in flight is ordered before this deletion.
+            // An entry that has changed belongs to a later request of the same session. A write
+            // that is still in flight is ordered before this deletion.
             let is_in_flight = joined.is_none() && delay.is_zero();
             if is_in_flight
                 || joined.is_some() && kv.get(&key).map(|entry| entry.modified) == joined

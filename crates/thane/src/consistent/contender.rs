@@ -1,5 +1,5 @@
-//! Decision logic for one session that is trying to acquire a lock. This is a state machine without I/O; `acquire.rs`
-//! drives it.
+//! Decision logic for one session that is trying to acquire a lock. This is a state machine without
+//! I/O; `acquire.rs` drives it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,23 +13,27 @@ use tokio::time::Instant;
 use super::handover;
 use super::queue::{self, Entry};
 
-/// How long the lock may stay free before a waiter checks that its replica is current and the voters have a quorum.
+/// How long the lock may stay free before a waiter checks that its replica is current and the
+/// voters have a quorum.
 const STALL: Duration = Duration::from_millis(500);
-/// How long the first waiter then has to take the lock before it is removed from the queue. Its process or agent has probably died.
+/// How long the first waiter then has to take the lock before it is removed from the queue. Its
+/// process or agent has probably died.
 const TURN: Duration = Duration::from_millis(1500);
 /// Added to these delays for each waiter ahead, so that the whole queue does not act at once.
 const STAGGER: Duration = Duration::from_millis(50);
 /// A lock is changing hands while it is free, or was acquired at most this long ago.
 const CHANGING_HANDS_MS: u64 = 100;
-/// While a lock is changing hands, a new waiter may delay joining by this much for each waiter ahead. That is less than
-/// a handover takes, so the waiter never misses its turn.
+/// While a lock is changing hands, a new waiter may delay joining by this much for each waiter
+/// ahead. That is less than a handover takes, so the waiter never misses its turn.
 const SLACK: Duration = Duration::from_micros(250);
-/// Maximum delay of joining, and so the longest time by which another member's waiter can overtake this one.
+/// Maximum delay of joining, and so the longest time by which another member's waiter can overtake
+/// this one.
 const SLACK_MAX: Duration = Duration::from_millis(25);
-/// A waiter renews its claim while this many waiters are ahead of it. Any earlier, the claim might expire again. Any later,
-/// the renewal might miss the waiter's turn.
+/// A waiter renews its claim while this many waiters are ahead of it. Any earlier, the claim might
+/// expire again. Any later, the renewal might miss the waiter's turn.
 const RENEWAL_PLACES: RangeInclusive<usize> = 8..=32;
-/// Maximum time that a contender waits past its deadline when the lock is free but it is another waiter's turn.
+/// Maximum time that a contender waits past its deadline when the lock is free but it is another
+/// waiter's turn.
 pub(super) const OVERTIME: Duration = Duration::from_secs(3);
 
 /// The driver's next action.
@@ -123,13 +127,14 @@ impl Contender {
         self.joined
     }
 
-    /// How long the transaction for [`Purpose::Join`] may wait for another write. On its own, it would add a disk sync to
-    /// each handover.
+    /// How long the transaction for [`Purpose::Join`] may wait for another write. On its own, it
+    /// would add a disk sync to each handover.
     pub(super) const fn slack(&self) -> Duration {
         self.slack
     }
 
-    /// Decides the next action from the local replica. `leader_time` is the current time on the clock of its timestamps.
+    /// Decides the next action from the local replica. `leader_time` is the current time on the
+    /// clock of its timestamps.
     pub(super) fn next(
         &mut self,
         store: &ConsistentStore,
@@ -171,7 +176,8 @@ impl Contender {
         });
         if deadline.is_some_and(|deadline| now >= deadline) {
             if self.has_claimed && place.is_some() {
-                // The entry outlives the timeout, and the lock must not go to a caller that has stopped waiting.
+                // The entry outlives the timeout, and the lock must not go to a caller that has
+                // stopped waiting.
                 return self.join(None, Duration::ZERO);
             }
             return if self.is_current {
@@ -258,7 +264,8 @@ impl Contender {
         }
     }
 
-    /// Records that the voters could not be reached. The first waiter may have the same problem, so its turn starts again.
+    /// Records that the voters could not be reached. The first waiter may have the same problem, so
+    /// its turn starts again.
     pub(super) const fn failed(&mut self) {
         self.stall = None;
     }
@@ -272,10 +279,11 @@ impl Contender {
         )
     }
 
-    /// Replaces the entry with a new one in the same place, because only a new entry starts a claim. The check fails if the lock
-    /// has been handed over in the meantime.
+    /// Replaces the entry with a new one in the same place, because only a new entry starts a
+    /// claim. The check fails if the lock has been handed over in the meantime.
     fn renew(&mut self, claim: Bytes, joined: u64) -> Action {
-        // The revision is unknown until the outcome arrives. A caller that gives up meanwhile removes whichever entry exists.
+        // The revision is unknown until the outcome arrives. A caller that gives up meanwhile
+        // removes whichever entry exists.
         self.joined = None;
         self.has_claimed = true;
         self.slack = SLACK_MAX;
@@ -326,8 +334,9 @@ impl Contender {
         Action::Submit(Purpose::Acquire, steps)
     }
 
-    /// A transaction cannot be made conditional on an empty queue. A new contender therefore takes the lock if its
-    /// replica shows no waiters, which saves a round trip, and checks afterward that it has not overtaken any.
+    /// A transaction cannot be made conditional on an empty queue. A new contender therefore takes
+    /// the lock if its replica shows no waiters, which saves a round trip, and checks afterward
+    /// that it has not overtaken any.
     fn keep_or_yield(&mut self, holder: Holder, queue: &[Entry<'_>]) -> Action {
         let is_new = self
             .taken
@@ -351,13 +360,15 @@ impl Contender {
         Action::Acquired(holder)
     }
 
-    /// Whether there is space for a queue entry. If not, the contender waits behind all contenders that have one.
+    /// Whether there is space for a queue entry. If not, the contender waits behind all contenders
+    /// that have one.
     fn has_room(&self, store: &ConsistentStore, value_bytes: usize) -> bool {
         self.entry.len() <= store.key_bytes_max()
             && store.bytes() + self.entry.len() + value_bytes + PAIR_COST <= store.bytes_max()
     }
 
-    /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it, and when that step is due.
+    /// Tracks how long the first waiter has had its turn. Returns the next step toward removing it,
+    /// and when that step is due.
     fn time_turn(
         &mut self,
         first: &Entry<'_>,

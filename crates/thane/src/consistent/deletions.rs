@@ -1,4 +1,5 @@
-//! Recently deleted keys, so that the index of a blocking query rises when a key in its scope is deleted, and not for other keys.
+//! Recently deleted keys, so that the index of a blocking query rises when a key in its scope is
+//! deleted, and not for other keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -9,13 +10,14 @@ const KEYS_MAX: usize = 4096;
 /// Maximum number of top-level directories with a separate record of older deletions.
 const DIRECTORIES_MAX: usize = 256;
 
-/// The revisions of deletions. Forgetting a deletion can only raise the revision reported for some keys, which at worst
-/// wakes a watcher needlessly.
+/// The revisions of deletions. Forgetting a deletion can only raise the revision reported for some
+/// keys, which at worst wakes a watcher needlessly.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Deletions {
     keys: BTreeMap<Arc<str>, u64>,
     oldest_first: VecDeque<(Arc<str>, u64)>,
-    /// The last forgotten deletion in each top-level directory. Without this, busy locks would wake every watcher.
+    /// The last forgotten deletion in each top-level directory. Without this, busy locks would wake
+    /// every watcher.
     directories: BTreeMap<Box<str>, u64>,
     /// The last forgotten deletion anywhere else.
     elsewhere: u64,
@@ -27,7 +29,8 @@ fn directory(key: &str) -> Option<&str> {
 }
 
 impl Deletions {
-    /// Creates an empty history, which assumes that any key may have been deleted at or before this revision.
+    /// Creates an empty history, which assumes that any key may have been deleted at or before this
+    /// revision.
     pub(super) fn unknown_until(revision: u64) -> Self {
         Self {
             elsewhere: revision,

@@ -23,7 +23,8 @@ pub struct Leader {
     pub fence: u64,
 }
 
-/// An election among processes. One candidate leads; when it resigns or fails, the candidate that has waited longest takes over.
+/// An election among processes. One candidate leads; when it resigns or fails, the candidate that
+/// has waited longest takes over.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -58,8 +59,8 @@ impl Election {
         Ok(Self { kv, key, changes })
     }
 
-    /// Waits until this process becomes the leader. It remains the leader until the returned lock is dropped or
-    /// [lost](Lock::lost).
+    /// Waits until this process becomes the leader. It remains the leader until the returned lock
+    /// is dropped or [lost](Lock::lost).
     ///
     /// # Errors
     /// See [`Lock::acquire`].
@@ -77,7 +78,8 @@ impl Election {
         acquire(&self.kv, &self.key, &self.key, options, deadline).await
     }
 
-    /// The current leader, according to this member's replica. A node that has stopped knows no leader.
+    /// The current leader, according to this member's replica. A node that has stopped knows no
+    /// leader.
     pub fn leader(&self) -> Option<Leader> {
         self.kv.node().ensure_running().ok()?;
         let pair = self.kv.get(&self.key)?;
@@ -87,7 +89,8 @@ impl Election {
         })
     }
 
-    /// Waits for the leader to change, and returns the new leader, or `None` if there currently is none. Cancel-safe.
+    /// Waits for the leader to change, and returns the new leader, or `None` if there currently is
+    /// none. Cancel-safe.
     ///
     /// # Errors
     /// If the node has stopped.

@@ -20,8 +20,8 @@ use crate::topics::authority::service;
 
 /// Longer than any of the view's timeouts, because the view cancels its own calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a request waits for a replica before it reports that the voters are too old. This is long enough to notice
-/// that the voters have just been upgraded.
+/// How long a request waits for a replica before it reports that the voters are too old. This is
+/// long enough to notice that the voters have just been upgraded.
 const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 
 /// The consistent keys of one node.
@@ -43,7 +43,8 @@ impl Replicas {
 }
 
 impl Node {
-    /// Makes this node's applications read the given replica instead of the node's own. Pass `None` to switch back.
+    /// Makes this node's applications read the given replica instead of the node's own. Pass `None`
+    /// to switch back.
     #[deprecated(
         note = "every node keeps its own replica, whose watchers survive a voter's restart"
     )]
@@ -52,7 +53,8 @@ impl Node {
         *write_lock(&self.feature::<Replicas>().provided) = replica;
     }
 
-    /// Starts replicating the consistent keys, so that the first request does not have to wait for them to load.
+    /// Starts replicating the consistent keys, so that the first request does not have to wait for
+    /// them to load.
     pub fn load_consistent_keys(&self) {
         self.view();
     }
@@ -63,7 +65,8 @@ impl Node {
         self.view().mirror(replica);
     }
 
-    /// The listed members whose release has fixed limits for the consistent keys. Members that have left are not included.
+    /// The listed members whose release has fixed limits for the consistent keys. Members that have
+    /// left are not included.
     #[doc(hidden)]
     pub async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
         let members = self.read(|core| {
@@ -77,13 +80,14 @@ impl Node {
         members.await.unwrap_or_default()
     }
 
-    /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has used them on this node.
+    /// Returns how current this node's replica of the consistent keys is, or `None` if nothing has
+    /// used them on this node.
     pub fn consistent_freshness(&self) -> Option<Freshness> {
         self.feature::<Replicas>().view.get().map(View::freshness)
     }
 
-    /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum or this node has no
-    /// replica.
+    /// Returns the name of the leading voter, or `None` if no leader is known to have a quorum or
+    /// this node has no replica.
     pub fn consistent_leader(&self) -> Option<String> {
         self.feature::<Replicas>().view.get()?.leader()
     }
@@ -120,7 +124,8 @@ impl Node {
     async fn load_replica(&self, limit: Duration) -> Result<(), ConsistentError> {
         self.ensure_admitted()?;
         if self.read(|core| core.config().topics).await == Some(false) {
-            let message = "locks and consistent keys are disabled on this node; enable them with Builder::locks";
+            let message = "locks and consistent keys are disabled on this node; enable them with \
+                           Builder::locks";
             return Err(CommandError::Typed(Error::disabled(message)).into());
         }
         self.within(limit.min(UPGRADE_NOTICED), self.view().loaded())

@@ -1,15 +1,19 @@
-//! The state machine that keeps a member's replica current: it chooses a voter, follows it, and judges freshness.
+//! The state machine that keeps a member's replica current: it chooses a voter, follows it, and
+//! judges freshness.
 //!
-//! It owns no socket or clock. [`View`](super::View) drives it, both in an agent and in the Raft simulation.
-//! Applications on a voter use it too: they prefer the local voter, and follow another voter while the local voter is
-//! catching up or after it has been removed. While the replica mirrors the local voter's, polls only establish freshness.
+//! It owns no socket or clock. [`View`](super::View) drives it, both in an agent and in the Raft
+//! simulation. Applications on a voter use it too: they prefer the local voter, and follow another
+//! voter while the local voter is catching up or after it has been removed. While the replica
+//! mirrors the local voter's, polls only establish freshness.
 //!
 //! Two requests can be in flight, both to the same voter:
 //!
-//! * A **poll** returns the next commands, or a snapshot. The voter holds it until there is something new.
-//! * A **confirmation** makes the voter ask the leader for the last committed revision, which the leader checks with a
-//!   quorum (Raft's read index). A confirmation ends [`Freshness::Loading`], serves all linearizable reads that were
-//!   waiting when it was sent, and tells a slow voter from a dead one.
+//! * A **poll** returns the next commands, or a snapshot. The voter holds it until there is
+//!   something new.
+//! * A **confirmation** makes the voter ask the leader for the last committed revision, which the
+//!   leader checks with a quorum (Raft's read index). A confirmation ends [`Freshness::Loading`],
+//!   serves all linearizable reads that were waiting when it was sent, and tells a slow voter from
+//!   a dead one.
 
 mod download;
 #[cfg(test)]
@@ -33,38 +37,41 @@ use crate::topics::authority::{Answer, Assurance, Decided, Hints, KEYS_TOPIC, Qu
 
 /// Maximum time that a voter holds a poll. The empty response renews the replica's freshness.
 const POLL_WAIT: Duration = Duration::from_millis(1500);
-/// The pause between polls while nothing on this member is waiting for changes. Each poll then returns several commands,
-/// which saves the member and its voter most of the work.
+/// The pause between polls while nothing on this member is waiting for changes. Each poll then
+/// returns several commands, which saves the member and its voter most of the work.
 const POLL_GAP: Duration = Duration::from_millis(5);
 /// The pause between polls while the replica mirrors its source, and so already has their commands.
 const MIRROR_POLL_GAP: Duration = Duration::from_millis(50);
 /// A response larger than this suggests that more commands are waiting, so no pause follows it.
 const PACED_BYTES_MAX: usize = 32 << 10;
-/// After a write or a linearizable read, the member expects more of them for this long, and polls without a pause.
+/// After a write or a linearizable read, the member expects more of them for this long, and polls
+/// without a pause.
 const ACTIVE_FOR: Duration = Duration::from_millis(100);
 /// How late a poll may be before a confirmation checks the voter.
 const POLL_GRACE: Duration = Duration::from_millis(300);
-/// How late a poll may be before it times out, even if the voter is healthy. It doubles with each timeout, so that a
-/// slow link still makes progress.
+/// How late a poll may be before it times out, even if the voter is healthy. It doubles with each
+/// timeout, so that a slow link still makes progress.
 const POLL_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(16));
 /// The timeout for one part of a snapshot.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// The confirmation timeouts: initially, and after every voter has failed.
 const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(2)];
-/// The replica age at which the follower requests a confirmation, because polls have not provided one.
+/// The replica age at which the follower requests a confirmation, because polls have not provided
+/// one.
 const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
-/// The age at which the replica becomes stale. An election or a switch to another voter takes less time.
+/// The age at which the replica becomes stale. An election or a switch to another voter takes less
+/// time.
 pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
-/// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each unresponsive voter
-/// would take too long: `consul lock` retries three times before it stops its job, and all of that must fit within the
-/// lock delay.
+/// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each
+/// unresponsive voter would take too long: `consul lock` retries three times before it stops its
+/// job, and all of that must fit within the lock delay.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The backoff after every voter has failed. It doubles with each round, with at most two doublings while reads are
-/// waiting and at most four otherwise.
+/// The backoff after every voter has failed. It doubles with each round, with at most two doublings
+/// while reads are waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
-/// Minimum time between two attempts to return to the local voter. If that voter cannot reach the leader, each attempt stalls
-/// this member's writes.
+/// Minimum time between two attempts to return to the local voter. If that voter cannot reach the
+/// leader, each attempt stalls this member's writes.
 const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(600));
 /// How often the list of voters is refreshed when there are no failures.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
@@ -89,13 +96,15 @@ pub(super) enum Action {
     },
     /// Pass the current voters to [`Follower::set_voters`].
     FetchVoters,
-    /// Rejoin these voters. After a restart they may not know this member, and gossip would take half a minute to retry.
+    /// Rejoin these voters. After a restart they may not know this member, and gossip would take
+    /// half a minute to retry.
     Reconnect(Vec<String>),
     /// Wait for a response or a new request, until this time.
     Wait(Instant),
 }
 
-/// The progress of linearizable reads. Each read holds a ticket, and completes when one of these numbers reaches it.
+/// The progress of linearizable reads. Each read holds a ticket, and completes when one of these
+/// numbers reaches it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Tickets {
     pub(super) confirmed: u64,
@@ -122,11 +131,12 @@ struct Confirmation {
 struct Failures {
     rounds: u32,
     in_round: usize,
-    /// The ticket of this round's first confirmation. When the round ends, reads up to this ticket have been tried at
-    /// every voter.
+    /// The ticket of this round's first confirmation. When the round ends, reads up to this ticket
+    /// have been tried at every voter.
     first_ticket: Option<u64>,
     has_unreachable: bool,
-    /// Whether a voter has responded in this round. Its error is more informative than another voter's timeout.
+    /// Whether a voter has responded in this round. Its error is more informative than another
+    /// voter's timeout.
     has_response: bool,
 }
 
@@ -144,8 +154,8 @@ pub(super) struct Follower {
     /// The members that the failure detector has marked as unreachable.
     marks: Marks,
     source: Option<String>,
-    /// The position in `voters` of the voter that was last followed (the source). Members start at different positions
-    /// to spread the load.
+    /// The position in `voters` of the voter that was last followed (the source). Members start at
+    /// different positions to spread the load.
     rotation: usize,
     failures: Failures,
     paused_since: Option<Instant>,
@@ -158,10 +168,11 @@ pub(super) struct Follower {
     active_until: Instant,
     poll_timeout: Backoff,
     download: Option<Download>,
-    /// Whether the source has reported that the replica contains commands that the voters no longer have. Confirmations
-    /// are meaningless until a snapshot replaces it.
+    /// Whether the source has reported that the replica contains commands that the voters no longer
+    /// have. Confirmations are meaningless until a snapshot replaces it.
     is_diverged: bool,
-    /// The highest revision that is known to be committed. A poll is due immediately while the replica is behind it.
+    /// The highest revision that is known to be committed. A poll is due immediately while the
+    /// replica is behind it.
     wanted_revision: u64,
     highest_revision: u64,
     /// The time since which the replica has been behind `wanted_revision` without making progress.
@@ -177,7 +188,8 @@ pub(super) struct Follower {
     waiting_since: Option<Instant>,
     tickets: Tickets,
 
-    /// The last time at which the replica is known to have had every committed command. `None` while it is loading.
+    /// The last time at which the replica is known to have had every committed command. `None`
+    /// while it is loading.
     current_as_of: Option<Instant>,
     leader: Option<String>,
 }
@@ -250,7 +262,8 @@ impl Follower {
             .map(|as_of| now.saturating_duration_since(as_of))
     }
 
-    /// The leader, unless the replica is not current or every voter has failed since the last confirmation.
+    /// The leader, unless the replica is not current or every voter has failed since the last
+    /// confirmation.
     pub(super) fn leader(&self, now: Instant) -> Option<&str> {
         let is_known = self.freshness(now) == Freshness::Current && self.failures.rounds == 0;
         self.leader.as_deref().filter(|_| is_known)
@@ -279,7 +292,8 @@ impl Follower {
         self.highest_revision
     }
 
-    /// Writes up to this revision have waited too long for their result. One deadline here is much cheaper than a timer per write.
+    /// Writes up to this revision have waited too long for their result. One deadline here is much
+    /// cheaper than a timer per write.
     pub(super) const fn abandoned_revision(&self) -> u64 {
         self.abandoned_revision
     }
@@ -291,8 +305,8 @@ impl Follower {
         }
     }
 
-    /// Starts a linearizable read. It gets the next confirmation's ticket, because a confirmation in flight may predate
-    /// the read.
+    /// Starts a linearizable read. It gets the next confirmation's ticket, because a confirmation
+    /// in flight may predate the read.
     pub(super) fn start_read(&mut self, now: Instant) -> u64 {
         self.requested = self.issued + 1;
         self.next_poll = None;
@@ -332,14 +346,16 @@ impl Follower {
                 self.local_retry_at = now + self.local_backoff.advance();
             }
         } else if self.voters.is_empty() {
-            let problem = "there are no voters; start agents with -voters and a -data-dir, or embed voters with Order::voters";
+            let problem = "there are no voters; start agents with -voters and a -data-dir, or \
+                           embed voters with Order::voters";
             self.fail(Error::unavailable(problem), None, now);
             self.review_at = now + PAUSE;
         }
     }
 
-    /// Replaces the members that are marked as unreachable. If the source has just been marked, this cancels its requests and
-    /// switches to a voter that is not marked. Both requests only read, so they are safe to repeat.
+    /// Replaces the members that are marked as unreachable. If the source has just been marked,
+    /// this cancels its requests and switches to a voter that is not marked. Both requests only
+    /// read, so they are safe to repeat.
     pub(super) fn set_marks(&mut self, marks: Marks, now: Instant) {
         let before = std::mem::replace(&mut self.marks, marks);
         let Some(source) = self.source.as_deref() else {
@@ -358,7 +374,8 @@ impl Follower {
         }
     }
 
-    /// Returns the next voter in the rotation. Marked voters are skipped until a voter fails to respond in this round.
+    /// Returns the next voter in the rotation. Marked voters are skipped until a voter fails to
+    /// respond in this round.
     fn next_voter(&mut self) -> String {
         let count = self.voters.len();
         let is_usable = |step: &usize| {
@@ -494,14 +511,16 @@ impl Follower {
     fn apply(&mut self, commands: Vec<Decided>, bytes: usize, now: Instant) {
         let has_commands = !commands.is_empty();
         let before = self.replica.read(ConsistentStore::position);
-        // A mirror may have advanced since the poll was sent, and the commands are only known to follow its position then.
+        // A mirror may have advanced since the poll was sent, and the commands are only known to
+        // follow its position then.
         if self.poll.is_some_and(|poll| poll.after == before.revision) {
             self.replica.apply(commands);
         }
         match self.local.upgrade() {
             Some(local) if self.follows_local_voter() => {
                 self.replica.mirror(&local);
-                // The attempt has worked. A later failure is probably due to load, and does not deserve a long delay.
+                // The attempt has worked. A later failure is probably due to load, and does not
+                // deserve a long delay.
                 self.local_retry_at = self.local_retry_at.min(now + REVIEW_INTERVAL);
             }
             // The local voter is keeping up again, and is much cheaper to follow.
@@ -571,8 +590,8 @@ impl Follower {
         self.highest_revision = self.highest_revision.max(revision);
         self.stuck_since =
             (revision < self.wanted_revision).then(|| self.stuck_since.unwrap_or(now));
-        // Only a confirmation ends loading, because the assurance in a poll response may be older than the data that
-        // this member served before it restarted.
+        // Only a confirmation ends loading, because the assurance in a poll response may be older
+        // than the data that this member served before it restarted.
         if let Some(assurance) = assurance
             .filter(|assurance| assurance.revision <= revision && self.current_as_of.is_some())
         {

@@ -1,8 +1,10 @@
-//! Passes a busy lock to its first waiter in the same log entry as the release, so that a handover takes one disk sync.
+//! Passes a busy lock to its first waiter in the same log entry as the release, so that a handover
+//! takes one disk sync.
 //!
-//! A waiter consents by storing a *claim* in its queue entry: a marker, followed by the value that it wants the lock to have.
-//! The member that releases the lock then submits the waiter's acquisition as a second command. That is an ordinary
-//! transaction, so voters of every release apply it. Without it, the waiter acquires the lock itself.
+//! A waiter consents by storing a *claim* in its queue entry: a marker, followed by the value that
+//! it wants the lock to have. The member that releases the lock then submits the waiter's
+//! acquisition as a second command. That is an ordinary transaction, so voters of every release
+//! apply it. Without it, the waiter acquires the lock itself.
 
 use std::sync::Arc;
 
@@ -15,7 +17,8 @@ use super::queue::{self, Entry};
 const MARKER: &[u8] = b"\0claim\x01";
 /// Maximum size of the value in a claim.
 const VALUE_BYTES_MAX: usize = 512;
-/// How long a claim is honored. If the waiter's member has died meanwhile, the lock stays held until the lease expires.
+/// How long a claim is honored. If the waiter's member has died meanwhile, the lock stays held
+/// until the lease expires.
 pub(super) const CLAIM_TTL_MS: u64 = 1000;
 
 /// Encodes a claim, unless the value is too large.
@@ -23,7 +26,8 @@ pub(super) fn claim(value: &[u8]) -> Option<Bytes> {
     (value.len() <= VALUE_BYTES_MAX).then(|| [MARKER, value].concat().into())
 }
 
-/// Whether a client's transaction would store a claim. Permission to write queue entries must not grant a lock.
+/// Whether a client's transaction would store a claim. Permission to write queue entries must not
+/// grant a lock.
 pub(super) fn forges_claim(steps: &[Step]) -> bool {
     let joins =
         |step: &Step| matches!(step, Step::Acquire { key, .. } if queue::parse(key).is_some());
@@ -34,7 +38,8 @@ pub(super) fn forges_claim(steps: &[Step]) -> bool {
     steps.iter().any(joins) && steps.iter().any(claims)
 }
 
-/// Returns the acquisition that should follow this command, if the command frees a lock that the first waiter has claimed.
+/// Returns the acquisition that should follow this command, if the command frees a lock that the
+/// first waiter has claimed.
 pub(super) fn after(
     command: &Command,
     store: &ConsistentStore,

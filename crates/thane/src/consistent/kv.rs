@@ -33,13 +33,15 @@ pub struct ConsistentKv {
 }
 
 impl Node {
-    /// Returns the consistent keys, after waiting up to 10 s if this member's replica is still loading.
+    /// Returns the consistent keys, after waiting up to 10 s if this member's replica is still
+    /// loading.
     ///
-    /// The replica has finished loading once it has every write that was acknowledged before this process first
-    /// requested it.
+    /// The replica has finished loading once it has every write that was acknowledged before this
+    /// process first requested it.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example because the voters have no quorum.
+    /// [`ConsistentError::Undecided`] if the replica is still loading after that, for example
+    /// because the voters have no quorum.
     pub async fn consistent_kv(&self) -> Result<ConsistentKv, ConsistentError> {
         self.consistent_kv_within(REPLICA_TIMEOUT).await
     }
@@ -52,7 +54,8 @@ impl Node {
         Ok(ConsistentKv { node: self.clone() })
     }
 
-    /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting for it.
+    /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting
+    /// for it.
     #[doc(hidden)]
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
         self.has_replica()
@@ -72,13 +75,14 @@ impl ConsistentKv {
             .unwrap_or_else(|| self.node.view().replica().clone())
     }
 
-    /// Returns how current this member's replica is. It becomes stale after 5 s without contact with a leader that has a quorum.
+    /// Returns how current this member's replica is. It becomes stale after 5 s without contact
+    /// with a leader that has a quorum.
     pub fn freshness(&self) -> Freshness {
         self.node.view().freshness()
     }
 
-    /// Returns the time since a leader with a quorum last confirmed this member's replica. This stays below 2.5 s in a
-    /// healthy cluster.
+    /// Returns the time since a leader with a quorum last confirmed this member's replica. This
+    /// stays below 2.5 s in a healthy cluster.
     pub fn last_contact(&self) -> Duration {
         self.node.view().age().unwrap_or_default()
     }
@@ -88,7 +92,8 @@ impl ConsistentKv {
         self.node.view().leader()
     }
 
-    /// Waits until this member's replica is no longer [current](Freshness::Current). From then on, a watcher can miss changes. Cancel-safe.
+    /// Waits until this member's replica is no longer [current](Freshness::Current). From then on,
+    /// a watcher can miss changes. Cancel-safe.
     pub async fn not_current(&self) {
         self.node.view().not_current().await;
     }
@@ -103,17 +108,20 @@ impl ConsistentKv {
         self.read(|store| store.list(prefix, None).cloned().collect())
     }
 
-    /// Reads this member's replica at a single revision. The closure blocks updates, so keep it short.
+    /// Reads this member's replica at a single revision. The closure blocks updates, so keep it
+    /// short.
     pub fn read<T>(&self, read: impl FnOnce(&ConsistentStore) -> T) -> T {
         self.replica().read(read)
     }
 
-    /// Waits until this member's replica has every write that was acknowledged before the call, which makes the next read linearizable.
+    /// Waits until this member's replica has every write that was acknowledged before the call,
+    /// which makes the next read linearizable.
     ///
     /// Concurrent calls share one round trip to the leader.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if no leader with a quorum responds. The call waits for an election, but for no more than 10 s.
+    /// [`ConsistentError::Undecided`] if no leader with a quorum responds. The call waits for an
+    /// election, but for no more than 10 s.
     pub async fn catch_up(&self) -> Result<(), ConsistentError> {
         self.node.ensure_admitted()?;
         self.node
@@ -123,8 +131,8 @@ impl ConsistentKv {
             .map_err(|problem| self.node.view_error(problem))
     }
 
-    /// Reads at a single revision, and also returns the revision of the last change in `scope`. That revision may be
-    /// too high if a deletion has been forgotten.
+    /// Reads at a single revision, and also returns the revision of the last change in `scope`.
+    /// That revision may be too high if a deletion has been forgotten.
     pub fn read_scope<T>(
         &self,
         scope: &Scope,
@@ -141,14 +149,14 @@ impl ConsistentKv {
     /// Sets a value, and returns the pair.
     ///
     /// # Errors
-    /// See [`ConsistentError`]. If the future is dropped, the value may or may not be written. The same applies to the
-    /// methods below.
+    /// See [`ConsistentError`]. If the future is dropped, the value may or may not be written. The
+    /// same applies to the methods below.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Pair, ConsistentError> {
         self.write(key, value.into(), None).await
     }
 
-    /// Compare-and-set: sets a value only if the key's [`Pair::modified`] still equals `modified`. Pass 0 to require
-    /// that the key does not exist.
+    /// Compare-and-set: sets a value only if the key's [`Pair::modified`] still equals `modified`.
+    /// Pass 0 to require that the key does not exist.
     ///
     /// # Errors
     /// A [`Why::Changed`] refusal if the revision differs. See also [`ConsistentKv::put`].
@@ -194,10 +202,11 @@ impl ConsistentKv {
         .map(drop)
     }
 
-    /// Applies these steps atomically: if one is rejected, none is applied. Returns the pairs that were read, and the
-    /// written pairs without their values.
+    /// Applies these steps atomically: if one is rejected, none is applied. Returns the pairs that
+    /// were read, and the written pairs without their values.
     ///
-    /// An unconditional write of the value that a key already has leaves its revision unchanged, and wakes no watcher.
+    /// An unconditional write of the value that a key already has leaves its revision unchanged,
+    /// and wakes no watcher.
     ///
     /// # Errors
     /// See [`ConsistentKv::put`].
@@ -205,7 +214,8 @@ impl ConsistentKv {
         self.transact_with(steps, IdenticalCas::Writes).await
     }
 
-    /// Like [`ConsistentKv::transact`], but `cas` selects how to treat a compare-and-set that writes the current value.
+    /// Like [`ConsistentKv::transact`], but `cas` selects how to treat a compare-and-set that
+    /// writes the current value.
     ///
     /// # Errors
     /// See [`ConsistentKv::put`].
@@ -233,12 +243,13 @@ impl ConsistentKv {
         self.decide(&Command::Transact(steps)).await
     }
 
-    /// Like [`ConsistentKv::transact`], but the transaction takes its place in the order before this returns: it precedes
-    /// later writes of this member, although its outcome has not been awaited yet. Many calls can thus share a round
-    /// trip to the voters.
+    /// Like [`ConsistentKv::transact`], but the transaction takes its place in the order before
+    /// this returns: it precedes later writes of this member, although its outcome has not been
+    /// awaited yet. Many calls can thus share a round trip to the voters.
     ///
-    /// Returns `None`, and changes nothing, if the transaction is very large or would write a current value again, or if the
-    /// queue is full. Await the earlier calls, and then use [`ConsistentKv::transact`].
+    /// Returns `None`, and changes nothing, if the transaction is very large or would write a
+    /// current value again, or if the queue is full. Await the earlier calls, and then use
+    /// [`ConsistentKv::transact`].
     pub fn enqueue(
         &self,
         steps: &[Step],
@@ -257,8 +268,8 @@ impl ConsistentKv {
         Some(async move { kv.outcome(revision.await?).await })
     }
 
-    /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must renew it. A
-    /// [`Lock`](super::Lock) does that automatically.
+    /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must
+    /// renew it. A [`Lock`](super::Lock) does that automatically.
     ///
     /// # Errors
     /// See [`ConsistentKv::put`].

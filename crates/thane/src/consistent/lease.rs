@@ -26,7 +26,8 @@ pub(super) struct Lease {
     kv: ConsistentKv,
     pub(super) session: SessionId,
     duration: Duration,
-    /// When the last successful renewal was sent, according to [`now`]. The channel closes when the session has ended.
+    /// When the last successful renewal was sent, according to [`now`]. The channel closes when the
+    /// session has ended.
     renewed: watch::Receiver<Instant>,
     renewing: AbortHandle,
     has_ended: bool,
@@ -63,7 +64,8 @@ impl Lease {
         })
     }
 
-    /// Waits until at least two thirds of the lease are left. Returns false if the session has ended instead.
+    /// Waits until at least two thirds of the lease are left. Returns false if the session has
+    /// ended instead.
     pub(super) async fn refreshed(&mut self) -> bool {
         let interval = self.duration / RENEWALS;
         self.renewed
@@ -72,11 +74,11 @@ impl Lease {
             .is_ok()
     }
 
-    /// Completes when the session has ended, or when only a third of the lease is left, which gives the application
-    /// time to stop. Renewals stop at that point.
+    /// Completes when the session has ended, or when only a third of the lease is left, which gives
+    /// the application time to stop. Renewals stop at that point.
     ///
-    /// The voters measure a lease from when they receive a renewal, while this side measures it from before sending, so
-    /// the lease always expires here first.
+    /// The voters measure a lease from when they receive a renewal, while this side measures it
+    /// from before sending, so the lease always expires here first.
     pub(super) fn expiry(&self) -> impl Future<Output = ()> + use<> {
         let mut renewed = self.renewed.clone();
         let renewing = self.renewing.clone();
@@ -134,8 +136,8 @@ impl Drop for Lease {
     }
 }
 
-/// Ends a session whose owner is gone. Retries through a short outage, after which the lease would start over and keep the
-/// lock idle. The retries do not keep a dropped node running.
+/// Ends a session whose owner is gone. Retries through a short outage, after which the lease would
+/// start over and keep the lock idle. The retries do not keep a dropped node running.
 async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
     let node = Arc::downgrade(&kv.node().inner);
     let until = Instant::now() + END_TIMEOUT;
@@ -155,7 +157,8 @@ async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
     }
 }
 
-/// Renews a session until it ends. Retries through outages, because a waiter's session survives them.
+/// Renews a session until it ends. Retries through outages, because a waiter's session survives
+/// them.
 async fn renew(
     kv: ConsistentKv,
     session: SessionId,

@@ -15,7 +15,8 @@ use super::lease::Lease;
 use super::{ConsistentError, ConsistentKv, REPLICA_TIMEOUT, Scope, waiters};
 use crate::{Error, Freshness, Node};
 
-/// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if its `wait` is zero.
+/// Minimum time allowed for loading the replica, so that a node's first attempt can succeed even if
+/// its `wait` is zero.
 const LOADING_MIN: Duration = Duration::from_secs(1);
 
 /// Returns the key of the lock with this name.
@@ -27,11 +28,13 @@ pub fn lock_key(name: &str) -> Arc<str> {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LockOptions {
-    /// How long after the holder's last renewal the voters release the lock. The minimum is one second. The default is
-    /// 10 s, whereas `thane lock`, the HTTP API and the Python and Go clients default to 15 s.
+    /// How long after the holder's last renewal the voters release the lock. The minimum is one
+    /// second. The default is 10 s, whereas `thane lock`, the HTTP API and the Python and Go
+    /// clients default to 15 s.
     pub lease: Duration,
-    /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is dropped. The call can
-    /// take up to 3 s longer if a request to the voters is in progress, or if it is another waiter's turn.
+    /// Maximum time to wait for the lock. `None` waits until the lock is free or the future is
+    /// dropped. The call can take up to 3 s longer if a request to the voters is in progress, or if
+    /// it is another waiter's turn.
     pub wait: Option<Duration>,
     /// A value that others can read, such as the holder's address.
     pub value: Bytes,
@@ -79,8 +82,9 @@ impl LockOptions {
 ///
 /// Locks are fair: waiters get the lock in the order in which they requested it.
 ///
-/// A process that pauses for longer than the lease resumes without knowing that it has lost the lock. Send the [fencing token](Lock::fence) with each write,
-/// and have the storage reject tokens lower than the highest that it has seen.
+/// A process that pauses for longer than the lease resumes without knowing that it has lost the
+/// lock. Send the [fencing token](Lock::fence) with each write, and have the storage reject tokens
+/// lower than the highest that it has seen.
 #[derive(Debug)]
 pub struct Lock {
     lease: Lease,
@@ -93,8 +97,8 @@ impl Lock {
     /// Waits for this process's turn, and takes the lock. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if the voters cannot create a session. Once the session exists, the call waits
-    /// through outages.
+    /// [`ConsistentError::Undecided`] if the voters cannot create a session. Once the session
+    /// exists, the call waits through outages.
     pub async fn acquire(node: &Node, name: &str) -> Result<Self, ConsistentError> {
         Self::acquire_with(node, name, LockOptions::default()).await
     }
@@ -102,8 +106,9 @@ impl Lock {
     /// Like [`Lock::acquire`], but with custom options.
     ///
     /// # Errors
-    /// [`ConsistentError::TimedOut`] if the lock is still taken when the wait expires, or [`ConsistentError::Undecided`] if
-    /// the voters did not respond in time. See also [`Lock::acquire`].
+    /// [`ConsistentError::TimedOut`] if the lock is still taken when the wait expires, or
+    /// [`ConsistentError::Undecided`] if the voters did not respond in time. See also
+    /// [`Lock::acquire`].
     pub async fn acquire_with(
         node: &Node,
         name: &str,
@@ -140,9 +145,9 @@ impl Lock {
 
     /// Waits until the lock is lost.
     ///
-    /// If the voters were unreachable for two thirds of the lease, this process has the remaining third to stop before
-    /// another can acquire the lock. If an operator has deleted the key or ended the session, the next holder may
-    /// already be running.
+    /// If the voters were unreachable for two thirds of the lease, this process has the remaining
+    /// third to stop before another can acquire the lock. If an operator has deleted the key or
+    /// ended the session, the next holder may already be running.
     pub async fn lost(&self) {
         _ = self.held.clone().changed().await;
     }
@@ -150,7 +155,8 @@ impl Lock {
     /// Releases the lock, and waits until the next waiter can acquire it.
     ///
     /// # Errors
-    /// [`ConsistentError::Undecided`] if the voters cannot decide. They then release the lock when its lease expires.
+    /// [`ConsistentError::Undecided`] if the voters cannot decide. They then release the lock when
+    /// its lease expires.
     pub async fn release(self) -> Result<(), ConsistentError> {
         self.lease.end().await
     }
@@ -207,7 +213,8 @@ pub(super) async fn acquire(
     })
 }
 
-/// Returns once a session holds the lock and has most of its lease left. A session that expires while it waits is replaced.
+/// Returns once a session holds the lock and has most of its lease left. A session that expires
+/// while it waits is replaced.
 async fn wait_for_turn(
     kv: &ConsistentKv,
     purpose: &str,

@@ -7,8 +7,8 @@ use crate::access::{Kind, Need, Principal};
 
 /// The needs of requests that name a session by its ID.
 impl Need<'static> {
-    /// Permission to renew a session, or to acquire a lock with it: `session` write on its member. An unknown session
-    /// is treated as belonging to `own_member`.
+    /// Permission to renew a session, or to acquire a lock with it: `session` write on its member.
+    /// An unknown session is treated as belonging to `own_member`.
     ///
     /// # Errors
     /// If the local replica does not have the session, and cannot catch up with the voters.
@@ -23,7 +23,8 @@ impl Need<'static> {
         Ok(Self::session(kv, id, own_member).routine())
     }
 
-    /// Permission to end a session: `session` write on its member, and `key` write on every lock that it holds or waits for.
+    /// Permission to end a session: `session` write on its member, and `key` write on every lock
+    /// that it holds or waits for.
     ///
     /// # Errors
     /// If the local replica cannot catch up with the voters.
@@ -51,11 +52,12 @@ impl Need<'static> {
 }
 
 impl Principal {
-    /// Checks that this principal may acquire a lock with a session. The lock restricts who can end the session, so this needs the same
-    /// permission as a renewal.
+    /// Checks that this principal may acquire a lock with a session. The lock restricts who can end
+    /// the session, so this needs the same permission as a renewal.
     ///
     /// # Errors
-    /// The outer error if the session cannot be looked up, and the inner one if the permission is missing.
+    /// The outer error if the session cannot be looked up, and the inner one if the permission is
+    /// missing.
     pub async fn require_session(
         &self,
         kv: &ConsistentKv,

@@ -1,7 +1,8 @@
 //! The queue of a lock: how waiters are stored in the consistent keys, and how to list them.
 //!
-//! A waiter is a key, `waiters/KEY@SESSION`, held by the waiter's session, so it disappears with the session. The queue only
-//! decides whose turn it is. Mutual exclusion comes from the lock's own key, which also excludes clients that do not queue.
+//! A waiter is a key, `waiters/KEY@SESSION`, held by the waiter's session, so it disappears with
+//! the session. The queue only decides whose turn it is. Mutual exclusion comes from the lock's own
+//! key, which also excludes clients that do not queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,13 +33,13 @@ pub struct LockStatus {
 pub struct Waiter {
     /// The session. [`ConsistentStore::session`] has its name and member.
     pub session: SessionId,
-    /// When it joined the queue, in milliseconds since 1970. Near the front of a fast-moving queue, a waiter may join again in the
-    /// same place.
+    /// When it joined the queue, in milliseconds since 1970. Near the front of a fast-moving queue,
+    /// a waiter may join again in the same place.
     pub since: u64,
 }
 
-/// Lists every lock that has a holder or waiters, ordered by key. This includes elections, and keys that Consul clients
-/// have acquired.
+/// Lists every lock that has a holder or waiters, ordered by key. This includes elections, and keys
+/// that Consul clients have acquired.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -83,7 +84,8 @@ pub fn has_waiters(store: &ConsistentStore) -> bool {
     store.list(PREFIX, None).next().is_some()
 }
 
-/// Whether this pair is an entry in a lock's queue. Sessions hold such entries like locks, but they are not locks.
+/// Whether this pair is an entry in a lock's queue. Sessions hold such entries like locks, but they
+/// are not locks.
 pub fn is_queue_entry(pair: &Pair) -> bool {
     Entry::of(pair).is_some()
 }
@@ -109,8 +111,8 @@ impl<'a> Entry<'a> {
         Some(Self { pair, holder, lock })
     }
 
-    /// The revision at which the waiter first joined. A waiter that has to join again stores this revision in its
-    /// entry's flags, and so gets its place back.
+    /// The revision at which the waiter first joined. A waiter that has to join again stores this
+    /// revision in its entry's flags, and so gets its place back.
     pub(super) const fn ticket(&self) -> u64 {
         if self.pair.flags == 0 {
             self.holder.fence
@@ -146,7 +148,8 @@ pub(super) fn entries<'a>(store: &'a ConsistentStore, lock: &str) -> Vec<Entry<'
     entries
 }
 
-/// Entries without a session. A Consul session that releases its keys instead of deleting them leaves these behind, and so does an import.
+/// Entries without a session. A Consul session that releases its keys instead of deleting them
+/// leaves these behind, and so does an import.
 pub(super) fn orphans(store: &ConsistentStore, lock: &str) -> Vec<Arc<str>> {
     let orphans = pairs(store, lock)
         .into_iter()

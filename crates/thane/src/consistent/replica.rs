@@ -13,23 +13,30 @@ use super::scopes::{Changes, Scope, Scopes};
 use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::Decided;
 
-/// Maximum number of recent commands retained for followers, along with their outcomes for waiting writers.
+/// Maximum number of recent commands retained for followers, along with their outcomes for waiting
+/// writers.
 const RECENT_MAX: usize = 1 << 14;
-/// Maximum total size of those commands. The next constant limits the number of pairs in their outcomes.
+/// Maximum total size of those commands. The next constant limits the number of pairs in their
+/// outcomes.
 const RECENT_BYTES_MAX: usize = 8 << 20;
 const RECENT_PAIRS_MAX: usize = 1 << 17;
-/// Maximum age of those commands in milliseconds. A follower that is further behind loads a snapshot.
+/// Maximum age of those commands in milliseconds. A follower that is further behind loads a
+/// snapshot.
 const RECENT_AGE_MS_MAX: u64 = 300_000;
-/// This many commands are retained regardless of their age, which a jump of the leader's clock can overstate.
+/// This many commands are retained regardless of their age, which a jump of the leader's clock can
+/// overstate.
 const RECENT_MIN: usize = 1024;
-/// How long after the last request of a download the commands that follow its snapshot are retained.
+/// How long after the last request of a download the commands that follow its snapshot are
+/// retained.
 const DOWNLOAD_TTL: Duration = Duration::from_secs(30);
-/// The approximate memory that each retained command and each pair in its outcome takes, besides the command's bytes.
+/// The approximate memory that each retained command and each pair in its outcome takes, besides
+/// the command's bytes.
 const RECENT_OVERHEAD: usize = 128;
 
-/// The consistent keys on this member. A voter applies its Raft log to one replica. Applications read a second replica,
-/// which outlives the voter. That replica either mirrors the local voter's, so that each command is applied and stored
-/// once, or applies the commands that it receives from another voter.
+/// The consistent keys on this member. A voter applies its Raft log to one replica. Applications
+/// read a second replica, which outlives the voter. That replica either mirrors the local voter's,
+/// so that each command is applied and stored once, or applies the commands that it receives from
+/// another voter.
 ///
 /// This type is for code that runs voters. Applications use [`ConsistentKv`](super::ConsistentKv).
 #[derive(Debug, Clone, Default)]
@@ -76,7 +83,8 @@ struct Contents {
     before: Position,
     recent_bytes: usize,
     recent_pairs: usize,
-    /// Until when more commands are retained, for a follower that is loading a snapshot or catching up after one.
+    /// Until when more commands are retained, for a follower that is loading a snapshot or catching
+    /// up after one.
     retains_until: Option<Instant>,
     deleted: Deletions,
     /// The revision at which a session was last created or ended.
@@ -150,13 +158,15 @@ impl Contents {
         change.has_new_sessions |= has_new_sessions;
     }
 
-    /// A follower whose link can carry the writes receives a snapshot before about as much again has been written.
+    /// A follower whose link can carry the writes receives a snapshot before about as much again
+    /// has been written.
     fn is_retained_for_download(&self) -> bool {
         let size = self.recent_bytes + RECENT_OVERHEAD * (self.recent.len() + self.recent_pairs);
         self.retains_until.is_some() && size <= RECENT_BYTES_MAX + 2 * self.store.bytes()
     }
 
-    /// The revision of the last change in a scope. It may be too high if a deletion has been forgotten.
+    /// The revision of the last change in a scope. It may be too high if a deletion has been
+    /// forgotten.
     fn changed(&self, scope: &Scope) -> u64 {
         match scope {
             Scope::Key(key) => self
@@ -189,8 +199,9 @@ impl Replica {
         *current = Arc::new(RwLock::new(replacement));
     }
 
-    /// Shares the contents of `source` if both replicas are at the same position. This lasts until either replica installs
-    /// a snapshot, or this one applies a command that `source` does not have.
+    /// Shares the contents of `source` if both replicas are at the same position. This lasts until
+    /// either replica installs a snapshot, or this one applies a command that `source` does not
+    /// have.
     pub(super) fn mirror(&self, source: &Self) {
         if self.is_mirror() {
             return;
@@ -209,7 +220,8 @@ impl Replica {
         }
     }
 
-    /// Makes an empty replica a [mirror](Replica::mirror), which takes the place of loading a snapshot.
+    /// Makes an empty replica a [mirror](Replica::mirror), which takes the place of loading a
+    /// snapshot.
     pub(super) fn adopt(&self, source: &Self) {
         let shared = Arc::clone(&read_lock(&source.0.contents));
         write_lock(&shared).mirror = Arc::downgrade(&self.0);
@@ -280,8 +292,9 @@ impl Replica {
         self.read(ConsistentStore::revision)
     }
 
-    /// Like [`Replica::read`], but also estimates the timestamp that a command would get now, without relying on this
-    /// member's wall clock. If there is no recent command, the estimate makes everything in the store look old.
+    /// Like [`Replica::read`], but also estimates the timestamp that a command would get now,
+    /// without relying on this member's wall clock. If there is no recent command, the estimate
+    /// makes everything in the store look old.
     pub(super) fn read_with_time<T>(&self, read: impl FnOnce(&ConsistentStore, u64) -> T) -> T {
         self.contents(|contents| {
             let estimate = |(last, at): (&Recent, Instant)| {
@@ -318,8 +331,9 @@ impl Replica {
         self.0.revision.receiver_count() > 0 || self.0.scopes.is_watched()
     }
 
-    /// Returns the commands after a position, up to about `bytes_max` bytes. Returns `None` if the caller needs a
-    /// snapshot, because some commands were discarded or the position belongs to a lost part of the history.
+    /// Returns the commands after a position, up to about `bytes_max` bytes. Returns `None` if the
+    /// caller needs a snapshot, because some commands were discarded or the position belongs to a
+    /// lost part of the history.
     pub fn commands_after(&self, position: Position, bytes_max: usize) -> Option<Vec<Decided>> {
         self.contents(|contents| {
             if position.revision < contents.before.revision || !contents.store.includes(position) {
@@ -342,7 +356,8 @@ impl Replica {
         })
     }
 
-    /// Retains more commands for a while, so that a snapshot is not obsolete by the time a follower has loaded it.
+    /// Retains more commands for a while, so that a snapshot is not obsolete by the time a follower
+    /// has loaded it.
     pub fn retain_for_download(&self) {
         write_lock(&read_lock(&self.0.contents)).retains_until =
             Some(Instant::now() + DOWNLOAD_TTL);
@@ -366,7 +381,8 @@ impl Replica {
             .await;
     }
 
-    /// The outcome of a recent command, or `None` if the command was discarded or arrived as part of a snapshot.
+    /// The outcome of a recent command, or `None` if the command was discarded or arrived as part
+    /// of a snapshot.
     pub fn outcome(&self, revision: u64) -> Option<Outcome> {
         self.contents(|contents| {
             let recent = &contents.recent;

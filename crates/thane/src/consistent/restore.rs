@@ -1,7 +1,8 @@
 //! Restoring a backup of the consistent keys into a running cluster.
 //!
-//! A backup is too large for one log entry. A member uploads it to the leader in parts, which the voters replicate but keep aside. A final
-//! entry then replaces all keys in one step, so no client ever sees a partial restore, and an upload that is abandoned changes nothing.
+//! A backup is too large for one log entry. A member uploads it to the leader in parts, which the
+//! voters replicate but keep aside. A final entry then replaces all keys in one step, so no client
+//! ever sees a partial restore, and an upload that is abandoned changes nothing.
 
 use std::time::Duration;
 
@@ -22,9 +23,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one step is retried.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(100);
-/// When a backup is restored into a different cluster, revisions continue this far above the backup's revision. The
-/// original cluster kept issuing fencing tokens after the backup. If its revisions were ahead of the clock, only this
-/// margin keeps those tokens from being reissued.
+/// When a backup is restored into a different cluster, revisions continue this far above the
+/// backup's revision. The original cluster kept issuing fencing tokens after the backup. If its
+/// revisions were ahead of the clock, only this margin keeps those tokens from being reissued.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// A request to the leader during a restore. Repeating one is harmless.
@@ -86,22 +87,23 @@ impl From<Error> for RestoreReply {
 }
 
 impl ConsistentKv {
-    /// Copies all keys of this member's replica at one revision, without sessions and locks. Call [`ConsistentKv::catch_up`] first to
-    /// include every acknowledged write.
+    /// Copies all keys of this member's replica at one revision, without sessions and locks. Call
+    /// [`ConsistentKv::catch_up`] first to include every acknowledged write.
     pub fn backup(&self) -> KeysBackup {
         self.read(super::ConsistentStore::backup)
     }
 
-    /// Atomically replaces the keys of the whole cluster with the contents of a backup, and returns the revision of
-    /// that change. Sessions and the locks that they hold are not affected: see
+    /// Atomically replaces the keys of the whole cluster with the contents of a backup, and returns
+    /// the revision of that change. Sessions and the locks that they hold are not affected: see
     /// [`ConsistentStore::restored`](super::ConsistentStore::restored).
     ///
-    /// Revisions, and therefore fencing tokens, continue above the highest of this cluster's revision, the backup's
-    /// revision and `above`. `progress` receives the percentage uploaded so far.
+    /// Revisions, and therefore fencing tokens, continue above the highest of this cluster's
+    /// revision, the backup's revision and `above`. `progress` receives the percentage uploaded so
+    /// far.
     ///
     /// # Errors
-    /// If the voters have no quorum, one of them runs an earlier release, or another restore has started meanwhile. No key has changed
-    /// unless the kind is [`ErrorKind::InDoubt`].
+    /// If the voters have no quorum, one of them runs an earlier release, or another restore has
+    /// started meanwhile. No key has changed unless the kind is [`ErrorKind::InDoubt`].
     pub async fn restore(
         &self,
         backup: &KeysBackup,
@@ -190,7 +192,8 @@ impl LeaderLink<'_> {
                 // An earlier release cannot decode the request.
                 Ok(RestoreReply::General(Answer::Refused(reason))) => {
                     return Err(Error::conflict(format!(
-                        "voter {voter} cannot restore backups ({reason}); upgrade all voters to this release first"
+                        "voter {voter} cannot restore backups ({reason}); upgrade all voters to \
+                         this release first"
                     )));
                 }
                 Ok(RestoreReply::General(answer)) => {

@@ -20,7 +20,8 @@ pub enum Scope {
 
 type Watchers = BTreeMap<String, watch::Sender<()>>;
 
-/// The watched scopes. The cost of a change depends on the changed keys, not on the number of watchers.
+/// The watched scopes. The cost of a change depends on the changed keys, not on the number of
+/// watchers.
 #[derive(Debug, Default)]
 pub(super) struct Scopes(Mutex<Index>);
 
@@ -30,7 +31,8 @@ struct Index {
     /// Prefixes by their length, so that a key needs one lookup per length.
     prefixes: BTreeMap<usize, Watchers>,
     sessions: watch::Sender<()>,
-    /// The number of new subscriptions until the next sweep, which removes the scopes that are no longer watched.
+    /// The number of new subscriptions until the next sweep, which removes the scopes that are no
+    /// longer watched.
     until_sweep: usize,
 }
 
@@ -115,12 +117,14 @@ impl Scopes {
     }
 }
 
-/// A subscription to changes in a [`Scope`]. It survives voter restarts, changes of voters and restores.
+/// A subscription to changes in a [`Scope`]. It survives voter restarts, changes of voters and
+/// restores.
 #[derive(Debug, Clone)]
 pub struct Changes(watch::Receiver<()>);
 
 impl Changes {
-    /// Waits for the next change, or returns immediately if there was one since the last call. Cancel-safe.
+    /// Waits for the next change, or returns immediately if there was one since the last call.
+    /// Cancel-safe.
     ///
     /// It may also return without a change, for example after this member has loaded a snapshot.
     pub async fn next(&mut self) {

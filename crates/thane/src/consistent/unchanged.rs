@@ -1,8 +1,8 @@
 //! Keeps writes of identical values from changing a key's revision and waking its watchers.
 //!
-//! The state machine cannot skip such a write, because replicas on earlier releases would still apply it. Instead, the
-//! writer replaces the step with a check that the key still matches its replica. If that check fails, the writer
-//! submits the original transaction.
+//! The state machine cannot skip such a write, because replicas on earlier releases would still
+//! apply it. Instead, the writer replaces the step with a check that the key still matches its
+//! replica. If that check fails, the writer submits the original transaction.
 
 use thane_core::consistent::{Check, ConsistentStore, Pair, Step};
 
@@ -19,7 +19,8 @@ pub enum IdenticalCas {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Reduced {
     pub(super) steps: Vec<Step>,
-    /// For each result of the original transaction, the current pair if that step was replaced by a check.
+    /// For each result of the original transaction, the current pair if that step was replaced by a
+    /// check.
     results: Vec<Option<Pair>>,
 }
 

@@ -1,4 +1,5 @@
-//! A member's view of the consistent keys: one replica for the life of the process, and the task that keeps it current.
+//! A member's view of the consistent keys: one replica for the life of the process, and the task
+//! that keeps it current.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -106,7 +107,8 @@ impl View {
         self.follower().freshness(Instant::now())
     }
 
-    /// Returns the time since a leader with a quorum last confirmed the replica, or `None` while it is loading.
+    /// Returns the time since a leader with a quorum last confirmed the replica, or `None` while it
+    /// is loading.
     pub fn age(&self) -> Option<Duration> {
         self.follower().age(Instant::now())
     }
@@ -116,7 +118,8 @@ impl View {
         self.follower().leader(Instant::now()).map(str::to_owned)
     }
 
-    /// Returns the highest revision that this member has seen, even if the voters have lost it since.
+    /// Returns the highest revision that this member has seen, even if the voters have lost it
+    /// since.
     pub fn highest_revision(&self) -> u64 {
         self.follower().highest_revision()
     }
@@ -164,7 +167,8 @@ impl View {
             .await;
     }
 
-    /// Waits until the replica has every command that was committed before the call. Concurrent calls share one request.
+    /// Waits until the replica has every command that was committed before the call. Concurrent
+    /// calls share one request.
     ///
     /// # Errors
     /// If no leader with a quorum confirms the replica in time.
@@ -183,8 +187,9 @@ impl View {
         }
     }
 
-    /// Waits until the replica reaches a revision that the voters have acknowledged. The view switches away from a
-    /// voter that is slow to deliver it, and gives up after 10 s without progress.
+    /// Waits until the replica reaches a revision that the voters have acknowledged. The view
+    /// switches away from a voter that is slow to deliver it, and gives up after 10 s without
+    /// progress.
     pub async fn reaches(&self, revision: u64) {
         if self.follower().expect(revision, Instant::now()) {
             self.0.wake.notify_one();
@@ -293,7 +298,8 @@ fn log_change(before: Phase, now: Phase, follower: &Follower) {
             tracing::info!(target: "thane::order", kind = "consistent_current", "the local replica of the consistent keys is current again");
         }
         (Phase::Current | Phase::Stale, Phase::Loading) => {
-            tracing::warn!(target: "thane::order", kind = "consistent_reloaded", "reloaded the consistent keys, because the voters' history no longer contains the local replica; this is expected after a restore");
+            tracing::warn!(target: "thane::order", kind = "consistent_reloaded", "reloaded the consistent keys, because the voters' history no longer contains the \
+                 local replica; this is expected after a restore");
         }
         _ => {}
     }

@@ -1,7 +1,8 @@
 //! The core's verdicts on this member, copied so that handles can read them without a command.
 //!
-//! A member that is revoked or refused is excluded: its writes fail, and its reads are stale. A partitioned member accepts
-//! writes, because they spread when the partition heals. An excluded member's never do.
+//! A member that is revoked or refused is excluded: its writes fail, and its reads are stale. A
+//! partitioned member accepts writes, because they spread when the partition heals. An excluded
+//! member's never do.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +19,8 @@ pub(crate) struct Admission {
     /// `None` while identities are off.
     pub(crate) credential: Option<Arc<Credential>>,
     requires_identities: AtomicBool,
-    /// When the exclusion began, in microseconds on the node's clock. It is 0 while the node is admitted.
+    /// When the exclusion began, in microseconds on the node's clock. It is 0 while the node is
+    /// admitted.
     since: AtomicU64,
     latest: Mutex<Option<Exclusion>>,
 }
@@ -64,7 +66,8 @@ impl Admission {
         self.since().and_then(|_| *lock(&self.latest))
     }
 
-    /// Corrects the verdict of a replica, which notices only when its peers have failed, and never if it has none.
+    /// Corrects the verdict of a replica, which notices only when its peers have failed, and never
+    /// if it has none.
     pub(crate) fn limit(&self, freshness: Freshness, now: Time) -> Freshness {
         match (freshness, self.since()) {
             (Freshness::Current, Some(since)) => Freshness::Stale {

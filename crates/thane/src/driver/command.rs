@@ -70,8 +70,8 @@ pub(crate) enum Response {
 }
 
 impl Response {
-    /// The error for a response that does not match its command. This is a bug in Thane, but must not crash the
-    /// application.
+    /// The error for a response that does not match its command. This is a bug in Thane, but must
+    /// not crash the application.
     pub(crate) fn unexpected(&self) -> CommandError {
         debug_assert!(false, "unexpected response to a command: {self:?}");
         tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of a command: {self:?}; this is a bug in thane, please report it");
@@ -114,8 +114,8 @@ impl Driver {
         self.drain();
     }
 
-    /// Handles requests that were queued before shutdown. Even a leave that the shutdown interrupts reaches some
-    /// members.
+    /// Handles requests that were queued before shutdown. Even a leave that the shutdown interrupts
+    /// reaches some members.
     pub(super) fn take_waiting_commands(&mut self) {
         for _ in 0..COMMANDS_MAX {
             let Ok(command) = self.commands.try_recv() else {
@@ -129,7 +129,8 @@ impl Driver {
         let leaves: bool = matches!(input, Input::Leave);
         match self.core.handle(now, input) {
             Answer::Op(Ok(op)) => {
-                // Do this before the leave's own events, so that the snapshot retains the other members' current state.
+                // Do this before the leave's own events, so that the snapshot retains the other
+                // members' current state.
                 if leaves && let Some(snapshot) = &mut self.snapshot {
                     snapshot.leave();
                 }
@@ -185,7 +186,8 @@ impl Driver {
         } else {
             // The core completes each command exactly once.
             debug_assert!(false, "unknown operation {op:?} completed with {outcome:?}");
-            tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of {op:?}: {outcome:?}; this is a bug in thane, please report it");
+            tracing::error!(target: "thane::driver", kind = "unknown_outcome", "unexpected result of {op:?}: {outcome:?}; this is a bug in thane, please report \
+                 it");
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Event subscriptions, with bounded queues that never slow down the node.
 //!
-//! The [`Hub`] connects the driver, which publishes, to any number of [`Events`] subscribers. A full queue counts the
-//! events that it drops. Once the subscriber has drained the queue, it requests a marker. The driver adds the marker,
-//! because only the driver knows the current member list. A queue therefore holds at most one marker, and every event
-//! after the marker is newer than the state in it.
+//! The [`Hub`] connects the driver, which publishes, to any number of [`Events`] subscribers. A
+//! full queue counts the events that it drops. Once the subscriber has drained the queue, it
+//! requests a marker. The driver adds the marker, because only the driver knows the current member
+//! list. A queue therefore holds at most one marker, and every event after the marker is newer than
+//! the state in it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -44,16 +45,17 @@ pub enum Event {
     Suspected(Change),
     /// A suspect member refuted the suspicion.
     Refuted(Change),
-    /// A member's observers get no response from its host. Its status stays [`Alive`](crate::Status::Alive), because the
-    /// silence may be brief: prefer other members, but do nothing that is expensive to undo. The mark ends with
-    /// [`Event::Reachable`], [`Event::Failed`] or [`Event::Left`].
+    /// A member's observers get no response from its host. Its status stays
+    /// [`Alive`](crate::Status::Alive), because the silence may be brief: prefer other members, but
+    /// do nothing that is expensive to undo. The mark ends with [`Event::Reachable`],
+    /// [`Event::Failed`] or [`Event::Left`].
     Unreachable(Change),
     /// A live member is no longer [unreachable](Event::Unreachable).
     Reachable(Change),
     /// A user event.
     User(UserEvent),
-    /// A query. Respond with [`IncomingQuery::respond`]. Several subscribers may receive it, but only the first
-    /// response is sent.
+    /// A query. Respond with [`IncomingQuery::respond`]. Several subscribers may receive it, but
+    /// only the first response is sent.
     Query(IncomingQuery),
     /// A message from one of this node's layers: see [`crate::Builder::layer`].
     Told(Notification),
@@ -62,8 +64,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// Converts a core event for the application. Returns `None` for a kind that this version of the library does not
-    /// know. Query responses are sent to the driver through `commands`.
+    /// Converts a core event for the application. Returns `None` for a kind that this version of
+    /// the library does not know. Query responses are sent to the driver through `commands`.
     pub(crate) fn from_core(
         event: thane_core::Event,
         commands: &mpsc::Sender<Command>,
@@ -86,8 +88,8 @@ impl Event {
     }
 }
 
-/// Delays events so that several can be merged into one; see [`thane_core::Coalescer`]. It never delays
-/// [`Event::Unreachable`] and [`Event::Reachable`].
+/// Delays events so that several can be merged into one; see [`thane_core::Coalescer`]. It never
+/// delays [`Event::Unreachable`] and [`Event::Reachable`].
 pub type Coalescer = thane_core::Coalescer<Event>;
 
 /// An output of a [`Coalescer`].
@@ -113,8 +115,8 @@ impl From<Event> for Coalescable<Event> {
 pub struct Missed {
     /// The number of missed events.
     pub count: u64,
-    /// The current members, ordered by name. Subsequent events are relative to this list. Empty if the node has failed
-    /// ([`crate::Stopped::Failed`]).
+    /// The current members, ordered by name. Subsequent events are relative to this list. Empty if
+    /// the node has failed ([`crate::Stopped::Failed`]).
     pub members: Vec<Member>,
     /// The names of the members that are currently [unreachable](Event::Unreachable), in order.
     pub unreachable: Vec<Arc<str>>,
@@ -141,12 +143,14 @@ pub struct Events {
 }
 
 impl Events {
-    /// Waits for the next event. Returns `None` once the node has stopped and all events have been read.
+    /// Waits for the next event. Returns `None` once the node has stopped and all events have been
+    /// read.
     ///
     /// Cancel-safe: dropping the future loses no event.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            // Register for notification before checking, so that an event published in between is not missed.
+            // Register for notification before checking, so that an event published in between is
+            // not missed.
             let woken = self.queue.readable.notified();
             match self.queue.take() {
                 Taken::Event(event) => return Some(event),
@@ -218,7 +222,8 @@ impl Queue {
     /// Queues an event. Returns false if it was dropped.
     fn publish(&self, event: Event) -> bool {
         let mut state = lock(&self.state);
-        // After one event is dropped, drop all events until the marker, or the subscriber would see an unmarked gap.
+        // After one event is dropped, drop all events until the marker, or the subscriber would see
+        // an unmarked gap.
         if state.missed > 0 || state.events.len() >= EVENT_QUEUE_MAX {
             state.missed += 1;
             return false;
@@ -229,7 +234,8 @@ impl Queue {
         true
     }
 
-    /// Adds a marker for missed events if the subscriber has requested one, or if the subscription is ending.
+    /// Adds a marker for missed events if the subscriber has requested one, or if the subscription
+    /// is ending.
     fn mark(&self, members: &mut dyn FnMut() -> Vec<Member>, marks: &Marks, at_the_end: bool) {
         let mut state = lock(&self.state);
         if state.missed > 0 && (state.marker_wanted || at_the_end) {
@@ -256,7 +262,8 @@ pub(crate) struct Hub {
     inner: Mutex<HubInner>,
     /// Notified when a subscriber has drained its queue and is waiting for a marker.
     pub(crate) marker_wanted: Notify,
-    /// The unreachable members according to the events so far, for tasks that cannot wait for the driver.
+    /// The unreachable members according to the events so far, for tasks that cannot wait for the
+    /// driver.
     marks: watch::Sender<Marks>,
 }
 
@@ -264,7 +271,8 @@ pub(crate) struct Hub {
 struct HubInner {
     queues: Vec<Arc<Queue>>,
     ended: bool,
-    /// The total number of events missed by all subscribers, and how many of those have been logged.
+    /// The total number of events missed by all subscribers, and how many of those have been
+    /// logged.
     missed: u64,
     missed_logged: u64,
     /// When missed events were last logged.
@@ -328,7 +336,8 @@ impl Hub {
     pub(crate) fn publish(&self, event: Event) {
         self.update_marks(&event);
         let mut inner = lock(&self.inner);
-        // Move the event into the last queue, so that the common case of one subscriber needs no clone.
+        // Move the event into the last queue, so that the common case of one subscriber needs no
+        // clone.
         let Some((last, others)) = inner.queues.split_last() else {
             return;
         };
@@ -343,9 +352,8 @@ impl Hub {
         let logged = inner.count_missed(full as u64, Instant::now());
         drop(inner);
         if let Some(count) = logged {
-            tracing::warn!(target: "thane::driver", kind = "events_missed", "a subscriber is not reading its \
-                 events: {count} were dropped since the last warning; it will receive the current member list \
-                 when it resumes");
+            tracing::warn!(target: "thane::driver", kind = "events_missed", "a subscriber is not reading its events: {count} were dropped since the last \
+                 warning; it will receive the current member list when it resumes");
         }
     }
 
@@ -369,7 +377,8 @@ impl Hub {
         }
     }
 
-    /// Ends all current and future subscriptions. Queued events can still be read. Repeated calls have no effect.
+    /// Ends all current and future subscriptions. Queued events can still be read. Repeated calls
+    /// have no effect.
     pub(crate) fn end(&self, members: &mut dyn FnMut() -> Vec<Member>) {
         let mut inner = lock(&self.inner);
         inner.ended = true;

@@ -50,7 +50,8 @@ impl Driver {
     pub(super) fn receive_failed(&mut self, error: &io::Error) {
         self.io.receive_errors += 1;
         tracing::debug!(target: "thane::driver", kind = "receive_error", %error, "a packet could not be received");
-        // Some systems report here that an earlier packet could not be delivered. Keep receiving anyway.
+        // Some systems report here that an earlier packet could not be delivered. Keep receiving
+        // anyway.
         if !matches!(
             error.kind(),
             io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset
@@ -133,7 +134,8 @@ impl Driver {
                 self.io.accept_errors += 1;
                 self.accept_pause.begin();
                 if self.accept_notices.is_due(Instant::now().into_std()) {
-                    tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open files, raise the limit (ulimit -n)");
+                    tracing::warn!(target: "thane::driver", kind = "accept_error", "Error accepting TCP connection: {error}; if there are too many open \
+                         files, raise the limit (ulimit -n)");
                 }
                 return;
             }
@@ -156,7 +158,8 @@ impl Driver {
             self.overflowed(from);
             return;
         }
-        // If the core rejects the stream, it logs the reason, and the socket is closed without a reply.
+        // If the core rejects the stream, it logs the reason, and the socket is closed without a
+        // reply.
         if let Some(stream) = self.core.accept(self.now(), Input::StreamAccepted { from }) {
             // Capacity was checked above.
             _ = self.streams.accept(stream, socket);

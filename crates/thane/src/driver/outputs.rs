@@ -26,11 +26,13 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Returns the next failure to report, given that `reported` failures were already reported after this input.
+    /// Returns the next failure to report, given that `reported` failures were already reported
+    /// after this input.
     ///
-    /// A full socket is always reported, so that the core learns that it was full before it learns that it is writable
-    /// again. Otherwise the core would wait forever. Other failures beyond the limit wait for the next input, because
-    /// handling the core's outputs could keep failing indefinitely.
+    /// A full socket is always reported, so that the core learns that it was full before it learns
+    /// that it is writable again. Otherwise the core would wait forever. Other failures beyond the
+    /// limit wait for the next input, because handling the core's outputs could keep failing
+    /// indefinitely.
     pub(super) fn next(&mut self, reported: usize) -> Option<Input> {
         if std::mem::take(&mut self.sends_held) {
             return Some(Input::SendsHeld);
@@ -143,7 +145,7 @@ impl Driver {
             }
             Output::Notice(notice) => log::emit(&notice),
             Output::Stop(reason) => {
-                self.must_stop = Some(Stopped::NameConflict(reason.to_string()))
+                self.must_stop = Some(Stopped::NameConflict(reason.to_string()));
             }
             other => {
                 tracing::warn!(target: "thane::driver", kind = "unknown_output", "ignoring an unknown output: {other:?}");

@@ -37,9 +37,9 @@ pub struct Query {
 }
 
 impl Query {
-    /// Creates a query with this name, addressed to all members and without a payload. It ends as soon as all live
-    /// members have responded, or after a timeout that scales with the cluster size. Names that start with `_serf_` are
-    /// reserved for internal use.
+    /// Creates a query with this name, addressed to all members and without a payload. It ends as
+    /// soon as all live members have responded, or after a timeout that scales with the cluster
+    /// size. Names that start with `_serf_` are reserved for internal use.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -66,8 +66,9 @@ impl Query {
         self
     }
 
-    /// Restricts the query to members whose tag matches this regular expression (RE2 syntax, unanchored). If called
-    /// several times, all expressions must match. A missing tag is treated as empty.
+    /// Restricts the query to members whose tag matches this regular expression (RE2 syntax,
+    /// unanchored). If called several times, all expressions must match. A missing tag is treated
+    /// as empty.
     pub fn to_tag(mut self, key: impl Into<String>, expression: impl Into<String>) -> Self {
         self.params
             .filter_tags
@@ -81,21 +82,23 @@ impl Query {
         self
     }
 
-    /// Relays a copy of each reply through up to this many other members, to guard against packet loss. Default: none.
+    /// Relays a copy of each reply through up to this many other members, to guard against packet
+    /// loss. Default: none.
     pub fn relay_factor(mut self, copies: u8) -> Self {
         self.params.relay_factor = copies;
         self
     }
 
     /// Sets how long replies are accepted. Zero selects the default,
-    /// `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`, which is 3.2 s for up to 9 members with the LAN
-    /// profile.
+    /// `gossip_interval × query_timeout_mult × ceil(log10(n + 1))`, which is 3.2 s for up to 9
+    /// members with the LAN profile.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.params.timeout = Some(timeout);
         self
     }
 
-    /// Accepts replies until the timeout, as Serf does, even after all known members have responded.
+    /// Accepts replies until the timeout, as Serf does, even after all known members have
+    /// responded.
     pub fn until_deadline(mut self) -> Self {
         self.params.end = QueryEnd::AtDeadline;
         self
@@ -120,7 +123,8 @@ pub enum Reply {
     },
 }
 
-/// The replies to a query, as they arrive. Dropping this stops collecting replies, but cannot recall the query.
+/// The replies to a query, as they arrive. Dropping this stops collecting replies, but cannot
+/// recall the query.
 pub struct QueryReplies {
     replies: mpsc::Receiver<Reply>,
     dropped: Arc<AtomicU64>,
@@ -129,15 +133,16 @@ pub struct QueryReplies {
 }
 
 impl QueryReplies {
-    /// Waits for the next reply, in arrival order. Returns `None` once all members have responded, the query has timed
-    /// out, or the node has stopped.
+    /// Waits for the next reply, in arrival order. Returns `None` once all members have responded,
+    /// the query has timed out, or the node has stopped.
     ///
     /// Cancel-safe: dropping the future loses no reply.
     pub async fn next(&mut self) -> Option<Reply> {
         self.replies.recv().await
     }
 
-    /// The number of replies that were dropped because [`REPLY_QUEUE_MAX`] replies were already unread.
+    /// The number of replies that were dropped because [`REPLY_QUEUE_MAX`] replies were already
+    /// unread.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -204,8 +209,8 @@ impl Asker {
     }
 }
 
-/// A query from another member or from this node. It can be cloned and responded to later, from anywhere. Only one
-/// response is accepted, and responding is optional.
+/// A query from another member or from this node. It can be cloned and responded to later, from
+/// anywhere. Only one response is accepted, and responding is optional.
 #[derive(Clone)]
 pub struct IncomingQuery {
     /// The name of the query.
@@ -248,8 +253,9 @@ impl IncomingQuery {
     /// If the future is dropped, the response may or may not be sent.
     ///
     /// # Errors
-    /// If a response was already sent, the deadline has passed, the response is too large (over 1024 bytes encoded), or
-    /// the node has stopped. After [`RespondError::TooLarge`], a shorter response can be sent.
+    /// If a response was already sent, the deadline has passed, the response is too large (over
+    /// 1024 bytes encoded), or the node has stopped. After [`RespondError::TooLarge`], a shorter
+    /// response can be sent.
     pub async fn respond(&self, payload: impl Into<Bytes>) -> Result<(), RespondError> {
         let (reply, answer) = oneshot::channel();
         let input = Input::Respond {

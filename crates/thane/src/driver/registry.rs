@@ -1,4 +1,5 @@
-//! The state and the notification handlers that features register, so that the driver and the node know none of them.
+//! The state and the notification handlers that features register, so that the driver and the node
+//! know none of them.
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use super::{Admission, Inner};
 use crate::host::Host;
 use crate::write_pacer::WritePacer;
 
-/// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they must not block.
+/// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they
+/// must not block.
 pub(crate) trait LayerHandle: Send + Sync + 'static {
     /// Handles a notification in the layer's own encoding.
     fn notify(&self, notification: &Bytes, node: &Weak<Inner>);
@@ -51,7 +53,8 @@ impl Registry {
         }
     }
 
-    /// Adds a feature's state, which lives as long as the node's handles. `Node::feature` returns it.
+    /// Adds a feature's state, which lives as long as the node's handles. `Node::feature` returns
+    /// it.
     pub(crate) fn state<T: Any + Send + Sync>(&mut self, state: T) -> Arc<T> {
         let state = Arc::new(state);
         self.features.insert(TypeId::of::<T>(), state.clone());

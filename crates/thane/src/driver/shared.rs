@@ -18,8 +18,8 @@ use crate::address_watch::Addresses;
 use crate::host::Host;
 use crate::resolve::Resolver;
 
-/// The state shared by all handles of one node. Dropping it with the last handle closes the driver's channels, which
-/// stops the driver.
+/// The state shared by all handles of one node. Dropping it with the last handle closes the
+/// driver's channels, which stops the driver.
 pub(crate) struct Inner {
     pub(crate) name: String,
     pub(crate) cell: Option<Cell>,
@@ -42,7 +42,8 @@ pub(crate) struct Inner {
     pub(crate) last: Arc<OnceLock<Last>>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) resolver: Resolver,
-    /// FIFO queues of callers that are waiting until the cluster can absorb more user events or queries.
+    /// FIFO queues of callers that are waiting until the cluster can absorb more user events or
+    /// queries.
     pub(crate) user_event_turn: Mutex<()>,
     pub(crate) query_turn: Mutex<()>,
     pub(crate) admission: Arc<Admission>,
@@ -68,10 +69,11 @@ pub enum Stopped {
     Requested,
     /// The last handle was dropped.
     Dropped,
-    /// The cluster voted that the node's name belongs to another node. Contains the result of the vote.
+    /// The cluster voted that the node's name belongs to another node. Contains the result of the
+    /// vote.
     NameConflict(String),
-    /// The node failed, because of a bug in Thane or because the tokio runtime shut down. Contains the reason. Other
-    /// members will detect the failure.
+    /// The node failed, because of a bug in Thane or because the tokio runtime shut down. Contains
+    /// the reason. Other members will detect the failure.
     Failed(String),
 }
 

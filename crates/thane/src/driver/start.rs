@@ -27,8 +27,9 @@ const PACKET_BYTES_MAX: usize = 65_535;
 /// Maximum number of commands queued for the driver. Additional callers wait.
 pub(super) const COMMANDS_MAX: usize = 64;
 
-/// Sets up a driver on sockets that are already open. Returns the state for its handles, a subscription to all its
-/// events, and the future that runs it. `storage` receives the records of Thane's own layers.
+/// Sets up a driver on sockets that are already open. Returns the state for its handles, a
+/// subscription to all its events, and the future that runs it. `storage` receives the records of
+/// Thane's own layers.
 pub(crate) fn prepare(
     mut core: RecordedNode,
     Transport {
@@ -154,20 +155,22 @@ fn restore_snapshot(
     Ok(Some(opened.start()?))
 }
 
-/// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`, `setAlive`.)
+/// Warns about a public address without encryption, as Serf does. (memberlist: `memberlist.go`,
+/// `setAlive`.)
 fn warn_of_openness(core: &RecordedNode) {
     let config = core.config();
     let is_open = config.keyring.is_empty() && core.identity_mode() != Mode::Required;
     if is_open && advertise::is_public(config.advertise.ip()) {
-        tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and \
-             encryption is off: anyone who can reach it can join this cluster; give all nodes a gossip key", config.advertise);
+        tracing::warn!(target: "thane::memberlist", kind = "public_unencrypted", "{} is a public address and encryption is off: anyone who can reach it can join this \
+             cluster; give all nodes a gossip key", config.advertise);
     }
 }
 
 /// Runs the driver in a separate task, so that a panic (a bug in Thane) stops only this node.
 ///
-/// The driver is boxed because a future reserves space for several copies of its arguments, and spawning copies the
-/// future across the stack several times. Those stack pages would stay resident for the life of the thread.
+/// The driver is boxed because a future reserves space for several copies of its arguments, and
+/// spawning copies the future across the stack several times. Those stack pages would stay resident
+/// for the life of the thread.
 pub(super) async fn supervise(driver: Box<Driver>, ending: Ending) {
     let stopped = match tokio::spawn(driver.run()).await {
         Ok((stopped, last)) => {

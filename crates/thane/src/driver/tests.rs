@@ -150,7 +150,8 @@ fn a_node_without_files_starts_no_thread() {
     assert_eq!(threads.load(Ordering::Relaxed), 0);
 }
 
-/// Spawning copies a future across the stack several times, and the pages that it touches stay resident.
+/// Spawning copies a future across the stack several times, and the pages that it touches stay
+/// resident.
 #[test]
 fn the_futures_of_the_driver_fit_in_a_page() {
     fn size_of_future<Arguments, F: Future>(_start: impl FnOnce(Arguments) -> F) -> usize {

@@ -1,4 +1,5 @@
-//! Exclusive use of a file: a process claims a file for as long as it runs, and a second process gets an error.
+//! Exclusive use of a file: a process claims a file for as long as it runs, and a second process
+//! gets an error.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -7,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::{target, with_suffix};
 
-/// How long to wait for a holder that may be exiting. A stopping node takes at most this long to flush its files.
+/// How long to wait for a holder that may be exiting. A stopping node takes at most this long to
+/// flush its files.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between attempts to take the lock.
@@ -15,9 +17,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An exclusive claim on a file. It lasts until it is dropped or the process exits for any reason.
 ///
-/// The claim locks a sibling file with the suffix `.lock`, because the file itself is replaced from time to time. It
-/// only excludes processes that also claim the file. If locks are unsupported (some network file systems) or the lock
-/// file cannot be created (a single file mounted into a container), every claim succeeds.
+/// The claim locks a sibling file with the suffix `.lock`, because the file itself is replaced from
+/// time to time. It only excludes processes that also claim the file. If locks are unsupported
+/// (some network file systems) or the lock file cannot be created (a single file mounted into a
+/// container), every claim succeeds.
 #[derive(Debug)]
 pub struct Claim {
     lock: Option<(PathBuf, File)>,
@@ -33,7 +36,8 @@ pub struct Taken {
 }
 
 impl Claim {
-    /// Claims a file, which need not exist yet. Blocks for up to five seconds while another process holds the claim.
+    /// Claims a file, which need not exist yet. Blocks for up to five seconds while another process
+    /// holds the claim.
     ///
     /// # Errors
     /// If the file is still claimed after that.
@@ -71,8 +75,8 @@ impl Claim {
                     Ok(file)
                 });
             match locked {
-                // The previous holder may have removed the file before we locked it. Such a lock would not exclude
-                // later processes.
+                // The previous holder may have removed the file before we locked it. Such a lock
+                // would not exclude later processes.
                 Ok(file) if !is_at(&file, &lock_path) => {}
                 Ok(file) => {
                     return Ok(Self {
@@ -94,7 +98,8 @@ impl Claim {
     }
 }
 
-/// Removes the lock file while it is still locked, so that a process waiting for the lock sees that the file is gone.
+/// Removes the lock file while it is still locked, so that a process waiting for the lock sees that
+/// the file is gone.
 impl Drop for Claim {
     fn drop(&mut self) {
         if let Some((path, file)) = &self.lock {

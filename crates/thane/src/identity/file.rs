@@ -13,8 +13,8 @@ use crate::system::random;
 
 /// The prefix of the line that holds the identity. The encoding after the prefix is versioned.
 const PREFIX: &str = "thane-member-identity:";
-/// Maximum size of the file. This is far more than any identity needs, and guards against a path that names the wrong
-/// file.
+/// Maximum size of the file. This is far more than any identity needs, and guards against a path
+/// that names the wrong file.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A builder's settings for identities.
@@ -43,7 +43,8 @@ impl Settings {
                 let owner = stored.credential().name();
                 let names = stored.credential().grant().names();
                 let problem = format!(
-                    "{path} is the identity of {owner:?}, whose token covers {names:?}, but this member is named {name:?}"
+                    "{path} is the identity of {owner:?}, whose token covers {names:?}, but this \
+                     member is named {name:?}"
                 );
                 Err(StartError::NoJoinToken { problem })
             }
@@ -53,8 +54,9 @@ impl Settings {
         }
     }
 
-    /// The path at which the identity created with `token` is kept while another token is in use. If the switch turns
-    /// out to be a mistake, `token` may be closed by then, and the identity could not be created again.
+    /// The path at which the identity created with `token` is kept while another token is in use.
+    /// If the switch turns out to be a mistake, `token` may be closed by then, and the identity
+    /// could not be created again.
     fn set_aside_path(&self, token: &PublicKey) -> PathBuf {
         files::with_suffix(&self.path, &format!(".previous-{:.12}", format_key(token)))
     }
@@ -77,20 +79,22 @@ impl Settings {
             let path = self.set_aside_path(&previous.credential().token());
             write(&path, previous)?;
             let key = format_key(&previous.credential().key());
-            tracing::warn!(target: "thane::serf", kind = "identity_replaced", "the join token has changed; the previous member key {key} is kept in {}, and stays valid until it is revoked", path.display());
+            tracing::warn!(target: "thane::serf", kind = "identity_replaced", "the join token has changed; the previous member key {key} is kept in {}, and \
+                 stays valid until it is revoked", path.display());
         }
         if let Some(owner) = previous
             .map(|previous| previous.credential().name())
             .filter(|owner| *owner != name)
         {
-            tracing::warn!(target: "thane::serf", kind = "identity_copied", "this data directory belonged to {owner:?}, and still has that member's signing key for topics; if it is a copy, start with an empty directory instead");
+            tracing::warn!(target: "thane::serf", kind = "identity_copied", "this data directory belonged to {owner:?}, and still has that member's signing \
+                 key for topics; if it is a copy, start with an empty directory instead");
         }
         write(&self.path, &identity)?;
         let key = format_key(&identity.credential().key());
         let role = token.grant().role();
         if is_restored {
-            // Delete the set-aside copy. Otherwise, removing the identity file would restore this key instead of
-            // creating a new one.
+            // Delete the set-aside copy. Otherwise, removing the identity file would restore this
+            // key instead of creating a new one.
             fs::remove_file(&former_path).map_err(|error| StartError::Identity {
                 problem: format!("cannot remove {}: {error}", former_path.display()),
             })?;
@@ -114,7 +118,8 @@ fn create(name: &str, token: &JoinToken) -> Result<Identity, StartError> {
 fn open(path: &Path) -> Result<Option<Identity>, StartError> {
     read(path).map_err(|problem| StartError::Identity {
         problem: format!(
-            "cannot use {}: {problem}. Restore the file, or remove it to join again with an open join token",
+            "cannot use {}: {problem}. Restore the file, or remove it to join again with an open \
+             join token",
             path.display()
         ),
     })

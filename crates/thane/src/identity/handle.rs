@@ -62,7 +62,8 @@ impl Identities {
             .ok_or(CommandError::Stopped)?)
     }
 
-    /// Lists the identities that the retained messages of signed topics depend on, including those of former members.
+    /// Lists the identities that the retained messages of signed topics depend on, including those
+    /// of former members.
     ///
     /// # Errors
     /// If the node has failed.
@@ -89,13 +90,15 @@ impl Identities {
 }
 
 impl Node {
-    /// Whether this node refuses members without an identity, and therefore encrypts all of its traffic.
+    /// Whether this node refuses members without an identity, and therefore encrypts all of its
+    /// traffic.
     pub fn requires_identities(&self) -> bool {
         self.identities()
             .is_some_and(|identities| identities.mode() == Mode::Required)
     }
 
-    /// The identities of the members, or `None` without [`Builder::identity`](crate::Builder::identity).
+    /// The identities of the members, or `None` without
+    /// [`Builder::identity`](crate::Builder::identity).
     pub fn identities(&self) -> Option<Identities> {
         Some(Identities {
             credential: self.inner.admission.credential.clone()?,

@@ -12,7 +12,8 @@ use crate::Error;
 use crate::access::{OperatorKey, Snapshot};
 use crate::system::{random, unix_ms};
 
-/// Returns whether a record is about member identities, rather than about the API's policies and tokens.
+/// Returns whether a record is about member identities, rather than about the API's policies and
+/// tokens.
 pub fn is_identity_record(record: &Record) -> bool {
     [kind::JOIN_TOKEN, kind::REVOKED_MEMBER, kind::CLOSED_TOKEN].contains(&record.kind())
         || Checkpoint::of(record).is_some_and(|checkpoint| checkpoint.is_about_identities())
@@ -27,9 +28,10 @@ impl OperatorKey {
         identity::JoinToken::new(&self.signing, random()?, grant, unix_ms(now)).map(JoinToken)
     }
 
-    /// Permanently bans a member's key. A machine that has the member's join token can rejoin with a new key, unless
-    /// the token is [closed](Self::close_token) too. `name` must be the member's name, or empty if that is unknown: a
-    /// [checkpoint](crate::access::checkpoint) about identities forgets the ban once no join token admits the name.
+    /// Permanently bans a member's key. A machine that has the member's join token can rejoin with
+    /// a new key, unless the token is [closed](Self::close_token) too. `name` must be the member's
+    /// name, or empty if that is unknown: a [checkpoint](crate::access::checkpoint) about
+    /// identities forgets the ban once no join token admits the name.
     ///
     /// # Errors
     /// If `known` does not trust this key.
@@ -40,7 +42,8 @@ impl OperatorKey {
         name: &str,
         now: SystemTime,
     ) -> Result<Record, Error> {
-        // Checkpoints rely on a revocation being later than the member's join token, whatever the clocks were.
+        // Checkpoints rely on a revocation being later than the member's join token, whatever the
+        // clocks were.
         let admits = |token: &&Record| Grant::of(token).is_some_and(|grant| grant.covers(name));
         let tokens = known
             .records()
@@ -56,8 +59,8 @@ impl OperatorKey {
         )
     }
 
-    /// Permanently closes a join token. Of the members that joined with it, only those with these names and keys stay
-    /// valid, so the list must cover all cells.
+    /// Permanently closes a join token. Of the members that joined with it, only those with these
+    /// names and keys stay valid, so the list must cover all cells.
     ///
     /// # Errors
     /// If `known` does not trust this key, or the members do not fit in one record.
@@ -71,8 +74,9 @@ impl OperatorKey {
         self.close_token_keeping_messages(known, token, members, [], now)
     }
 
-    /// Like [`Self::close_token`], but the signed messages of these former members stay valid, although the members
-    /// cannot return. [`Identities::publishers`](super::Identities::publishers) lists them for one cell.
+    /// Like [`Self::close_token`], but the signed messages of these former members stay valid,
+    /// although the members cannot return.
+    /// [`Identities::publishers`](super::Identities::publishers) lists them for one cell.
     ///
     /// # Errors
     /// See [`Self::close_token`].
@@ -88,8 +92,8 @@ impl OperatorKey {
         identity::close_token_keeping_messages(&self.signing, token, members, publishers, serial)
     }
 
-    /// Like [`Self::close_token_keeping_messages`], for any number of members. Above 8,000, the result is several records,
-    /// which earlier releases ignore.
+    /// Like [`Self::close_token_keeping_messages`], for any number of members. Above 8,000, the
+    /// result is several records, which earlier releases ignore.
     ///
     /// # Errors
     /// If `known` does not trust this key.
@@ -136,7 +140,8 @@ impl OperatorKey {
                 "no member has joined with this token, or another operator key has signed it",
             ));
         };
-        // Checkpoints compare this serial with those of revocations, so it must stay close to the token's creation.
+        // Checkpoints compare this serial with those of revocations, so it must stay close to the
+        // token's creation.
         let serial = record.serial().saturating_add(1);
         self.signing.sign(
             kind::JOIN_TOKEN,

@@ -10,11 +10,12 @@ use thane_core::operator::Record;
 use crate::Error;
 use crate::access::{OperatorPublicKey, hex};
 
-/// The prefix of a token's text form, so that a token cannot be mistaken for another secret. The encoding after the
-/// prefix is versioned.
+/// The prefix of a token's text form, so that a token cannot be mistaken for another secret. The
+/// encoding after the prefix is versioned.
 const PREFIX: &str = "thane-join-token:";
 
-/// A secret with which a machine creates its identity. It can be used any number of times, until it is closed.
+/// A secret with which a machine creates its identity. It can be used any number of times, until it
+/// is closed.
 #[derive(Debug, Clone)]
 pub struct JoinToken(pub(super) identity::JoinToken);
 
@@ -39,7 +40,8 @@ impl JoinToken {
         self.0.record()
     }
 
-    /// Returns the contents of a token file, which [`str::parse`] reads. A comment describes the token.
+    /// Returns the contents of a token file, which [`str::parse`] reads. A comment describes the
+    /// token.
     pub fn to_secret_text(&self) -> String {
         let grant = self.grant();
         let id = format_key(&self.id());

@@ -6,10 +6,12 @@ use thane_core::{CommandError, Error, Node as Core};
 use super::Node;
 
 impl Node {
-    /// Checks that this member's changes can reach its cluster. Methods that publish, write or send do this first.
+    /// Checks that this member's changes can reach its cluster. Methods that publish, write or send
+    /// do this first.
     ///
     /// # Errors
-    /// An error of the kind `Denied` if this member is revoked, or other members refuse its identity.
+    /// An error of the kind `Denied` if this member is revoked, or other members refuse its
+    /// identity.
     #[doc(hidden)]
     pub fn ensure_admitted(&self) -> Result<(), CommandError> {
         let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else {
@@ -19,7 +21,8 @@ impl Node {
             .map(|peer| format!(", according to {peer}"))
             .unwrap_or_default();
         Err(CommandError::Typed(Error::denied(format!(
-            "{} is shut out of its cluster{source}, so the request would reach no other member: {reason}",
+            "{} is shut out of its cluster{source}, so the request would reach no other member: \
+             {reason}",
             self.name()
         ))))
     }
@@ -37,22 +40,25 @@ impl Node {
         )
     }
 
-    /// Checks that this member may use consistent keys. The voters enforce this too, but the local error is immediate
-    /// and clearer.
+    /// Checks that this member may use consistent keys. The voters enforce this too, but the local
+    /// error is immediate and clearer.
     pub(crate) fn ensure_may_lock(&self) -> Result<(), Error> {
         match self.enforced_role() {
             Some(role) if role < Role::Locks => Err(Error::denied(format!(
-                "{} has the role {role}, but consistent keys, sessions and locks require a join token with the role locks",
+                "{} has the role {role}, but consistent keys, sessions and locks require a join \
+                 token with the role locks",
                 self.name()
             ))),
             _ => Ok(()),
         }
     }
 
-    /// Checks that a member may act as a voter. Every member may, unless this node requires identities.
+    /// Checks that a member may act as a voter. Every member may, unless this node requires
+    /// identities.
     ///
     /// # Errors
-    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid identity.
+    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid
+    /// identity.
     #[doc(hidden)]
     pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
         if self.enforced_role().is_none() {
@@ -61,7 +67,8 @@ impl Node {
         match self.read_member(member, Core::role_of).await {
             Some(Role::Voter) => Ok(()),
             Some(role) => Err(Error::denied(format!(
-                "{member} has the role {role}, but a voter requires a join token with the role voter"
+                "{member} has the role {role}, but a voter requires a join token with the role \
+                 voter"
             ))),
             None => Err(Error::unreachable(format!(
                 "no member named {member} has a valid identity"

@@ -24,14 +24,16 @@ use super::servers::Servers;
 const TARGETS_MAX: usize = 32;
 /// How long to wait for a host's IPv6 addresses after its IPv4 addresses have arrived.
 const GRACE_FOR_V6: Duration = Duration::from_millis(500);
-/// How long to wait for IPv4 addresses after the IPv6 ones have arrived. Every server responds to IPv4 queries and most
-/// members use IPv4, so a missing response was probably lost and will arrive with one of the next two retries.
+/// How long to wait for IPv4 addresses after the IPv6 ones have arrived. Every server responds to
+/// IPv4 queries and most members use IPv4, so a missing response was probably lost and will arrive
+/// with one of the next two retries.
 const GRACE_FOR_V4: Duration = Duration::from_millis(2500);
 /// How long to wait for a server before also querying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// The number of times a query is sent to one server over UDP.
 const TRIES: u8 = 3;
-/// Maximum response size in one packet, as advertised with EDNS. This widely agreed size avoids fragmentation.
+/// Maximum response size in one packet, as advertised with EDNS. This widely agreed size avoids
+/// fragmentation.
 const PACKET_BYTES_MAX: u16 = 1232;
 
 /// The requested type of record.
@@ -61,7 +63,8 @@ impl Kind {
         match self {
             Self::Srv => "add one for each member to join: PRIORITY WEIGHT PORT HOST",
             _ => {
-                "add one for each member to join, or prefix the name with dnssrv+ to look up SRV records"
+                "add one for each member to join, or prefix the name with dnssrv+ to look up SRV \
+                 records"
             }
         }
     }
@@ -78,8 +81,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Resolves a host's addresses, IPv4 first. Once one family has resolved, waits only briefly for the other, because
-/// some servers never respond for a family that they have no records for.
+/// Resolves a host's addresses, IPv4 first. Once one family has resolved, waits only briefly for
+/// the other, because some servers never respond for a family that they have no records for.
 pub(super) async fn host(servers: &Servers, name: &str) -> Result<Vec<IpAddr>, Problem> {
     either_family(
         name,
@@ -119,7 +122,8 @@ async fn either_family(
     }
 }
 
-/// Waits for the second address family. `grace` limits the wait if the first family returned addresses.
+/// Waits for the second address family. `grace` limits the wait if the first family returned
+/// addresses.
 async fn other_family(
     name: &str,
     grace: Option<Duration>,
@@ -147,9 +151,9 @@ async fn addresses(servers: &Servers, name: &str, kind: Kind) -> Result<Vec<IpAd
     Ok(ips)
 }
 
-/// Resolves a service's addresses in priority order, with a weighted random order within each priority. An explicit
-/// `port` overrides the records' ports. Hosts are resolved concurrently, and any that are unresolved at `until` are
-/// omitted.
+/// Resolves a service's addresses in priority order, with a weighted random order within each
+/// priority. An explicit `port` overrides the records' ports. Hosts are resolved concurrently, and
+/// any that are unresolved at `until` are omitted.
 pub(super) async fn service(
     servers: &Servers,
     name: &str,
@@ -236,8 +240,8 @@ struct Target {
     host: String,
 }
 
-/// Sorts by priority, with weighted random selection among equal priorities (RFC 2782). `draw` returns a number from 0
-/// to its argument, inclusive.
+/// Sorts by priority, with weighted random selection among equal priorities (RFC 2782). `draw`
+/// returns a number from 0 to its argument, inclusive.
 fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
     // Records of weight 0 come first, so that a draw of 0 selects one of them.
     targets.sort_by_key(|target| (target.priority, target.weight));
@@ -268,14 +272,15 @@ fn random(max: u32) -> u32 {
     })
 }
 
-/// Tries each fully qualified form of a name, and returns the first response that has records for it. A search domain
-/// whose servers fail is skipped, because the name may be in the next one.
+/// Tries each fully qualified form of a name, and returns the first response that has records for
+/// it. A search domain whose servers fail is skipped, because the name may be in the next one.
 async fn look_up(
     servers: &Servers,
     name: &str,
     kind: Kind,
 ) -> Result<(Answer, SocketAddr), Problem> {
-    // Report the most specific error: a missing record, then a server failure, then an unknown name.
+    // Report the most specific error: a missing record, then a server failure, then an unknown
+    // name.
     let mut missing = None;
     let mut trouble = None;
     let mut nowhere = None;
@@ -297,7 +302,7 @@ async fn look_up(
                     name: name.to_owned(),
                     server,
                     kind,
-                })
+                });
             }
             Err(problem @ Problem::NoHost { .. }) => _ = nowhere.get_or_insert(problem),
             Err(problem) => _ = trouble.get_or_insert(problem),
@@ -309,9 +314,10 @@ async fn look_up(
         .unwrap_or_else(|| Problem::no_host(name, None)))
 }
 
-/// Queries the servers with staggered starts, moving on immediately when one fails. A positive response is accepted
-/// immediately. A negative response is accepted only after all earlier servers have failed or timed out, because an
-/// earlier server, such as a company's internal one, may know more names.
+/// Queries the servers with staggered starts, moving on immediately when one fails. A positive
+/// response is accepted immediately. A negative response is accepted only after all earlier servers
+/// have failed or timed out, because an earlier server, such as a company's internal one, may know
+/// more names.
 async fn ask_all(
     servers: &Servers,
     question: &Name<Vec<u8>>,
@@ -503,7 +509,8 @@ impl Answer {
                 });
             }
         }
-        // Additional records are optional. If one is malformed, its host is simply queried separately.
+        // Additional records are optional. If one is malformed, its host is simply queried
+        // separately.
         for record in message.additional().ok().into_iter().flatten().flatten() {
             if let Some(ip) = ip_of(&record) {
                 read.enclosed
@@ -627,7 +634,8 @@ mod tests {
         assert_eq!(random(0), 0);
     }
 
-    /// The result for a host whose addresses of each family arrive after this long; `None` for never.
+    /// The result for a host whose addresses of each family arrive after this long; `None` for
+    /// never.
     async fn found(v4_ms: Option<u64>, v6_ms: Option<u64>) -> Vec<&'static str> {
         let resolved = |after_ms: Option<u64>, ip: &'static str| async move {
             match after_ms {
@@ -705,7 +713,8 @@ mod tests {
         assert_eq!(answer.enclosed["one.test"], [IpAddr::from([127, 0, 0, 1])]);
     }
 
-    /// Any truncated or corrupted response is either rejected or parsed, and never allocates more than its size allows.
+    /// Any truncated or corrupted response is either rejected or parsed, and never allocates more
+    /// than its size allows.
     #[test]
     fn damaged_answers_are_refused_or_read() {
         let whole = recorded();

@@ -1,14 +1,15 @@
 //! Numeric addresses, and strings that only look like addresses.
 //!
-//! The system resolver accepts forms that users do not intend: it reads `010.0.0.1` as octal (8.0.0.1), `127.1` as
-//! 127.0.0.1, and `7946` as 0.0.31.10. A typo could join, control or advertise the wrong machine. Go's resolver, and
-//! therefore Serf, accepts none of these.
+//! The system resolver accepts forms that users do not intend: it reads `010.0.0.1` as octal
+//! (8.0.0.1), `127.1` as 127.0.0.1, and `7946` as 0.0.31.10. A typo could join, control or
+//! advertise the wrong machine. Go's resolver, and therefore Serf, accepts none of these.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Problem;
 
-/// Parses an IP address. Returns `None` if the string can only be a name, or an IPv6 address with a zone.
+/// Parses an IP address. Returns `None` if the string can only be a name, or an IPv6 address with a
+/// zone.
 ///
 /// # Errors
 /// If the string looks like a numeric address but is invalid.

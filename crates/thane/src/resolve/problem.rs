@@ -9,7 +9,8 @@ use thiserror::Error;
 #[cfg(feature = "dns")]
 use super::dns::Kind;
 
-/// Why a name could not be resolved. Each message starts like Go's resolver error, which Serf users recognize.
+/// Why a name could not be resolved. Each message starts like Go's resolver error, which Serf users
+/// recognize.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum Problem {
     /// The string is not a valid DNS name.
@@ -17,19 +18,21 @@ pub(crate) enum Problem {
     #[error("lookup {name}: invalid DNS name: {reason}")]
     NoName { name: String, reason: String },
     /// A numeric form that different software interprets as different addresses.
-    #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without leading zeros{}", is_meant(.meant.as_ref()))]
+    #[error("lookup {text}: no such host; an IPv4 address has four numbers from 0 to 255 without \
+             leading zeros{}", is_meant(.meant.as_ref()))]
     NoIpv4 {
         text: String,
         meant: Option<Ipv4Addr>,
     },
     /// The string contains colons but is not an IPv6 address.
     #[error(
-        "lookup {text}: no such host; this is not a valid IPv6 address: use the form fd00::7, or [fd00::7]:7946 \
-         with a port"
+        "lookup {text}: no such host; this is not a valid IPv6 address: use the form fd00::7, or \
+         [fd00::7]:7946 with a port"
     )]
     NoIpv6 { text: String },
     /// The name does not exist.
-    #[error("lookup {name}{}: no such host; check the spelling, or use a DNS server that knows this name", on(.server.as_ref()))]
+    #[error("lookup {name}{}: no such host; check the spelling, or use a DNS server that knows \
+             this name", on(.server.as_ref()))]
     NoHost {
         name: String,
         server: Option<SocketAddr>,
@@ -49,7 +52,8 @@ pub(crate) enum Problem {
     /// The name has SRV records, but none of their hosts has an address.
     #[cfg(feature = "dns")]
     #[error(
-        "lookup {name} on {server}: none of the hosts in its SRV records has an address: {first_reason}"
+        "lookup {name} on {server}: none of the hosts in its SRV records has an address: \
+         {first_reason}"
     )]
     NoTarget {
         name: String,
@@ -59,8 +63,8 @@ pub(crate) enum Problem {
     /// The server refused the query or failed.
     #[cfg(feature = "dns")]
     #[error(
-        "lookup {name} on {server}: the DNS server returned {answer} for {kind} records; it may not serve this \
-         name, so try a different server"
+        "lookup {name} on {server}: the DNS server returned {answer} for {kind} records; it may \
+         not serve this name, so try a different server"
     )]
     Refused {
         name: String,
@@ -71,8 +75,8 @@ pub(crate) enum Problem {
     /// The server did not respond, or its response was malformed.
     #[cfg(feature = "dns")]
     #[error(
-        "lookup {name} on {server}: no usable response for {kind} records: {reason}; check that the DNS server \
-         is running and reachable over UDP and TCP"
+        "lookup {name} on {server}: no usable response for {kind} records: {reason}; check that \
+         the DNS server is running and reachable over UDP and TCP"
     )]
     Unanswered {
         name: String,
@@ -83,7 +87,8 @@ pub(crate) enum Problem {
     /// The name can only be resolved by the DNS client, which was not compiled in.
     #[cfg(not(feature = "dns"))]
     #[error(
-        "lookup {name}: this requires the `dns` feature of the `thane` crate; enable it, or use a host name"
+        "lookup {name}: this requires the `dns` feature of the `thane` crate; enable it, or use a \
+         host name"
     )]
     NoDnsClient { name: String },
     /// None of this machine's DNS servers responded.
@@ -94,8 +99,8 @@ pub(crate) enum Problem {
     System { name: String, reason: String },
     /// The lookup timed out.
     #[error(
-        "lookup {name}: timed out after {limit:?}; check that the DNS servers are reachable. If the response \
-         arrives late, the next attempt will use it"
+        "lookup {name}: timed out after {limit:?}; check that the DNS servers are reachable. If \
+         the response arrives late, the next attempt will use it"
     )]
     TooLong { name: String, limit: Duration },
 }

@@ -11,8 +11,8 @@ use super::system;
 
 /// The system's list of DNS servers.
 const SYSTEM_CONFIGURATION: &str = "/etc/resolv.conf";
-/// Maximum number of servers and search domains taken from the system's configuration. (glibc: 3 servers. Kubernetes:
-/// 32 domains.)
+/// Maximum number of servers and search domains taken from the system's configuration. (glibc: 3
+/// servers. Kubernetes: 32 domains.)
 const SYSTEM_SERVERS_MAX: usize = 3;
 const SUFFIXES_MAX: usize = 32;
 /// The timeout for a configured server.
@@ -24,7 +24,8 @@ const SERVER_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub(super) struct Servers {
     pub(super) addrs: Vec<SocketAddr>,
-    /// A bit for each server that was unresponsive during this lookup. Shared by all queries of the lookup.
+    /// A bit for each server that was unresponsive during this lookup. Shared by all queries of the
+    /// lookup.
     late: Arc<AtomicU32>,
     /// The timeout for each server.
     pub(super) timeout: Duration,
@@ -154,7 +155,8 @@ mod tests {
     #[test]
     fn a_line_that_cannot_be_read_hides_no_other() {
         let conf = configured(
-            "lookup file bind\nnameserver 192.0.2.1 # office\nnameserver nonsense\nnameserver 192.0.2.2\n",
+            "lookup file bind\nnameserver 192.0.2.1 # office\nnameserver nonsense\nnameserver \
+             192.0.2.2\n",
         );
         assert_eq!(
             Servers::of(&conf).addrs,

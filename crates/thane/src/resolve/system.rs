@@ -1,9 +1,10 @@
-//! Resolves host names through the operating system, which applies the hosts file, search domains and the rest of its
-//! configuration.
+//! Resolves host names through the operating system, which applies the hosts file, search domains
+//! and the rest of its configuration.
 //!
-//! `getaddrinfo` blocks, and takes a minute if no DNS server responds. Each name therefore gets a dedicated thread
-//! rather than one of the runtime's blocking threads, which are needed for writing files. Concurrent lookups of one
-//! name share the result. A late result is saved for the next lookup.
+//! `getaddrinfo` blocks, and takes a minute if no DNS server responds. Each name therefore gets a
+//! dedicated thread rather than one of the runtime's blocking threads, which are needed for writing
+//! files. Concurrent lookups of one name share the result. A late result is saved for the next
+//! lookup.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -16,7 +17,8 @@ use tokio::sync::{Semaphore, watch};
 use super::{ADDRESSES_MAX, Problem};
 use crate::sync::lock;
 
-/// Maximum number of concurrent lookups in a process, including those that no caller is waiting for anymore.
+/// Maximum number of concurrent lookups in a process, including those that no caller is waiting for
+/// anymore.
 const THREADS_MAX: usize = 32;
 /// How long a late result remains valid. A join by name is retried after half a minute.
 const LATE_ANSWER_TIME: Duration = Duration::from_secs(120);

@@ -28,11 +28,13 @@ fn system_errors_get_gos_wording_and_a_fix() {
     for (said, expected) in [
         (
             "failed to lookup address information: Name or service not known",
-            "lookup x.example: no such host; check the spelling, or use a DNS server that knows this name",
+            "lookup x.example: no such host; check the spelling, or use a DNS server that knows \
+             this name",
         ),
         (
             "failed to lookup address information: Temporary failure in name resolution",
-            "lookup x.example: this machine's DNS servers are not responding (see /etc/resolv.conf)",
+            "lookup x.example: this machine's DNS servers are not responding (see \
+             /etc/resolv.conf)",
         ),
         ("something else", "lookup x.example: something else"),
     ] {

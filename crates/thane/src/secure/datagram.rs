@@ -8,8 +8,8 @@
 //! | n | the packet, encrypted with AES-256-GCM-SIV |
 //! | 16 | the tag |
 //!
-//! The first three fields are the associated data, and the counter is the nonce. GCM-SIV stays safe if a resumed virtual
-//! machine repeats a counter.
+//! The first three fields are the associated data, and the counter is the nonce. GCM-SIV stays safe
+//! if a resumed virtual machine repeats a counter.
 
 use std::fmt;
 
@@ -52,8 +52,8 @@ impl<'a> Datagram<'a> {
     }
 }
 
-/// The key for one direction. The cipher's state is not stored, because it is ten times as large and cheap to derive
-/// for each packet.
+/// The key for one direction. The cipher's state is not stored, because it is ten times as large
+/// and cheap to derive for each packet.
 struct Key {
     secret: [u8; KEY_BYTES],
     id: KeyId,
@@ -161,8 +161,8 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The fuzz target of the decoder: arbitrary bytes must be rejected as a datagram. Once encrypted, they must decrypt
-/// correctly, and a replay must be rejected.
+/// The fuzz target of the decoder: arbitrary bytes must be rejected as a datagram. Once encrypted,
+/// they must decrypt correctly, and a replay must be rejected.
 ///
 /// # Panics
 /// If they do not.

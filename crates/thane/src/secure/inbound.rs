@@ -1,4 +1,5 @@
-//! Inbound connections that the core has not seen yet, because their protocol or their peer is still unknown.
+//! Inbound connections that the core has not seen yet, because their protocol or their peer is
+//! still unknown.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,8 +14,8 @@ use super::tls::{Tls, TlsSocket};
 use crate::error::describe;
 use crate::sockets::{TcpStream, disable_nagle};
 
-/// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle connections cannot keep
-/// members out.
+/// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle
+/// connections cannot keep members out.
 const UNFINISHED_MAX: usize = 64;
 
 /// The outcome for one connection.
@@ -46,8 +47,8 @@ impl Inbound {
         }
     }
 
-    /// Takes over a connection. If an older connection had to be closed to make room, returns the outcome for that
-    /// connection.
+    /// Takes over a connection. If an older connection had to be closed to make room, returns the
+    /// outcome for that connection.
     pub(crate) fn begin(
         &mut self,
         socket: TcpStream,
@@ -105,7 +106,8 @@ impl Inbound {
 )]
 async fn examine(tls: &Tls, mut socket: TcpStream) -> io::Result<Arrival> {
     let mut first = [0];
-    // The core reports a connection that ends or breaks without a byte, as it does without identities.
+    // The core reports a connection that ends or breaks without a byte, as it does without
+    // identities.
     if !matches!(socket.peek(&mut first).await, Ok(1)) || first != [TLS_FIRST_BYTE] {
         return Ok(Arrival::Plain(socket));
     }

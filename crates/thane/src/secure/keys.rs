@@ -1,5 +1,5 @@
-//! The datagram keys that the core has chosen to keep, indexed by the stream whose handshake exported them. The core
-//! limits their number.
+//! The datagram keys that the core has chosen to keep, indexed by the stream whose handshake
+//! exported them. The core limits their number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use super::datagram::{Datagram, KeyId, Session};
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     sessions: BTreeMap<StreamId, Box<Session>>,
-    /// A peer can repeat handshakes until it gets a particular key ID, so several sessions may share an ID.
+    /// A peer can repeat handshakes until it gets a particular key ID, so several sessions may
+    /// share an ID.
     by_receiving_id: BTreeSet<(KeyId, StreamId)>,
     /// The keys of the handshake that the core is deciding on.
     offered: Option<(StreamId, Session)>,

@@ -1,5 +1,5 @@
-//! TLS 1.3 with raw public keys (RFC 7250). A handshake only proves that the peer has the private half of some Ed25519
-//! key. The core then decides whether that key belongs to a member.
+//! TLS 1.3 with raw public keys (RFC 7250). A handshake only proves that the peer has the private
+//! half of some Ed25519 key. The core then decides whether that key belongs to a member.
 
 use std::io;
 use std::net::SocketAddr;

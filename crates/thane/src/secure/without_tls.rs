@@ -1,4 +1,5 @@
-//! Replaces `tls.rs` in a build without the `identity` feature. No [`Tls`] can exist, so nothing is ever secured.
+//! Replaces `tls.rs` in a build without the `identity` feature. No [`Tls`] can exist, so nothing is
+//! ever secured.
 
 #![allow(clippy::unused_async, reason = "the signatures are those of `tls.rs`")]
 
@@ -11,7 +12,8 @@ use crate::sockets::TcpStream;
 
 pub(crate) type TlsSocket = TcpStream;
 
-/// The field is private, so that the compiler does not report the code that uses this type as unreachable.
+/// The field is private, so that the compiler does not report the code that uses this type as
+/// unreachable.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls(Infallible);
 

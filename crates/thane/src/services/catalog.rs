@@ -1,6 +1,7 @@
 //! All services of the cluster by name, as this member knows them.
 //!
-//! Reads are local. Each change gets a monotonically increasing timestamp, and wakes the watchers of its subject.
+//! Reads are local. Each change gets a monotonically increasing timestamp, and wakes the watchers
+//! of its subject.
 
 mod feed;
 mod index;
@@ -88,8 +89,8 @@ impl Catalog {
         }))
     }
 
-    /// Returns whether the catalog is loading, current or stale, by the same rules as [`Kv::freshness`](crate::kv::Kv::freshness). This
-    /// takes no lock.
+    /// Returns whether the catalog is loading, current or stale, by the same rules as
+    /// [`Kv::freshness`](crate::kv::Kv::freshness). This takes no lock.
     pub fn freshness(&self) -> Freshness {
         let Shared {
             view,
@@ -119,11 +120,13 @@ impl Catalog {
             return Ok(());
         }
         Err(Error::unavailable(
-            "the service catalog is still loading on this agent, so it may be incomplete; retry shortly, or use another agent",
+            "the service catalog is still loading on this agent, so it may be incomplete; retry \
+             shortly, or use another agent",
         ))
     }
 
-    /// Like [`Services::loaded`](super::Services::loaded), but waits for at most `limit`. Requires a tokio runtime.
+    /// Like [`Services::loaded`](super::Services::loaded), but waits for at most `limit`. Requires
+    /// a tokio runtime.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if the catalog is still loading.
@@ -135,10 +138,11 @@ impl Catalog {
         loading::wait(limit, || self.ensure_loaded(), pause_until).await
     }
 
-    /// Returns the contents, even if they are incomplete. Use [`Catalog::read_loaded`] if a missing service would be misleading.
+    /// Returns the contents, even if they are incomplete. Use [`Catalog::read_loaded`] if a missing
+    /// service would be misleading.
     ///
-    /// Do not hold the result across an `await`. Holding it for long delays neither the node nor other readers, but it makes the next
-    /// change copy the index.
+    /// Do not hold the result across an `await`. Holding it for long delays neither the node nor
+    /// other readers, but it makes the next change copy the index.
     pub fn read(&self) -> RwLockReadGuard<'_, Index> {
         self.0.index.read()
     }
@@ -155,13 +159,16 @@ impl Catalog {
         Ok(index)
     }
 
-    /// A receiver that is notified when the subject changes. Its value is the time of the last change.
+    /// A receiver that is notified when the subject changes. Its value is the time of the last
+    /// change.
     pub fn watch(&self, subject: Subject) -> watch::Receiver<u64> {
-        // Take the lock first, so that a change that the read misses is still sent to this receiver.
+        // Take the lock first, so that a change that the read misses is still sent to this
+        // receiver.
         let mut waited_for = self.waited_for();
         let changed = self.read().changed(&subject);
         if !waited_for.contains_key(&subject) && waited_for.len().is_power_of_two() {
-            // A client that watches many names in turn must not exhaust memory while nothing changes.
+            // A client that watches many names in turn must not exhaust memory while nothing
+            // changes.
             waited_for.retain(|_, sender| sender.receiver_count() > 0);
         }
         let sender = waited_for
@@ -170,8 +177,8 @@ impl Catalog {
         sender.subscribe()
     }
 
-    /// Subscribes to future instance events. A subscriber that falls behind misses the oldest events, and receives the
-    /// number that it missed.
+    /// Subscribes to future instance events. A subscriber that falls behind misses the oldest
+    /// events, and receives the number that it missed.
     pub fn events(&self) -> broadcast::Receiver<InstanceEvent> {
         self.0
             .events
@@ -232,8 +239,8 @@ impl Catalog {
     }
 
     /// Waits for at most `limit` until this member has completed a comparison with a peer. Prefer
-    /// [`Services::loaded`](super::Services::loaded), which also considers whether that peer's catalog was complete, and
-    /// whether there are any peers.
+    /// [`Services::loaded`](super::Services::loaded), which also considers whether that peer's
+    /// catalog was complete, and whether there are any peers.
     pub async fn compared(&self, limit: Duration) {
         let mut is_compared = self.0.is_compared.subscribe();
         // A timeout may simply mean that there are no other members.

@@ -1,4 +1,5 @@
-//! External services: those on machines without an agent. They belong to the cluster, and every member can change them.
+//! External services: those on machines without an agent. They belong to the cluster, and every
+//! member can change them.
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -19,12 +20,13 @@
 //! # }
 //! ```
 //!
-//! Each node, service and check is one key of the [system store](crate::Node::system), so changes need no quorum, and concurrent changes
-//! of different parts merge. Of two concurrent registrations of the same part, the later one wins. A registration wins over a concurrent
-//! deregistration.
+//! Each node, service and check is one key of the [system store](crate::Node::system), so changes
+//! need no quorum, and concurrent changes of different parts merge. Of two concurrent registrations
+//! of the same part, the later one wins. A registration wins over a concurrent deregistration.
 //!
-//! Keys are replicated individually, so the record of a node or service lists its checks. A check that is listed but
-//! missing counts as critical, so an instance never looks healthier than it was registered.
+//! Keys are replicated individually, so the record of a node or service lists its checks. A check
+//! that is listed but missing counts as critical, so an instance never looks healthier than it was
+//! registered.
 
 mod copies;
 pub(super) mod item;
@@ -49,8 +51,8 @@ use crate::node::Node;
 
 /// The prefix of external nodes, services and checks in the system store.
 pub const PREFIX: &str = "catalog/";
-/// How long the deregistrations of a failed member's records are kept after that member is forgotten. The other members
-/// do not all forget it at the same time.
+/// How long the deregistrations of a failed member's records are kept after that member is
+/// forgotten. The other members do not all forget it at the same time.
 const REMOVAL_MARGIN: Duration = Duration::from_secs(3600);
 
 /// A machine without an agent.
@@ -90,7 +92,8 @@ pub struct ExternalCheck {
     pub service_id: String,
     /// The check. Its ID defaults to its name.
     pub check: Check,
-    /// A JSON object that tells an external monitor how to run the check, or empty. Thane only stores it.
+    /// A JSON object that tells an external monitor how to run the check, or empty. Thane only
+    /// stores it.
     pub definition: String,
 }
 
@@ -155,7 +158,8 @@ pub enum ExternalError {
     NotWritten(#[from] WriteError),
 }
 
-/// If an entry under [`PREFIX`] has concurrent values, selects the value that the catalog shows. A backup must save that value.
+/// If an entry under [`PREFIX`] has concurrent values, selects the value that the catalog shows. A
+/// backup must save that value.
 pub fn resolve_conflict(entry: &mut Entry) {
     if !entry.others.is_empty()
         && let Some(winner) = Stamped::of(entry)
@@ -167,14 +171,16 @@ pub fn resolve_conflict(entry: &mut Entry) {
 
 /// A handle to the cluster's external services. Clones are cheap.
 ///
-/// When a change returns, it is in this member's catalog, and on its disk if it has one. It reaches the other members by gossip.
+/// When a change returns, it is in this member's catalog, and on its disk if it has one. It reaches
+/// the other members by gossip.
 #[derive(Debug, Clone)]
 pub struct ExternalServices {
     services: Services,
 }
 
 impl Services {
-    /// Returns the handle that changes external services. Read them in the [`catalog`](Services::catalog).
+    /// Returns the handle that changes external services. Read them in the
+    /// [`catalog`](Services::catalog).
     pub fn external(&self) -> ExternalServices {
         ExternalServices {
             services: self.clone(),
@@ -197,8 +203,8 @@ impl ExternalServices {
         self.change(|plan| plan.register(registration)).await
     }
 
-    /// Removes a part of an external node or of a failed member. The part need not exist, and live members are not affected. If nothing
-    /// has exactly this name, case is ignored.
+    /// Removes a part of an external node or of a failed member. The part need not exist, and live
+    /// members are not affected. If nothing has exactly this name, case is ignored.
     ///
     /// A failed member's records reappear if the member comes back.
     ///
@@ -217,7 +223,8 @@ impl ExternalServices {
         &self.services.node
     }
 
-    /// A change that is planned on an incomplete catalog would miss records, and still report success.
+    /// A change that is planned on an incomplete catalog would miss records, and still report
+    /// success.
     async fn loaded(&self) -> Result<(), WriteError> {
         Ok(self.services.loaded().await.map_err(CommandError::Typed)?)
     }
@@ -234,7 +241,8 @@ impl ExternalServices {
         let removal_lease = reaped_after
             .unwrap_or_default()
             .saturating_add(REMOVAL_MARGIN);
-        // Each plan must see the previous plan's edits. We wait for the disk afterward, so that changes can share an fsync.
+        // Each plan must see the previous plan's edits. We wait for the disk afterward, so that
+        // changes can share an fsync.
         let turn = self.services.directory().external_turn.lock().await;
         catalog.refresh();
         let edits = {

@@ -1,8 +1,8 @@
 //! The socket path and the locality of a service.
 //!
-//! Applications construct [`Service`] with struct literals, so it cannot gain fields. These values are kept in
-//! [`Service::tagged_addresses`] instead, under names that a definition cannot contain. A record has a separate part for them, which
-//! earlier releases skip.
+//! Applications construct [`Service`] with struct literals, so it cannot gain fields. These values
+//! are kept in [`Service::tagged_addresses`] instead, under names that a definition cannot contain.
+//! A record has a separate part for them, which earlier releases skip.
 
 use std::collections::BTreeMap;
 

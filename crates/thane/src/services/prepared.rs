@@ -1,4 +1,5 @@
-//! Prepared queries: named service lookups that filter instances, sort them by distance, and fail over to other [cells](crate::cells).
+//! Prepared queries: named service lookups that filter instances, sort them by distance, and fail
+//! over to other [cells](crate::cells).
 //!
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
@@ -21,10 +22,10 @@
 //! # }
 //! ```
 //!
-//! Each query is one key of the [system store](crate::Node::system), so changes need no quorum. Of two concurrent
-//! updates of a query, the later one wins, and an update wins over a concurrent deletion. Two partitions can create
-//! queries with the same name. Both queries are kept. The query that was written last gets the name, and the other is
-//! [shadowed](PreparedQuery::is_shadowed).
+//! Each query is one key of the [system store](crate::Node::system), so changes need no quorum. Of
+//! two concurrent updates of a query, the later one wins, and an update wins over a concurrent
+//! deletion. Two partitions can create queries with the same name. Both queries are kept. The query
+//! that was written last gets the name, and the other is [shadowed](PreparedQuery::is_shadowed).
 
 mod definition;
 mod execute;
@@ -84,13 +85,14 @@ pub struct PreparedQuery {
     pub created: u64,
     /// When the query was last written, in milliseconds since 1970. It increases with every update.
     pub modified: u64,
-    /// Whether a query that was written later in another partition has the same name. A shadowed query is found only by its ID.
+    /// Whether a query that was written later in another partition has the same name. A shadowed
+    /// query is found only by its ID.
     pub is_shadowed: bool,
 }
 
 impl Definition {
-    /// The permission to read or change this query. A template stands for every name that starts with the template's
-    /// name.
+    /// The permission to read or change this query. A template stands for every name that starts
+    /// with the template's name.
     pub fn need(&self, level: Level) -> Need<'_> {
         if self.template.is_some() && level == Level::Write {
             Need::prefix(Kind::Query, &self.name, level)
@@ -99,8 +101,8 @@ impl Definition {
         }
     }
 
-    /// Returns the principal whose rules filter the result when `client` executes this query. If the query has a token,
-    /// this is the token's principal.
+    /// Returns the principal whose rules filter the result when `client` executes this query. If
+    /// the query has a token, this is the token's principal.
     ///
     /// # Errors
     /// If that token is no longer valid.
@@ -113,7 +115,8 @@ impl Definition {
                 return error;
             }
             Error::denied(format!(
-                "{error}: the token of the prepared query {:?} is no longer valid; update the query's Token",
+                "{error}: the token of the prepared query {:?} is no longer valid; update the \
+                 query's Token",
                 self.name
             ))
         })
@@ -134,8 +137,9 @@ pub(super) struct Shared {
 
 /// A handle to the cluster's prepared queries. Clones are cheap.
 ///
-/// Async methods wait while the catalog is loading, and then fail as [unavailable](crate::ErrorKind::Unavailable). When a change
-/// returns, it is on this member's disk if it has one. It reaches the other members by gossip.
+/// Async methods wait while the catalog is loading, and then fail as
+/// [unavailable](crate::ErrorKind::Unavailable). When a change returns, it is on this member's disk
+/// if it has one. It reaches the other members by gossip.
 #[derive(Debug, Clone)]
 pub struct PreparedQueries {
     node: Node,
@@ -154,7 +158,8 @@ impl PreparedQueries {
     /// Creates a query, and returns its ID.
     ///
     /// # Errors
-    /// If the definition is invalid, its name is taken, its session does not exist, or there are [`QUERIES_MAX`] queries.
+    /// If the definition is invalid, its name is taken, its session does not exist, or there are
+    /// [`QUERIES_MAX`] queries.
     pub async fn create(&self, definition: Definition) -> Result<String, Error> {
         let id = random_id(self.node.host())?;
         self.create_with_id(&id, definition).await?;
@@ -178,16 +183,26 @@ impl PreparedQueries {
         self.admit(&definition).await?;
         self.write(&id, |table| {
             if table.get(&id).is_some() {
-                return Err(Error::conflict(format!("a prepared query with the ID {id} already exists")));
+                return Err(Error::conflict(format!(
+                    "a prepared query with the ID {id} already exists"
+                )));
             }
             if table.len() >= QUERIES_MAX {
                 return Err(Error::overloaded(format!(
-                    "there are {QUERIES_MAX} prepared queries, which is the maximum; delete some, or replace them with a template"
+                    "there are {QUERIES_MAX} prepared queries, which is the maximum; delete some, \
+                     or replace them with a template"
                 )));
             }
             table.ensure_name_is_free(&definition, None)?;
             let now = self.node.host().unix_ms();
-            Ok(Action::Put(Stored { created: now, modified: now, definition }.encode()?))
+            Ok(Action::Put(
+                Stored {
+                    created: now,
+                    modified: now,
+                    definition,
+                }
+                .encode()?,
+            ))
         })
         .await
     }
@@ -250,8 +265,8 @@ impl PreparedQueries {
         Ok(self.snapshot()?.0)
     }
 
-    /// Like [`PreparedQueries::list`], but does not wait. Also returns when this member noticed the last change, in milliseconds
-    /// since 1970.
+    /// Like [`PreparedQueries::list`], but does not wait. Also returns when this member noticed the
+    /// last change, in milliseconds since 1970.
     ///
     /// # Errors
     /// While the catalog is loading.
@@ -268,8 +283,9 @@ impl PreparedQueries {
         Ok(self.node.system().watch_changes(PREFIX)?)
     }
 
-    /// Finds the query to execute for an ID or a name, and expands it if it is a template. An exact name takes precedence over
-    /// templates, and a longer prefix over a shorter one. Case is ignored.
+    /// Finds the query to execute for an ID or a name, and expands it if it is a template. An exact
+    /// name takes precedence over templates, and a longer prefix over a shorter one. Case is
+    /// ignored.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) if nothing matches.
@@ -279,7 +295,8 @@ impl PreparedQueries {
         found.expand(id_or_name)
     }
 
-    /// Deletes each query whose [session](Definition::session) has ended, until the node stops. At least one member must run this.
+    /// Deletes each query whose [session](Definition::session) has ended, until the node stops. At
+    /// least one member must run this.
     pub async fn run_upkeep(self, consistent: ConsistentKv) {
         let Ok(mut queries) = self.changes() else {
             return;
@@ -300,7 +317,8 @@ impl PreparedQueries {
                         tokio::time::sleep(UPKEEP_RETRY).await;
                     }
                 }
-                // Batches bursts of changes. It also yields while the node is stopping, when the watches are always ready.
+                // Batches bursts of changes. It also yields while the node is stopping, when the
+                // watches are always ready.
                 tokio::time::sleep(UPKEEP_PAUSE).await;
             }
         };

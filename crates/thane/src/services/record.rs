@@ -1,6 +1,7 @@
 //! Services, checks and nodes, as members announce them.
 //!
-//! A record is a list of parts. Releases skip parts that they do not know, and new fields can be appended to a part.
+//! A record is a list of parts. Releases skip parts that they do not know, and new fields can be
+//! appended to a part.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -72,8 +73,8 @@ pub struct Service {
     pub address: String,
     /// The port, or 0 for none.
     pub port: i64,
-    /// Additional addresses by name, such as `wan`. The map also holds the socket path and the locality, which
-    /// [`Service::named_addresses`] leaves out.
+    /// Additional addresses by name, such as `wan`. The map also holds the socket path and the
+    /// locality, which [`Service::named_addresses`] leaves out.
     pub tagged_addresses: BTreeMap<String, ServiceAddress>,
     /// Its share of the load, for DNS.
     pub weights: Weights,
@@ -86,7 +87,8 @@ pub struct Service {
 impl Service {
     /// The name and the ID under which an agent announces its own HTTP API.
     pub const AGENT_API: &str = "consul";
-    /// The metadata key that distinguishes such an instance from a user's service with the same name.
+    /// The metadata key that distinguishes such an instance from a user's service with the same
+    /// name.
     pub(super) const SCHEME_KEY: &str = "thane_api_scheme";
 
     /// Whether this is an agent's own HTTP API, rather than a service that was registered with it.
@@ -241,11 +243,13 @@ impl<T> Form<Vec<T>> for Elsewhere {
     }
 }
 
-/// An empty part of kind 32, which precedes a copy of an external node or service. Decoders skip it as unknown.
+/// An empty part of kind 32, which precedes a copy of an external node or service. Decoders skip it
+/// as unknown.
 const COPY_MARK: [u8; 2] = [0x91, 32];
 
 impl Record {
-    /// The size of the record, which [`limits::RECORD_BYTES_MAX`](super::limits::RECORD_BYTES_MAX) limits.
+    /// The size of the record, which [`limits::RECORD_BYTES_MAX`](super::limits::RECORD_BYTES_MAX)
+    /// limits.
     pub fn encoded_len(&self) -> usize {
         self.encode().len()
     }

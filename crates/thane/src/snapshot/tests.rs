@@ -166,7 +166,8 @@ async fn a_second_node_does_not_get_the_file_of_the_first() {
     open(path, false).unwrap();
 }
 
-/// If the snapshot is a link, for example to another disk, the compacted file goes to its target and the link remains.
+/// If the snapshot is a link, for example to another disk, the compacted file goes to its target
+/// and the link remains.
 #[cfg(unix)]
 #[tokio::test]
 async fn a_link_to_a_snapshot_stays_a_link() {
@@ -311,7 +312,8 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
     assert!(writer.behind.is_none());
 }
 
-/// Once a lost member is reported to have left, the node does not look for it after a restart either.
+/// Once a lost member is reported to have left, the node does not look for it after a restart
+/// either.
 #[tokio::test]
 async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
     let directory = Directory::new("given-up");
@@ -410,8 +412,8 @@ const LIFE: [&str; 14] = [
     "event-clock: 9",
 ];
 
-/// The expected state after this many lines, computed without the parser: alive members, failed members and the three
-/// clocks.
+/// The expected state after this many lines, computed without the parser: alive members, failed
+/// members and the three clocks.
 fn said_by(lines: usize) -> (Vec<String>, Vec<String>, [u64; 3]) {
     let mut alive = std::collections::BTreeMap::new();
     let mut failed = std::collections::BTreeMap::new();
@@ -503,8 +505,8 @@ fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_wr
     }
 }
 
-/// A damaged byte loses its own line, plus the next one if it was the line break. It never affects other lines or
-/// prevents startup.
+/// A damaged byte loses its own line, plus the next one if it was the line break. It never affects
+/// other lines or prevents startup.
 #[test]
 fn sf_333_a_damaged_byte_costs_no_more_than_its_line() {
     let directory = Directory::new("damaged");
@@ -588,7 +590,8 @@ mod killed {
         }
     }
 
-    /// The state after some number of steps: each member's address and whether it is alive, by name.
+    /// The state after some number of steps: each member's address and whether it is alive, by
+    /// name.
     type Known = BTreeMap<String, (SocketAddr, bool)>;
 
     fn take_step(known: &mut Known, step: u64) {
@@ -605,7 +608,8 @@ mod killed {
         let Some((path, from)) = orders() else { return };
         let mut writer = open(path, false).unwrap().start().unwrap();
         let mut hand_over = |record: Record| {
-            // The driver would drop the record and catch up later, but this test needs every record in order.
+            // The driver would drop the record and catch up later, but this test needs every record
+            // in order.
             while !writer.hand_over(record.clone()) {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -623,8 +627,9 @@ mod killed {
         }
     }
 
-    /// Kills the writer at random moments while it appends and compacts. The file must always be readable, and reflect
-    /// a consistent state from shortly before the kill. Nothing that it previously held may be lost.
+    /// Kills the writer at random moments while it appends and compacts. The file must always be
+    /// readable, and reflect a consistent state from shortly before the kill. Nothing that it
+    /// previously held may be lost.
     #[test]
     fn a_node_killed_at_any_moment_keeps_what_it_had_saved() {
         let directory = Directory::new("killed");
@@ -636,7 +641,8 @@ mod killed {
         for wait in moments(ROUNDS, Duration::from_secs(4)) {
             let victim = Victim::start("snapshot::tests::killed::victim", &path, last + 1);
             let (_, begun) = victim.first_step();
-            // The longest time that this process stalled. The victim's writer may have stalled with it.
+            // The longest time that this process stalled. The victim's writer may have stalled with
+            // it.
             let mut stall = Duration::ZERO;
             let mut last_look = begun;
             let mut longest = 0;

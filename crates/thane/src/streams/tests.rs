@@ -89,7 +89,7 @@ async fn a_refused_connection_is_reported_with_gos_wording() {
         .unwrap();
     match next(&mut streams).await {
         What::Failed(StreamFailure::Refused(text)) => {
-            assert_eq!(text, "connect: connection refused")
+            assert_eq!(text, "connect: connection refused");
         }
         other => panic!("{other:?}"),
     }

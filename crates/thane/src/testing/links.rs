@@ -1,4 +1,5 @@
-//! Carries packets and connection data between machines, subject to the faults that the test has set.
+//! Carries packets and connection data between machines, subject to the faults that the test has
+//! set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ pub(super) enum Protocol {
 /// Completes a delivery, given the destination's listener.
 type Arrive = Box<dyn FnOnce(Option<&Listener>) + Send>;
 
-/// The order of deliveries. Traffic that is due at the same time is sorted by link, not by which sender's task ran first.
+/// The order of deliveries. Traffic that is due at the same time is sorted by link, not by which
+/// sender's task ran first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
     due: Instant,
@@ -54,7 +56,8 @@ struct State {
     in_flight: BTreeMap<Slot, (Protocol, Arrive)>,
     /// TCP traffic that waits for a cut to heal.
     stalled: BTreeMap<Slot, (Protocol, Arrive)>,
-    /// When each link's latest TCP traffic is due. Later traffic must not overtake it when the delay falls.
+    /// When each link's latest TCP traffic is due. Later traffic must not overtake it when the
+    /// delay falls.
     last_due: BTreeMap<(SocketAddr, SocketAddr), Instant>,
     is_stopped: bool,
 }

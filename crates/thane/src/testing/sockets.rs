@@ -1,5 +1,5 @@
-//! Sockets that are either real or simulated. They have the names and methods of Tokio's, which they replace in builds with
-//! the `testing` feature, so that the driver is the same in all builds.
+//! Sockets that are either real or simulated. They have the names and methods of Tokio's, which
+//! they replace in builds with the `testing` feature, so that the driver is the same in all builds.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 use super::links::{Links, Protocol};
 use crate::sync::lock;
 
-/// Maximum number of packets, and of connections, that wait for a node. Additional ones are dropped.
+/// Maximum number of packets, and of connections, that wait for a node. Additional ones are
+/// dropped.
 const BACKLOG: usize = 1024;
 
 type Packet = (SocketAddr, Bytes);
@@ -82,7 +83,8 @@ impl Listener {
         self.packets.closed().await;
     }
 
-    /// Queues a connection for the node to accept. Returns the dialer's end, or `None` if the connection is refused.
+    /// Queues a connection for the node to accept. Returns the dialer's end, or `None` if the
+    /// connection is refused.
     pub(super) fn connect(&self, dialer: Outlet, addr: SocketAddr) -> Option<TcpStream> {
         let (to_acceptor, from_dialer) = mpsc::unbounded_channel();
         let (to_dialer, from_acceptor) = mpsc::unbounded_channel();
@@ -159,7 +161,7 @@ impl UdpSocket {
         };
         let sent = (outlet.addr, Bytes::copy_from_slice(packet));
         outlet.send(Protocol::Udp, to, move |listener| {
-            _ = listener.map(|it| it.packets.try_send(sent))
+            _ = listener.map(|it| it.packets.try_send(sent));
         });
         Ok(packet.len())
     }
@@ -205,7 +207,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Waits until `unread` has data or the stream has ended. Returns the number of bytes that fit in `space`.
+    /// Waits until `unread` has data or the stream has ended. Returns the number of bytes that fit
+    /// in `space`.
     fn poll_unread(&mut self, context: &mut Context<'_>, space: usize) -> Poll<usize> {
         while self.unread.is_empty() {
             let Some(bytes) = ready!(self.incoming.poll_recv(context)) else {
@@ -216,7 +219,8 @@ impl Connection {
         Poll::Ready(self.unread.len().min(space))
     }
 
-    /// Closes the peer's queue after the data in flight. The operating system does this even for a process that was killed.
+    /// Closes the peer's queue after the data in flight. The operating system does this even for a
+    /// process that was killed.
     fn shutdown(&mut self) {
         if let Some(outgoing) = self.outgoing.take() {
             self.outlet.links.send(
@@ -313,7 +317,7 @@ impl AsyncWrite for TcpStream {
         connection
             .outlet
             .send(Protocol::Tcp, connection.peer, move |_| {
-                _ = outgoing.send(sent)
+                _ = outgoing.send(sent);
             });
         Poll::Ready(Ok(bytes.len()))
     }

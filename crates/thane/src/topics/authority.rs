@@ -40,7 +40,8 @@ pub const RAFT_SERVICE: u8 = calls::RAFT_SERVICE;
 pub struct Item {
     /// The topic, as in [`Route::Ordered`].
     pub topic: u64,
-    /// The sequence number of the first message, if the messages were gossiped before they were ordered; otherwise 0.
+    /// The sequence number of the first message, if the messages were gossiped before they were
+    /// ordered; otherwise 0.
     pub ahead: u64,
     /// The messages.
     pub payloads: Vec<Bytes>,
@@ -53,19 +54,21 @@ pub enum Question {
     Publish {
         /// The publisher.
         sender: Sender,
-        /// The request number, which makes the request idempotent: a retry gets the original response.
+        /// The request number, which makes the request idempotent: a retry gets the original
+        /// response.
         number: u64,
         /// Whether this is a retry.
         is_again: bool,
         /// The messages.
         items: Vec<Item>,
     },
-    /// Get the next sequence number of each of these topics, accounting for everything published before the request.
+    /// Get the next sequence number of each of these topics, accounting for everything published
+    /// before the request.
     Ends(Vec<u64>),
     /// Get the state of the group, as this voter sees it.
     Status,
-    /// Like [`Question::Publish`], but with commands for the [consistent keys](crate::consistent). Voters on earlier
-    /// versions reject it, because they would not apply the commands.
+    /// Like [`Question::Publish`], but with commands for the [consistent keys](crate::consistent).
+    /// Voters on earlier versions reject it, because they would not apply the commands.
     Decide {
         /// The member.
         sender: Sender,
@@ -76,8 +79,8 @@ pub enum Question {
         /// The commands, as messages to [`KEYS_TOPIC`].
         items: Vec<Item>,
     },
-    /// Get the commands for the consistent keys after this position. Any voter can respond. It holds the request until
-    /// there are commands.
+    /// Get the commands for the consistent keys after this position. Any voter can respond. It
+    /// holds the request until there are commands.
     Follow {
         /// The position of the requesting replica.
         position: Position,
@@ -124,7 +127,8 @@ pub enum Change {
 pub enum Answer {
     /// The response to [`Question::Publish`].
     Published {
-        /// When the messages were ordered, in milliseconds since 1970. This never decreases between responses.
+        /// When the messages were ordered, in milliseconds since 1970. This never decreases between
+        /// responses.
         time: u64,
         /// The sequence number of each item's first message.
         firsts: Vec<u64>,
@@ -150,15 +154,17 @@ pub enum Answer {
     Forgotten,
     /// The request is invalid. Contains the reason.
     Refused(String),
-    /// The response to [`Question::Follow`]: the next commands, or an empty list if the wait timed out.
+    /// The response to [`Question::Follow`]: the next commands, or an empty list if the wait timed
+    /// out.
     Commands(Vec<Decided>),
-    /// One part of a snapshot of the consistent keys. This is the response to [`Question::Snapshot`], and to
-    /// [`Question::Follow`] if the voter no longer has all the commands.
+    /// One part of a snapshot of the consistent keys. This is the response to
+    /// [`Question::Snapshot`], and to [`Question::Follow`] if the voter no longer has all the
+    /// commands.
     Snapshot {
         /// The revision of the snapshot.
         revision: u64,
-        /// The offset of this part. It is 0 if the voter no longer has the requested snapshot and is starting a new
-        /// one.
+        /// The offset of this part. It is 0 if the voter no longer has the requested snapshot and
+        /// is starting a new one.
         offset: u64,
         /// The size of the whole snapshot.
         size: u64,
@@ -265,7 +271,8 @@ impl Item {
 }
 
 impl Question {
-    /// The publisher in an encoded [`Question::Publish`] or [`Question::Decide`]; `None` for other questions.
+    /// The publisher in an encoded [`Question::Publish`] or [`Question::Decide`]; `None` for other
+    /// questions.
     pub fn author(question: &[u8]) -> Option<&str> {
         const WITH_SENDER: [u8; 2] = [1, 7];
         let r = &mut Reader::new(question);
@@ -290,8 +297,8 @@ impl Question {
 }
 
 impl Answer {
-    /// The response of a voter that cannot tell whether a write will be committed. It is not an encoded answer, and
-    /// every release treats a response that it cannot decode like a timeout.
+    /// The response of a voter that cannot tell whether a write will be committed. It is not an
+    /// encoded answer, and every release treats a response that it cannot decode like a timeout.
     #[doc(hidden)]
     pub const UNKNOWN: Bytes = Bytes::new();
 

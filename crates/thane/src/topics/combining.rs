@@ -1,6 +1,8 @@
-//! Sends concurrent publishes to one topic as one batch, so that they share a command and a signature.
+//! Sends concurrent publishes to one topic as one batch, so that they share a command and a
+//! signature.
 //!
-//! A publish that finds no other in progress is sent immediately, so a lone publisher never waits for company.
+//! A publish that finds no other in progress is sent immediately, so a lone publisher never waits
+//! for company.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};

@@ -5,8 +5,8 @@ use thane_core::CommandError;
 use super::{Delivery, StartAt, Topic};
 
 impl Topic {
-    /// The messages that this member has retained, oldest first, without gaps. Reading stops once there are at least `enough` of them, so
-    /// that it also ends while publishers are busy.
+    /// The messages that this member has retained, oldest first, without gaps. Reading stops once
+    /// there are at least `enough` of them, so that it also ends while publishers are busy.
     ///
     /// # Errors
     /// If the topic does not exist, or the node has stopped.

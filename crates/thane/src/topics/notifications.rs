@@ -1,4 +1,5 @@
-//! The topics layer's notifications: new messages for subscribers, and completed disk writes for publishers.
+//! The topics layer's notifications: new messages for subscribers, and completed disk writes for
+//! publishers.
 
 use std::sync::{Arc, Weak};
 

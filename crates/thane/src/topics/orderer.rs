@@ -41,7 +41,8 @@ static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
     queue: Mutex<Option<mpsc::Sender<Waiting>>>,
-    /// Topics that were totally ordered when they were last used. The next use detects whether that has changed.
+    /// Topics that were totally ordered when they were last used. The next use detects whether that
+    /// has changed.
     ordered: Mutex<BTreeSet<Arc<str>>>,
     /// The voters that the operator has named.
     expected: Mutex<Vec<String>>,
@@ -57,7 +58,8 @@ impl Orderer {
     pub(super) fn note(&self, topic: &Arc<str>, is_ordered: bool) {
         let mut ordered = lock(&self.ordered);
         if is_ordered {
-            // Only deleted topics can fill the set. The others are noted again when they are next used.
+            // Only deleted topics can fill the set. The others are noted again when they are next
+            // used.
             if ordered.len() >= TOPICS_MAX {
                 ordered.clear();
             }
@@ -99,12 +101,13 @@ impl Waiting {
 }
 
 impl Topic {
-    /// Like [`Topic::publish_with_key`], but the messages take their place in the total order before this returns: they
-    /// precede the messages of later calls, although the outcome has not been awaited yet. Many calls can thus share a
-    /// round trip to the voters.
+    /// Like [`Topic::publish_with_key`], but the messages take their place in the total order
+    /// before this returns: they precede the messages of later calls, although the outcome has not
+    /// been awaited yet. Many calls can thus share a round trip to the voters.
     ///
-    /// Returns `None`, and publishes nothing, if the topic is not yet known to be totally ordered, if the messages do not
-    /// fit in one batch, or if the queue is full. Await the earlier calls in order, and then publish as usual.
+    /// Returns `None`, and publishes nothing, if the topic is not yet known to be totally ordered,
+    /// if the messages do not fit in one batch, or if the queue is full. Await the earlier calls in
+    /// order, and then publish as usual.
     pub fn enqueue(
         &self,
         key: Option<Bytes>,
@@ -134,8 +137,8 @@ impl Topic {
         })
     }
 
-    /// Asks the authority to sequence these messages. Returns `None` if the topic was replaced by one without a total
-    /// order.
+    /// Asks the authority to sequence these messages. Returns `None` if the topic was replaced by
+    /// one without a total order.
     pub(super) async fn order(&self, key: Option<Bytes>, payloads: Vec<Bytes>) -> Option<Outcome> {
         if let Some(size) = payloads
             .iter()
@@ -197,7 +200,8 @@ impl Topic {
         first.map(Ok)
     }
 
-    /// The error for a call whose batch failed. If an earlier batch was published, a retry would duplicate it.
+    /// The error for a call whose batch failed. If an earlier batch was published, a retry would
+    /// duplicate it.
     fn failed_after(&self, published: Option<&Published>, error: CommandError) -> CommandError {
         if published.is_some() && self.node.inner.has_typed_errors {
             CommandError::Typed(Error::from(error).with_kind(ErrorKind::InDoubt))
@@ -215,8 +219,8 @@ async fn revision(outcome: oneshot::Receiver<Outcome>) -> Result<u64, CommandErr
 }
 
 impl Node {
-    /// Submits consecutive commands for the consistent keys to the voters, after waiting up to `slack` for other commands
-    /// to send with them. Returns the revision of the first.
+    /// Submits consecutive commands for the consistent keys to the voters, after waiting up to
+    /// `slack` for other commands to send with them. Returns the revision of the first.
     ///
     /// # Errors
     /// If the command was not committed, or its outcome is unknown. The message states which.
@@ -253,7 +257,8 @@ impl Node {
         revision(outcome).await
     }
 
-    /// Like [`Node::decide`], but queues the command before it returns. Returns `None` if that is not possible.
+    /// Like [`Node::decide`], but queues the command before it returns. Returns `None` if that is
+    /// not possible.
     pub(crate) fn try_decide(
         &self,
         commands: Vec<Bytes>,
@@ -262,7 +267,8 @@ impl Node {
             .map(revision)
     }
 
-    /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary path.
+    /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary
+    /// path.
     fn try_queue(
         &self,
         topic: Arc<str>,
@@ -285,7 +291,8 @@ impl Node {
         Some(outcome)
     }
 
-    /// The error for a call that could not be queued, because the queue is full or the node has stopped.
+    /// The error for a call that could not be queued, because the queue is full or the node has
+    /// stopped.
     fn not_queued(&self, queue: &mpsc::Sender<Waiting>, what: &'static str) -> CommandError {
         if queue.is_closed() || self.inner.stopped.borrow().is_some() {
             CommandError::Stopped
@@ -301,8 +308,9 @@ impl Node {
         self.inner.hub.marks().borrow().clone()
     }
 
-    /// Calls one of these voters. The call times out early if that voter becomes unreachable while another is not. This is as
-    /// safe as any other timeout, since the caller must assume that the request has arrived.
+    /// Calls one of these voters. The call times out early if that voter becomes unreachable while
+    /// another is not. This is as safe as any other timeout, since the caller must assume that the
+    /// request has arrived.
     async fn call_voter(
         &self,
         voter: &str,
@@ -351,8 +359,8 @@ impl Node {
         *lock(&self.feature::<Orderer>().expected) = names.into_iter().map(Into::into).collect();
     }
 
-    /// Explains why there is no authority even though [`Node::expect_voters`] named its voters. Returns `None` if there
-    /// is an authority, or none is expected.
+    /// Explains why there is no authority even though [`Node::expect_voters`] named its voters.
+    /// Returns `None` if there is an authority, or none is expected.
     #[doc(hidden)]
     pub async fn missing_authority(&self) -> Option<String> {
         let expected = lock(&self.feature::<Orderer>().expected).clone();
@@ -376,8 +384,8 @@ impl Node {
     async fn no_authority(&self) -> CommandError {
         self.unavailable(match self.missing_authority().await {
             Some(why) => format!("total order is not available yet: {why}"),
-            None => "total order is not available yet; start three agents with -voters and a -data-dir, or \
-                     embed voters with Order::voters"
+            None => "total order is not available yet; start three agents with -voters and a \
+                     -data-dir, or embed voters with Order::voters"
                 .to_owned(),
         })
     }
@@ -394,7 +402,8 @@ impl Node {
         lock(&self.feature::<Orderer>().held).clone()
     }
 
-    /// Lists the live members that use topics but cannot prove their identity. Their requests are accepted anyway.
+    /// Lists the live members that use topics but cannot prove their identity. Their requests are
+    /// accepted anyway.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
@@ -406,8 +415,8 @@ impl Node {
         }
     }
 
-    /// The queue to the task that serves publishers. The task runs on the caller's runtime if possible, because waking
-    /// another thread would dominate the cost.
+    /// The queue to the task that serves publishers. The task runs on the caller's runtime if
+    /// possible, because waking another thread would dominate the cost.
     fn order_queue(&self) -> mpsc::Sender<Waiting> {
         let mut current = lock(&self.feature::<Orderer>().queue);
         if let Some(queue) = current.as_ref().filter(|it| !it.is_closed()) {
@@ -415,7 +424,8 @@ impl Node {
         }
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let own = &self.inner.runtime;
-        // An application's current-thread runtime only runs tasks while the application is inside `block_on`.
+        // An application's current-thread runtime only runs tasks while the application is inside
+        // `block_on`.
         let is_driven = |handle: &Handle| {
             handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
         };

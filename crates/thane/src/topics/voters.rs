@@ -22,7 +22,8 @@ pub(super) fn lacking_role(voters: &[String], report: &IdentityReport) -> Option
     })
 }
 
-/// Explains to the operator why these voters have not started. `members` lists all members and their addresses.
+/// Explains to the operator why these voters have not started. `members` lists all members and
+/// their addresses.
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {
     let is_member = |voter: &&String| members.iter().any(|(name, _)| name == voter);
     let strangers: Vec<String> = voters
@@ -32,8 +33,8 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
         .collect();
     if strangers.is_empty() {
         return format!(
-            "the voters {} are waiting for each other; for the first start, all must be running with the same \
-             list of voters and a data directory",
+            "the voters {} are waiting for each other; for the first start, all must be running \
+             with the same list of voters and a data directory",
             voters.join(", ")
         );
     }
@@ -51,15 +52,15 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
         .all(|voter| meant(voter, members).is_none())
     {
         return format!(
-            "the voters {} have not joined yet, and all are required for the first start. Voters are listed by \
-             member name; the current members are {}",
+            "the voters {} have not joined yet, and all are required for the first start. Voters \
+             are listed by member name; the current members are {}",
             strangers.join(", "),
             known.join(", ")
         );
     }
     format!(
-        "the voters include {}, but no member has such a name; use member names on every node. The current \
-         members are {}",
+        "the voters include {}, but no member has such a name; use member names on every node. The \
+         current members are {}",
         strangers.join(", "),
         known.join(", ")
     )
@@ -72,8 +73,8 @@ fn described(voter: &str, members: &[(&str, SocketAddr)]) -> String {
     }
 }
 
-/// Guesses the one member that a wrong name refers to. The operator may have given an address, added a port or domain,
-/// or used different case, as other software expects.
+/// Guesses the one member that a wrong name refers to. The operator may have given an address,
+/// added a port or domain, or used different case, as other software expects.
 fn meant<'a>(voter: &str, members: &[(&'a str, SocketAddr)]) -> Option<&'a str> {
     let addr = voter.parse::<SocketAddr>().ok();
     let ip = addr
@@ -125,7 +126,8 @@ mod tests {
         };
         assert_eq!(
             said(&["a", "A", "web-9"]),
-            "the voters include \"A\" (did you mean \"a\"?), \"web-9\", but no member has such a name; use member names on every node. The current members are a, b, B2"
+            "the voters include \"A\" (did you mean \"a\"?), \"web-9\", but no member has such a \
+             name; use member names on every node. The current members are a, b, B2"
         );
         assert!(said(&["a", "web-9"]).starts_with("the voters \"web-9\" have not joined yet"));
         assert!(said(&["a", "b"]).starts_with("the voters a, b are waiting for each other"));

@@ -75,8 +75,8 @@ async fn several_addresses_are_all_tried_and_one_is_enough() {
     );
 }
 
-/// SF-684: joining IPv6 addresses, in brackets and with a member name as prefix. memberlist: `memberlist_test.go`,
-/// `TestMemberlist_Join_IPv6`.
+/// SF-684: joining IPv6 addresses, in brackets and with a member name as prefix. memberlist:
+/// `memberlist_test.go`, `TestMemberlist_Join_IPv6`.
 #[tokio::test]
 async fn sf_684_members_meet_over_ipv6() {
     let a = match builder("a").bind("[::1]:0").start().await {
@@ -116,7 +116,8 @@ async fn an_unreachable_seed_is_reported_with_serfs_message() {
     assert_eq!(
         error.to_string(),
         format!(
-            "1 error occurred:\n\t* Failed to join 127.0.0.1:{port}: dial tcp 127.0.0.1:{port}: connect: connection refused\n\n"
+            "1 error occurred:\n\t* Failed to join 127.0.0.1:{port}: dial tcp 127.0.0.1:{port}: \
+             connect: connection refused\n\n"
         )
     );
     let error = node.join(["name.invalid"]).await.unwrap_err();
@@ -135,8 +136,8 @@ async fn an_unreachable_seed_is_reported_with_serfs_message() {
     );
 }
 
-/// A TCP port that refuses connections while the socket is held: nothing listens on it, and no other process can bind
-/// it.
+/// A TCP port that refuses connections while the socket is held: nothing listens on it, and no
+/// other process can bind it.
 fn refusing_port() -> (tokio::net::TcpSocket, u16) {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

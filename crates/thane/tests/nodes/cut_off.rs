@@ -18,7 +18,8 @@ fn builder(net: &Network, name: &str) -> Builder {
     Node::builder().name(name).test_network(net).services(true)
 }
 
-/// Starts `n0`, `n1` and so on. Each has a service that is named after it, and all but `n0` have an instance of `web`.
+/// Starts `n0`, `n1` and so on. Each has a service that is named after it, and all but `n0` have an
+/// instance of `web`.
 async fn cluster(
     net: &Network,
     size: usize,

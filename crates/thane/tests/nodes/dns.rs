@@ -52,7 +52,8 @@ async fn sf_305_service_names_resolve_to_members_and_are_not_cached() {
     assert_eq!(c.join([service]).await.unwrap().contacted, 1);
     wait_for_status(&c, "b", Status::Alive).await;
 
-    // A name without underscores is a service if it is marked as such, and an explicit port takes precedence.
+    // A name without underscores is a service if it is marked as such, and an explicit port takes
+    // precedence.
     dns.set("serf.service.test", [Record::service("localhost4.test", 1)]);
     let written = format!("dnssrv+serf.service.test:{}", a.local_addr().port());
     assert_eq!(c.join([written]).await.unwrap().contacted, 1);
@@ -143,7 +144,8 @@ async fn sf_305_a_server_that_does_not_help_is_passed_over() {
     assert!(!first.take_asked().is_empty());
 }
 
-/// A lookup must succeed when the system's first server is down, however many hosts the service has.
+/// A lookup must succeed when the system's first server is down, however many hosts the service
+/// has.
 #[tokio::test]
 async fn sf_305_hosts_of_a_service_are_looked_up_side_by_side() {
     let first = DnsServer::start("127.0.0.1");

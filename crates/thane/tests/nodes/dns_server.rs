@@ -250,7 +250,8 @@ fn answer(question: &[u8], way: &str, zone: &Mutex<Zone>) -> Option<Vec<u8>> {
         Manner::Refusing => reply.header_mut().set_rcode(Rcode::REFUSED),
         Manner::Truncating if way == "udp" => reply.header_mut().set_tc(true),
         Manner::Babbling => {
-            // A valid header, so that the client accepts it as the response, followed by undecodable bytes.
+            // A valid header, so that the client accepts it as the response, followed by
+            // undecodable bytes.
             let mut bytes = reply.finish();
             bytes[7] = 9;
             bytes.extend([0xc0; 40]);

@@ -1,4 +1,5 @@
-//! External services on nodes with real sockets. A partition is two nodes that restart from their disks and do not join yet.
+//! External services on nodes with real sockets. A partition is two nodes that restart from their
+//! disks and do not join yet.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -29,7 +30,7 @@ impl Storage for Disk {
             for change in changes {
                 match change {
                     Change::Put { key, value } => {
-                        _ = rows.insert((*layer, key.clone()), value.clone())
+                        _ = rows.insert((*layer, key.clone()), value.clone());
                     }
                     Change::Remove { from, until } => {
                         rows.retain(|(number, key), _| {

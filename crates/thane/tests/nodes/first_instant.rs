@@ -22,7 +22,8 @@ async fn a_newcomer_waits_for_the_clusters_topics() {
         let net = Network::new(seed);
         let a = builder(&net, "a").start().await.unwrap();
         a.create_topic("jobs", [("order", "causal")]).await.unwrap();
-        // Each newcomer stops without leaving, so the next one finds dead peers that are listed as alive.
+        // Each newcomer stops without leaving, so the next one finds dead peers that are listed as
+        // alive.
         let newcomer = async |name| builder(&net, name).seeds(["a"]).start().await.unwrap();
         assert_eq!(
             newcomer("b").await.topics().await.unwrap().len(),

@@ -218,7 +218,8 @@ async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
     );
 }
 
-/// If the file cannot be replaced, the member responds with the reason, and the saved keys are kept.
+/// If the file cannot be replaced, the member responds with the reason, and the saved keys are
+/// kept.
 #[tokio::test]
 async fn a_keyring_write_failure_is_reported_in_the_response() {
     let directory = Directory::new("unwritable");

@@ -1,7 +1,8 @@
-//! Loopback addresses and ports that no other test uses at the same time, in this process or in another one.
+//! Loopback addresses and ports that no other test uses at the same time, in this process or in
+//! another one.
 //!
-//! A reservation is a bound UDP socket, so the kernel arbitrates between processes and releases it when its owner exits.
-//! The agent's tests include this file too.
+//! A reservation is a bound UDP socket, so the kernel arbitrates between processes and releases it
+//! when its owner exits. The agent's tests include this file too.
 
 #![allow(dead_code, reason = "each test binary uses a different part")]
 
@@ -10,7 +11,8 @@ use std::process;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// The blocks are 127.100.0.0/24 to 127.249.255.0/24. Lower addresses are for tests that need a fixed or a short one.
+/// The blocks are 127.100.0.0/24 to 127.249.255.0/24. Lower addresses are for tests that need a
+/// fixed or a short one.
 const FIRST_BLOCK: u32 = 100 * 256;
 const BLOCKS: u32 = 150 * 256;
 
@@ -54,7 +56,8 @@ fn address_in(number: u32, host: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, second, third, host)
 }
 
-/// An address in this process's block. The tests of one binary must agree on which test uses which `host`.
+/// An address in this process's block. The tests of one binary must agree on which test uses which
+/// `host`.
 pub(crate) fn own_host(host: u8) -> String {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
     BLOCK.address(host).to_string()
@@ -70,7 +73,8 @@ pub(crate) fn fresh_host() -> String {
     address_in(number, 1).to_string()
 }
 
-/// Like [`fresh_host`], but with the same length as `127.0.0.1`, for comparing with recorded output.
+/// Like [`fresh_host`], but with the same length as `127.0.0.1`, for comparing with recorded
+/// output.
 pub(crate) fn short_host() -> String {
     reserve("short address", 8 * 9 * 9, |number| {
         let [second, third, host] =
@@ -85,7 +89,8 @@ pub(crate) fn short_host() -> String {
 pub(crate) fn short_port() -> u16 {
     reserve("port below 10000", 8000, |number| {
         let port = 2000 + number as u16;
-        // Tests rely on the default ports being unused, and on the ports of the examples being free.
+        // Tests rely on the default ports being unused, and on the ports of the examples being
+        // free.
         if [7373..=7379, 7946..=7952, 8500..=8500, 8600..=8600]
             .iter()
             .any(|ports| ports.contains(&port))
@@ -103,7 +108,8 @@ pub(crate) fn short_port() -> u16 {
 /// Tries the candidates `0..count` until one can be reserved.
 fn reserve<T>(what: &str, count: u32, attempt: impl Fn(u32) -> Option<T>) -> T {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Start at a different place each time: the sockets of a test that just ended may still be closing.
+    // Start at a different place each time: the sockets of a test that just ended may still be
+    // closing.
     let first = process::id()
         .wrapping_mul(97)
         .wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed))

@@ -1,5 +1,5 @@
-//! Complete nodes with short intervals, and conditions awaited under a deadline. Tests that need real sockets or files use
-//! loopback, and the others a test network.
+//! Complete nodes with short intervals, and conditions awaited under a deadline. Tests that need
+//! real sockets or files use loopback, and the others a test network.
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod calls;
@@ -63,7 +63,8 @@ fn hasten(config: &mut Config) {
     config.tcp_timeout = Duration::from_secs(20);
 }
 
-/// A free port on an IP address that no other test uses, so that a restarted node can bind it again.
+/// A free port on an IP address that no other test uses, so that a restarted node can bind it
+/// again.
 fn own_address() -> String {
     format!("{}:0", loopback::fresh_host())
 }

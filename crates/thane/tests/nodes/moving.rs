@@ -18,7 +18,8 @@ async fn a_selected_address_is_replaced_and_a_configured_one_is_reported() {
     let old = IpAddr::from([10, 5, 0, 1]);
     let new = IpAddr::from([10, 5, 0, 2]);
     run(&format!(
-        "ip link add lan type veth peer name far && ip link set far up && ip link set lan up && ip addr add {old}/32 dev lan"
+        "ip link add lan type veth peer name far && ip link set far up && ip link set lan up && ip \
+         addr add {old}/32 dev lan"
     ));
     let seed = start("seed").await;
     let movers = [

@@ -1,7 +1,8 @@
 //! A private network for one test, with its own interfaces, routes and `/etc/resolv.conf`.
 //!
-//! The test runs its binary again in new Linux namespaces, selecting only itself. Root can create namespaces, and on
-//! many machines so can any user. If they cannot be created, the test reports that.
+//! The test runs its binary again in new Linux namespaces, selecting only itself. Root can create
+//! namespaces, and on many machines so can any user. If they cannot be created, the test reports
+//! that.
 
 use std::process::Command;
 
@@ -14,8 +15,9 @@ const WAYS: [&[&str]; 2] = [
     &["--map-root-user", "--net", "--mount"],
 ];
 
-/// Returns true if the test is now in its private network, which has only loopback. Otherwise the test has already run
-/// there, or cannot run, and must return. The arguments are `module_path!()` and the test's name.
+/// Returns true if the test is now in its private network, which has only loopback. Otherwise the
+/// test has already run there, or cannot run, and must return. The arguments are `module_path!()`
+/// and the test's name.
 pub(crate) fn entered(module: &str, test: &str) -> bool {
     if std::env::var_os(MARK).is_some() {
         return true;

@@ -30,7 +30,7 @@ async fn all(mut replies: QueryReplies) -> (BTreeSet<String>, BTreeSet<String>) 
         while let Some(reply) = replies.next().await {
             match reply {
                 Reply::Ack { from } => {
-                    assert!(acks.insert(from.to_string()), "{from} acknowledged twice")
+                    assert!(acks.insert(from.to_string()), "{from} acknowledged twice");
                 }
                 Reply::Response { from, payload } => {
                     assert_eq!(payload, from.as_bytes());
@@ -63,7 +63,8 @@ async fn next_query(events: &mut thane::Events) -> IncomingQuery {
     .await
 }
 
-/// SF-398, SF-509: a query ends as soon as all eligible members have responded, long before its deadline.
+/// SF-398, SF-509: a query ends as soon as all eligible members have responded, long before its
+/// deadline.
 #[tokio::test(start_paused = true)]
 async fn sf_398_509_a_query_reaches_all_members_and_ends_with_the_last_response() {
     let nodes = cluster_on(&Network::new(1), ["a", "b", "c"]).await;
@@ -194,7 +195,8 @@ async fn too_large_a_question_is_refused() {
     );
 }
 
-/// Sends the maximum number of concurrent queries twice. Dropping the first batch frees its capacity.
+/// Sends the maximum number of concurrent queries twice. Dropping the first batch frees its
+/// capacity.
 #[tokio::test]
 async fn an_abandoned_query_frees_its_capacity() {
     let a = start("a").await;

@@ -8,7 +8,8 @@ use super::dns_server::{DnsServer, Manner, Record};
 use super::own_network::{entered, set_resolv_conf};
 use super::{in_time, start, wait_for_status};
 
-/// `getent` and Serf manage this too. The system waits 5 s for the first server, for each of the domains.
+/// `getent` and Serf manage this too. The system waits 5 s for the first server, for each of the
+/// domains.
 #[tokio::test]
 async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     if !entered(
@@ -28,7 +29,8 @@ async fn a_host_is_found_past_a_dead_server_and_failing_domains() {
     let a = start("a").await;
     let c = start("c").await;
     let seed = format!("seed:{}", a.local_addr().port());
-    // The first attempt may time out; the second reuses the result that the system has found by then.
+    // The first attempt may time out; the second reuses the result that the system has found by
+    // then.
     let joined = in_time("a join through a short name", async {
         match c.join([&seed]).await {
             Ok(report) => report.contacted,
@@ -59,7 +61,8 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
         [Record::service("here.test", a.local_addr().port())],
     );
     set_resolv_conf(
-        "nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\noptions timeout:2\n",
+        "nameserver 127.0.0.53\nnameserver 127.0.0.54\nsearch one.test two.test three.test\n\
+         options timeout:2\n",
     );
     assert_eq!(
         in_time("a join through a short service name", c.join(["_serf"]))
@@ -79,7 +82,8 @@ async fn a_service_is_found_past_a_dead_server_and_failing_domains() {
     );
 }
 
-/// Blocking tasks write files such as the keyring, so lookups that get no response must not delay them.
+/// Blocking tasks write files such as the keyring, so lookups that get no response must not delay
+/// them.
 #[test]
 fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed() {
     if !entered(

@@ -108,7 +108,8 @@ async fn a_node_starts_from_a_serf_snapshot() {
     fs::write(
         &path,
         format!(
-            "alive: b 127.0.0.1:7947\nalive: a 127.0.0.1:{port}\nclock: 4\ncoordinate: {{}}\nevent-clock: 9\nquery-clock: 3\n"
+            "alive: b 127.0.0.1:7947\nalive: a 127.0.0.1:{port}\nclock: 4\ncoordinate: {{}}\n\
+             event-clock: 9\nquery-clock: 3\n"
         ),
     )
     .unwrap();
@@ -156,7 +157,8 @@ async fn an_unreadable_snapshot_prevents_startup() {
     assert!(text.ends_with("no such file or directory"), "{text}");
 }
 
-/// SF-333: the node also searches for a member that had failed before it stopped, and tolerates a truncated last line.
+/// SF-333: the node also searches for a member that had failed before it stopped, and tolerates a
+/// truncated last line.
 #[tokio::test]
 async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
     let directory = Directory::new("failed");

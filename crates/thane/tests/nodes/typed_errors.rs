@@ -4,7 +4,8 @@ use thane::consistent::ConsistentError;
 use thane::kv::WriteError;
 use thane::{CommandError, ErrorKind, Node};
 
-/// One failure from each place that creates them: the core's layers, the shared store, and the library itself.
+/// One failure from each place that creates them: the core's layers, the shared store, and the
+/// library itself.
 async fn failures(typed_errors: bool) -> Vec<CommandError> {
     let builder = Node::builder()
         .name("a")

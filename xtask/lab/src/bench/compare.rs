@@ -42,7 +42,8 @@ const COURSES: [Course; 4] = [
     (100, &[(Part::Join, 3)]),
 ];
 
-/// The number of single-agent starts. The first is not counted, since it may have to read the binary from disk.
+/// The number of single-agent starts. The first is not counted, since it may have to read the
+/// binary from disk.
 const STARTS: usize = 20;
 /// The cluster sizes for the idle benchmark.
 const IDLERS: [usize; 2] = [50, 200];

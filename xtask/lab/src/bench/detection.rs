@@ -1,8 +1,8 @@
-//! `cargo xtask bench detection`: compares Thane with Serf on how soon members detect a dead or hung peer, and on false
-//! alarms.
+//! `cargo xtask bench detection`: compares Thane with Serf on how soon members detect a dead or
+//! hung peer, and on false alarms.
 //!
-//! Three clusters of the same size (Serf, Thane and mixed) run concurrently, so that machine load affects them equally.
-//! They all get the same faults in the same order.
+//! Three clusters of the same size (Serf, Thane and mixed) run concurrently, so that machine load
+//! affects them equally. They all get the same faults in the same order.
 
 mod haproxy;
 mod hosts;
@@ -95,7 +95,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         process::find(&program).with_context(|| format!("cannot find the binary `{program}`"))?
     };
     println!(
-        "==> three clusters of {agents} agents each; victims and pauses are chosen with --seed {seed}"
+        "==> three clusters of {agents} agents each; victims and pauses are chosen with --seed \
+         {seed}"
     );
     let mut clusters = start(&serf, &thane, agents, &logs)?;
     let mut rng = SimRng::new(seed, "bench", 0);
@@ -113,8 +114,8 @@ pub(super) fn run(mut arguments: Arguments) -> Result<Outcome> {
         strike(&mut clusters, Blow::Pause, victim)?;
     }
     println!(
-        "==> a storm of {storm:?}: every second, another member is paused or starved of CPU for 1 to 8 \
-         seconds"
+        "==> a storm of {storm:?}: every second, another member is paused or starved of CPU for 1 \
+         to 8 seconds"
     );
     let spells = storm::rage(&mut clusters, storm, &mut rng)?;
     let report = report::Report::of(&clusters, &spells);
@@ -158,7 +159,8 @@ fn start(serf: &Path, thane: &Path, agents: usize, logs: &Path) -> Result<Vec<Cl
     Ok(clusters)
 }
 
-/// Applies the fault to one member of each cluster, waits until all others detect it, and restores the member.
+/// Applies the fault to one member of each cluster, waits until all others detect it, and restores
+/// the member.
 fn strike(clusters: &mut [Cluster], blow: Blow, victim: usize) -> Result<()> {
     let mut since = Vec::new();
     for Cluster { herd, .. } in clusters.iter_mut() {

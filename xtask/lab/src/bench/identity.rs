@@ -1,4 +1,5 @@
-//! `cargo xtask bench identity`: a cluster that requires identities, next to the same cluster with a gossip key.
+//! `cargo xtask bench identity`: a cluster that requires identities, next to the same cluster with
+//! a gossip key.
 
 use super::{
     figures::{Figures, Kind, Summary, What},
@@ -130,7 +131,8 @@ fn flags(kind: Kind, identity: &[String]) -> Extra {
     })
 }
 
-/// Returns the time from the start of the command until every other member has logged that the victim has left.
+/// Returns the time from the start of the command until every other member has logged that the
+/// victim has left.
 fn revoke(cluster: &mut Cluster, operator: &Operator) -> Result<Duration> {
     let victim = cluster.herd.len() - 1;
     let since = Instant::now();

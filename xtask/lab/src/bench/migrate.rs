@@ -1,6 +1,8 @@
-//! `cargo xtask bench migrate`: `thane migrate consul-data`, compared with `consul kv export` and `import`.
+//! `cargo xtask bench migrate`: `thane migrate consul-data`, compared with `consul kv export` and
+//! `import`.
 //!
-//! One Consul server is the source. Each way of copying gets a new Thane voter with a data directory as its target.
+//! One Consul server is the source. Each way of copying gets a new Thane voter with a data
+//! directory as its target.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;

@@ -28,9 +28,9 @@ th, td { text-align: right; padding: .2rem .6rem; border-bottom: 1px solid var(-
 pub(super) fn page(figures: &Figures) -> String {
     let mut out = format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" \
-         content=\"width=device-width\">\n<title>Thane compared with \
-         Serf</title>\n<style>{STYLE}</style>\n<h1>Thane compared with Serf</h1>\n<p>The same workloads, \
-         run in turn on one machine: Serf agents, Thane agents, and a mix of both.</p>\n"
+         content=\"width=device-width\">\n<title>Thane compared with Serf</title>\n\
+         <style>{STYLE}</style>\n<h1>Thane compared with Serf</h1>\n<p>The same workloads, run in \
+         turn on one machine: Serf agents, Thane agents, and a mix of both.</p>\n"
     );
     out.push_str("<h2>Improvement over Serf</h2>\n");
     out.push_str("<p>Medians. Values to the right of the line are better than Serf's.</p>\n");

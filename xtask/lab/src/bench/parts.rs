@@ -81,16 +81,20 @@ impl Part {
         match self {
             Self::Start => "Time from the start of a process until its RPC responds.",
             Self::Join => {
-                "Time until membership is complete, when agents start simultaneously and join through one running agent."
+                "Time until membership is complete, when agents start simultaneously and join \
+                 through one running agent."
             }
             Self::Idle => {
-                "Traffic, CPU time and memory of an idle node, measured until every member has run one state exchange."
+                "Traffic, CPU time and memory of an idle node, measured until every member has run \
+                 one state exchange."
             }
             Self::Event => {
-                "Time from sending a user event at one member until the other members report it over RPC."
+                "Time from sending a user event at one member until the other members report it \
+                 over RPC."
             }
             Self::Rate => {
-                "The highest rate at which one member can send user events without any member missing one."
+                "The highest rate at which one member can send user events without any member \
+                 missing one."
             }
             Self::Query => "Time until every member has acknowledged a query.",
             Self::Kills => {
@@ -103,7 +107,8 @@ impl Part {
                 "Time until every member delivers a topic message over RPC. Serf has no topics."
             }
             Self::Kv => {
-                "Time from writing a key until the watches on all members report it. Serf has no store."
+                "Time from writing a key until the watches on all members report it. Serf has no \
+                 store."
             }
         }
     }
@@ -111,7 +116,8 @@ impl Part {
     /// Measures this part in a converged cluster.
     pub(super) fn measure(self, cluster: &Cluster, figures: &mut Figures) -> Result<()> {
         match self {
-            // `Join` is measured while the cluster forms. The other parts use separate clusters, or none.
+            // `Join` is measured while the cluster forms. The other parts use separate clusters, or
+            // none.
             Self::Join | Self::Start | Self::Idle | Self::Rate | Self::Kills => Ok(()),
             Self::Event => event::measure(cluster, figures),
             Self::Query => query::measure(cluster, figures),
@@ -132,7 +138,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Waits until the cluster has been converged for `span`, so that gossip about the joins has died down.
+    /// Waits until the cluster has been converged for `span`, so that gossip about the joins has
+    /// died down.
     pub(super) fn settle(&self, span: Duration) {
         thread::sleep((self.joined + span).saturating_duration_since(Instant::now()));
     }

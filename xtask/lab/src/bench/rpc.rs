@@ -1,5 +1,5 @@
-//! An RPC client for both Thane and Serf agents. To keep its overhead low, it uses blocking I/O and decodes only as
-//! much of a response as it needs.
+//! An RPC client for both Thane and Serf agents. To keep its overhead low, it uses blocking I/O and
+//! decodes only as much of a response as it needs.
 
 use crate::herd::Herd;
 use anyhow::{Context as _, Result, bail, ensure};

@@ -1,4 +1,5 @@
-//! `cargo xtask bench services`: runs the same workload on a Thane cluster and a Consul cluster, in turn.
+//! `cargo xtask bench services`: runs the same workload on a Thane cluster and a Consul cluster, in
+//! turn.
 
 pub(super) mod acl;
 mod client;
@@ -129,8 +130,8 @@ fn health(service: &str) -> String {
     format!("/v1/health/service/{service}?passing")
 }
 
-/// Registers services on one agent, and queries another. Returns the median milliseconds until the second agent has a
-/// service, and until a blocking query there returns it.
+/// Registers services on one agent, and queries another. Returns the median milliseconds until the
+/// second agent has a service, and until a blocking query there returns it.
 async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
     let mut here = Http::connect(cluster.registers()).await?;
     let mut there = Http::connect(cluster.answers()).await?;
@@ -168,7 +169,8 @@ async fn registrations(cluster: &Cluster) -> Result<(f64, f64)> {
     Ok((median(seen.into_iter()), median(woken.into_iter())))
 }
 
-/// Kills an agent that has a service. Returns the median seconds until another agent stops returning the service.
+/// Kills an agent that has a service. Returns the median seconds until another agent stops
+/// returning the service.
 async fn killed(cluster: &mut Cluster) -> Result<f64> {
     let mut there = Http::connect(cluster.answers()).await?;
     let mut times = Vec::new();
@@ -255,8 +257,8 @@ async fn total(mut work: JoinSet<Result<u32>>) -> Result<u32> {
     Ok(total)
 }
 
-/// The memory that many blocking clients cost across all agents in MiB, and the milliseconds until the last client gets
-/// its response.
+/// The memory that many blocking clients cost across all agents in MiB, and the milliseconds until
+/// the last client gets its response.
 struct Crowd {
     memory: f64,
     last: f64,

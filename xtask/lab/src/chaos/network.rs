@@ -1,5 +1,5 @@
-//! A private network: a bridge in this namespace, with one agent's namespace on each port. Loss and cuts are nftables
-//! rules on an agent's outgoing packets, and delay uses netem.
+//! A private network: a bridge in this namespace, with one agent's namespace on each port. Loss and
+//! cuts are nftables rules on an agent's outgoing packets, and delay uses netem.
 
 use crate::{
     herd::{Place, name},
@@ -67,7 +67,8 @@ pub(crate) fn build(agents: usize) -> Result<()> {
     succeeds_quietly(Command::new("sh").args(["-c", &script])).context("cannot build the network")
 }
 
-/// Gives this namespace an address from which it can reach the agents, regardless of the faults between them.
+/// Gives this namespace an address from which it can reach the agents, regardless of the faults
+/// between them.
 pub(crate) fn come_in() -> Result<()> {
     let [a, b, c] = NETWORK;
     succeeds_quietly(Command::new("ip").args([
@@ -107,7 +108,8 @@ pub(crate) fn dropped(agent: usize) -> Result<u64> {
 
 fn replace_rules(agent: usize, hook: &str, rules: &str) -> Result<()> {
     let script = format!(
-        "flush ruleset\ntable inet chaos {{\nchain {hook} {{\ntype filter hook {hook} priority 0;\n{rules}\n}}\n}}\n"
+        "flush ruleset\ntable inet chaos {{\nchain {hook} {{\ntype filter hook {hook} priority 0;\n\
+         {rules}\n}}\n}}\n"
     );
     let mut child = in_namespace(agent)
         .args(["nft", "-f", "-"])

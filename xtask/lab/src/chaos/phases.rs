@@ -17,7 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time to converge again. A Serf agent retries only one failed member at a time, twice per minute.
+/// Maximum time to converge again. A Serf agent retries only one failed member at a time, twice per
+/// minute.
 const PATIENCE: Duration = Duration::from_secs(240);
 /// How long a member is paused.
 const STOPPED: Duration = Duration::from_secs(20);
@@ -84,7 +85,8 @@ struct Chaos {
 pub(super) fn run(serf: &Path, thane: &Path, wishes: &Wishes) -> Result<Outcome> {
     let agents = wishes.agents;
     println!(
-        "==> {agents} agents in separate network namespaces; even numbers run Thane, odd numbers run Serf"
+        "==> {agents} agents in separate network namespaces; even numbers run Thane, odd numbers \
+         run Serf"
     );
     network::build(agents)?;
     let programs: Vec<&Path> = (0..agents)
@@ -163,7 +165,8 @@ impl Chaos {
             self.phase(&title, MayFail::Gone(victim), |run| run.stop(victim))?;
         }
         println!(
-            "==> skipping clock steps, which would affect the whole machine; `thane sim` covers clock faults"
+            "==> skipping clock steps, which would affect the whole machine; `thane sim` covers \
+             clock faults"
         );
         self.phase(
             "no faults, after recovery",
@@ -233,7 +236,8 @@ impl Chaos {
         (0..self.agents).try_for_each(|agent| network::delay(agent, false))
     }
 
-    /// Partitions the cluster into two mixed halves. Events sent in one half must reach the other after healing.
+    /// Partitions the cluster into two mixed halves. Events sent in one half must reach the other
+    /// after healing.
     fn partition(&mut self, span: Duration) -> Result<()> {
         let (here, there): (Vec<usize>, Vec<usize>) =
             (0..self.agents).partition(|agent| *agent < self.agents / 2);
@@ -300,7 +304,8 @@ impl Chaos {
             let least = alive.iter().min().unwrap_or(&0);
             let most = alive.iter().max().unwrap_or(&0);
             println!(
-                "    {:3.0} s: agents list {least} to {most} of {} members as alive; {} failures were reported",
+                "    {:3.0} s: agents list {least} to {most} of {} members as alive; {} failures \
+                 were reported",
                 begun.elapsed().as_secs_f64(),
                 self.agents,
                 self.told_failed
@@ -360,7 +365,8 @@ impl Chaos {
         }
     }
 
-    /// Processes the agents' reports: passes events to the checkers, and checks that each failure is allowed.
+    /// Processes the agents' reports: passes events to the checkers, and checks that each failure
+    /// is allowed.
     fn look(&mut self) {
         self.witness.listen();
         for news in self.herd.take_news() {
@@ -390,8 +396,8 @@ impl Chaos {
             println!("    {rule}");
         }
         println!(
-            "    every event reaches every member; no live, reachable member is declared failed; all members \
-             eventually agree"
+            "    every event reaches every member; no live, reachable member is declared failed; \
+             all members eventually agree"
         );
         println!(
             "==> {:>6} {:>11} {:>9} {:>6}  phase",

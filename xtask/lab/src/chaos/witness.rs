@@ -1,5 +1,5 @@
-//! Feeds the simulator's checkers with data from real agents: their event streams, and periodic samples of their member
-//! lists and statistics.
+//! Feeds the simulator's checkers with data from real agents: their event streams, and periodic
+//! samples of their member lists and statistics.
 //!
 //! Serf agents do not report incarnations or queries, so the rules about those are omitted.
 
@@ -162,7 +162,8 @@ impl Witness {
         }
     }
 
-    /// Polls these agents, and passes their state to the checkers. Returns how many members each lists as alive.
+    /// Polls these agents, and passes their state to the checkers. Returns how many members each
+    /// lists as alive.
     pub(super) fn ask_all(&mut self, herd: &Herd, agents: &[usize]) -> Result<Vec<usize>> {
         self.listen();
         let mut alive = Vec::new();

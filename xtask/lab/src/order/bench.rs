@@ -1,4 +1,5 @@
-//! `cargo xtask bench order`: total order, locks and consistent keys, compared with etcd and Consul.
+//! `cargo xtask bench order`: total order, locks and consistent keys, compared with etcd and
+//! Consul.
 
 mod clients;
 mod cluster;
@@ -128,13 +129,15 @@ fn print_rate(
     }: Rate,
 ) {
     println!(
-        "    {what:<26} {each_second:>8.0} per second, median {:.1} ms, p99 {:.1} ms; the clients use {client_cores:.2} cores",
+        "    {what:<26} {each_second:>8.0} per second, median {:.1} ms, p99 {:.1} ms; the clients \
+         use {client_cores:.2} cores",
         millis(median),
         millis(p99)
     );
 }
 
-/// Measures the time until a waiter acquires a lock whose holder vanished right after starting its lease.
+/// Measures the time until a waiter acquires a lock whose holder vanished right after starting its
+/// lease.
 async fn expiry(program: &Path) -> Result<()> {
     const SHORT: Duration = Duration::from_secs(3);
     println!("==> {VOTERS} voters; the holder of a lock with a lease of {SHORT:?} dies");
@@ -188,7 +191,8 @@ async fn failover(program: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// Measures the time from a message's acknowledgment until the last member delivers it, compared with a user event.
+/// Measures the time from a message's acknowledgment until the last member delivers it, compared
+/// with a user event.
 async fn spread(program: &Path, rounds: usize) -> Result<()> {
     println!(
         "==> Delivery of a message to {MEMBERS} members, {rounds} times, compared with a user event"

@@ -1,8 +1,9 @@
 //! `cargo xtask chaos order`: a black-box test of locks, consistent keys and total order.
 //!
-//! Each agent runs in its own network namespace ([`cluster`]). Clients at every agent record their requests and responses
-//! ([`workload`], [`history`]) while one fault after another is injected and repaired ([`faults`]). The [`checks`] are pure
-//! functions of that history. Before the first fault, each check has to catch a bug that is [`planted`] in the clients.
+//! Each agent runs in its own network namespace ([`cluster`]). Clients at every agent record their
+//! requests and responses ([`workload`], [`history`]) while one fault after another is injected and
+//! repaired ([`faults`]). The [`checks`] are pure functions of that history. Before the first
+//! fault, each check has to catch a bug that is [`planted`] in the clients.
 
 mod checks;
 mod client;
@@ -44,11 +45,13 @@ struct Options {
     plan: Vec<(Kind, Role)>,
     /// Rounds are repeated until this time has passed.
     duration_min: Duration,
-    /// The upper limit for a fault's random duration. A fault lasts longer if a client has not made progress yet.
+    /// The upper limit for a fault's random duration. A fault lasts longer if a client has not made
+    /// progress yet.
     hold_max: Duration,
     /// Maximum time that a client may go without progress, and that a watcher may lag.
     patience: Duration,
-    /// The pause between two requests of a client. It is longer with `--short`, whose debug agents share the CPU with other tests.
+    /// The pause between two requests of a client. It is longer with `--short`, whose debug agents
+    /// share the CPU with other tests.
     pause: Duration,
     logs: PathBuf,
     has_identities: bool,
@@ -183,7 +186,8 @@ async fn inject_all(
     }
 }
 
-/// Injects one fault, repairs it, and waits until the cluster has recovered. Returns whether the fault took effect.
+/// Injects one fault, repairs it, and waits until the cluster has recovered. Returns whether the
+/// fault took effect.
 async fn inject(
     cluster: &mut Cluster,
     workload: &Workload,
@@ -191,8 +195,8 @@ async fn inject(
     hold: Duration,
 ) -> Result<bool> {
     let served = fault.served();
-    // A job that is running when its agent fails must be stopped before the lock passes on. An agent with a hung
-    // disk keeps its lock, so its job would never end.
+    // A job that is running when its agent fails must be stopped before the lock passes on. An
+    // agent with a hung disk keeps its lock, so its job would never end.
     let keeps_lock = served.contains(&fault.target) || fault.kind == Kind::HangDisk;
     let pin = if keeps_lock {
         None
@@ -220,8 +224,8 @@ async fn inject(
         .wait_for_watchers(workload.announce(&everyone).await)
         .await;
     println!(
-        "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; the leader is \
-         {}",
+        "    {:>5.1} s  {:<42} requests stall for {:>4.1} s, and {:>4.1} s after the repair; the \
+         leader is {}",
         began.as_secs_f64(),
         fault.to_string(),
         during.as_secs_f64(),

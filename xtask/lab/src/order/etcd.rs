@@ -109,7 +109,8 @@ impl Etcd {
     pub(super) async fn connect(to: Ipv4Addr) -> Result<Self> {
         let stream: TcpStream = TcpStream::connect(SocketAddr::from((to, CLIENT_PORT))).await?;
         stream.set_nodelay(true)?;
-        // With the default window, the responses to hundreds of clients on one connection would look like a flood.
+        // With the default window, the responses to hundreds of clients on one connection would
+        // look like a flood.
         let mut builder = h2::client::Builder::new();
         let (requests, connection) = builder
             .initial_connection_window_size(16 << 20)

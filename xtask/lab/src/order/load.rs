@@ -16,7 +16,8 @@ pub(super) struct Rate {
     pub(super) each_second: f64,
     pub(super) median: Duration,
     pub(super) p99: Duration,
-    /// The CPU usage of the load generator. It has one thread, so a value near 1 means that it limits the rate.
+    /// The CPU usage of the load generator. It has one thread, so a value near 1 means that it
+    /// limits the rate.
     pub(super) client_cores: f64,
 }
 

@@ -44,7 +44,7 @@ impl Pipe {
     pub(super) async fn call<C: RpcCommand>(&self, request: &C) -> Result<C::Answer> {
         match self
             .send(Command::Thane(C::NAME), |seq, bytes| {
-                request.encode(seq, bytes)
+                request.encode(seq, bytes);
             })
             .await?
             .body

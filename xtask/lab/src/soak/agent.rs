@@ -17,7 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time for one request, or for one condition to become true. It is long, so that a busy machine only slows the run down.
+/// Maximum time for one request, or for one condition to become true. It is long, so that a busy
+/// machine only slows the run down.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 const VOTERS: [&str; 3] = ["voter-1", "voter-2", "voter-3"];
 const WORKER: &str = "worker";
@@ -90,7 +91,8 @@ impl Site {
         Ok(agents)
     }
 
-    /// Starts a short-lived member. A visitor with the same number has the same name, address and data directory.
+    /// Starts a short-lived member. A visitor with the same number has the same name, address and
+    /// data directory.
     pub(super) fn start_visitor(&self, number: u32) -> Result<Agent> {
         self.start(
             &format!("job-{number}"),
@@ -225,7 +227,8 @@ impl Agent {
     }
 }
 
-/// Repeats an attempt, with a growing pause, until it succeeds. Returns the last error once `patience` has passed.
+/// Repeats an attempt, with a growing pause, until it succeeds. Returns the last error once
+/// `patience` has passed.
 pub(super) fn wait_for<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {

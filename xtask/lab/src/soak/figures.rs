@@ -17,7 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The numbers of the members that measure a join start here, far above those of the other visitors.
+/// The numbers of the members that measure a join start here, far above those of the other
+/// visitors.
 const FIRST_PROBE: u32 = 1 << 22;
 /// Gauges with one of these words in their name are not the size of a table.
 const NOT_SIZES: [&str; 8] = [
@@ -181,7 +182,8 @@ impl Figures {
     }
 }
 
-/// Returns the mean of the values and the slope of the least-squares line, or `None` for fewer than two points.
+/// Returns the mean of the values and the slope of the least-squares line, or `None` for fewer than
+/// two points.
 fn fit(points: &[(f64, f64)]) -> Option<(f64, f64)> {
     let mean =
         |of: &dyn Fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
@@ -206,7 +208,8 @@ mod tests {
 
     #[test]
     fn sizes_are_summed_over_their_labels() {
-        let text = "# TYPE keys gauge\nkeys{view=\"a\"} 2\nkeys{view=\"b\"} 3\nkeys_total 9\n# TYPE age_seconds gauge\nage_seconds 7";
+        let text = "# TYPE keys gauge\nkeys{view=\"a\"} 2\nkeys{view=\"b\"} 3\nkeys_total 9\n# \
+                    TYPE age_seconds gauge\nage_seconds 7";
         let metrics = Metrics {
             text: text.to_owned(),
             at: Instant::now(),

@@ -16,8 +16,8 @@ use std::{
 
 /// Maximum number of failures of one kind that are printed.
 const PRINTED_MAX: u32 = 10;
-/// Maximum percentage of requests of one kind that may fail. A busy machine causes some timeouts, but a run in which many
-/// requests fail has not tested much.
+/// Maximum percentage of requests of one kind that may fail. A busy machine causes some timeouts,
+/// but a run in which many requests fail has not tested much.
 const FAILED_PERCENT_MAX: u32 = 5;
 
 /// The result of a visit.
@@ -45,7 +45,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Checks that all agents have these visitors' writes, and then deletes the visitors' keys to keep the live state steady.
+    /// Checks that all agents have these visitors' writes, and then deletes the visitors' keys to
+    /// keep the live state steady.
     pub(super) fn check(&mut self, receipts: Vec<Receipt>, agents: &[Agent], tally: &Tally) {
         let mut due = Vec::new();
         for receipt in receipts {

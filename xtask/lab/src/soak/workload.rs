@@ -39,7 +39,8 @@ enum Fate {
     Leaves,
     /// The visitor is killed once a voter has its writes, and loses its disk.
     Dies,
-    /// The visitor is killed right after its last write. It returns with its disk in the next round, after it has been reaped.
+    /// The visitor is killed right after its last write. It returns with its disk in the next
+    /// round, after it has been reaped.
     Returns,
 }
 
@@ -91,7 +92,7 @@ impl<'a> Workload<'a> {
             receipts
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .push((number, receipt))
+                .push((number, receipt));
         };
         let at = |turn: usize| &agents[turn % agents.len()];
         thread::scope(|scope| {

@@ -1,6 +1,8 @@
-//! Compares Thane's key-value store with chitchat's, using the same workload on 20 local nodes with real sockets.
+//! Compares Thane's key-value store with chitchat's, using the same workload on 20 local nodes with
+//! real sockets.
 //!
-//! Both gossip five times per second. In chitchat, each node owns its keys, and all nodes can read them.
+//! Both gossip five times per second. In chitchat, each node owns its keys, and all nodes can read
+//! them.
 
 mod chitchat;
 mod thane;

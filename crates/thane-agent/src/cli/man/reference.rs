@@ -1,4 +1,5 @@
-//! Generates `docs/reference/cli.md` from the same definitions as the manual pages, and checks that it is current.
+//! Generates `docs/reference/cli.md` from the same definitions as the manual pages, and checks that
+//! it is current.
 
 use std::cmp::Reverse;
 use std::fs;
@@ -32,7 +33,8 @@ fn reference() -> String {
     let common = common_flags();
     push(
         &mut page,
-        "\n## Common flags\n\nEach command's section names the common flags that the command accepts.",
+        "\n## Common flags\n\nEach command's section names the common flags that the command \
+         accepts.",
     );
     push_flags(&mut page, &common);
     for command in COMMANDS {

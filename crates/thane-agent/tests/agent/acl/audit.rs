@@ -59,7 +59,8 @@ fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets
     agent.reload(ROOT, &settings);
     agent.check(
         &token,
-        "PUT kv/app/a swordfish -> 200\n GET kv/app/a -> 200\n PUT agent/check/pass/service:web -> 200",
+        "PUT kv/app/a swordfish -> 200\n GET kv/app/a -> 200\n PUT agent/check/pass/service:web -> \
+         200",
     );
     assert!(agent.resolves("web.service.consul"));
     agent.run(&token, "kv get db/x").unwrap_err();

@@ -1,4 +1,5 @@
-//! Consul's API with a scoped token. The expected responses are those of Consul 1.7, except where a comment says otherwise.
+//! Consul's API with a scoped token. The expected responses are those of Consul 1.7, except where a
+//! comment says otherwise.
 
 use serde_json::{Value, json};
 
@@ -44,7 +45,8 @@ fn check_keys(agent: &Guarded<'_>, scoped: &str) {
     );
 }
 
-/// Sends one request with different tokens in turn. From the second round on, the responses can come from a cache.
+/// Sends one request with different tokens in turn. From the second round on, the responses can
+/// come from a cache.
 fn check_no_response_is_shared(agent: &Guarded<'_>, scoped: &str, request: &str, hidden: &str) {
     for _ in 0..3 {
         let [all, some, none] = [ROOT, scoped, ""].map(|token| agent.http(token, request));
@@ -122,7 +124,8 @@ fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
     let events = agent.token("events", r#"event_prefix "" { policy = "write" }"#);
     agent.check(
         &events,
-        "PUT event/fire/consul-event-for-some -> 403\n POST thane/events/consul-event-for-some -> 403",
+        "PUT event/fire/consul-event-for-some -> 403\n POST thane/events/consul-event-for-some -> \
+         403",
     );
 
     let external = agent.token(

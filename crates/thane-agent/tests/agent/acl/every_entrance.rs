@@ -1,7 +1,7 @@
 //! Walks every RPC command and every HTTP route, so that a new one cannot be left open by mistake.
 //!
-//! A token without any rule must be refused, except by the entries listed here. The policy `admin` must never be refused, which fails for
-//! a command or route that has no declaration.
+//! A token without any rule must be refused, except by the entries listed here. The policy `admin`
+//! must never be refused, which fails for a command or route that has no declaration.
 
 use serde_json::{Value, json};
 use thane_wire::msgpack::Writer;
@@ -9,10 +9,12 @@ use thane_wire::rpc::{AskCells, Command, Request, ThaneRequest};
 
 use super::{Guarded, Operator, ROOT, wait_until};
 
-/// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No response to the empty token may contain it.
+/// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No
+/// response to the empty token may contain it.
 const SECRET: &str = "canary";
 
-/// Commands that concern only the connection, that probes use, or that every client of a key space needs.
+/// Commands that concern only the connection, that probes use, or that every client of a key space
+/// needs.
 const OPEN_COMMANDS: &[&str] = &["handshake", "auth", "stop", "kv-spaces", "ready"];
 /// Commands that return a list, which is filtered.
 const FILTERED_COMMANDS: &[&str] = &[
@@ -355,7 +357,8 @@ fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
             problems.extend((!is_right).then(|| format!("{method} {path}: {response:?}")));
         }
     }
-    // Only one request can make the agent leave, so the other route for it is refused above and allowed by the same rule.
+    // Only one request can make the agent leave, so the other route for it is refused above and
+    // allowed by the same rule.
     routes.pop();
     for (method, path) in &routes {
         let response = agent.http(&fixture.admin, &fixture.request(method, path));

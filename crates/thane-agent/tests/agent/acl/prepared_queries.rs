@@ -59,7 +59,10 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
     agent.revoke("reader");
     agent.check(
         &author,
-        &format!("GET query/ops-web/execute -> 403 prepared query \"ops-web\"\n DELETE query/{own} -> 200"),
+        &format!(
+            "GET query/ops-web/execute -> 403 prepared query \"ops-web\"\n DELETE query/{own} \
+                  -> 200"
+        ),
     );
     assert!(!agent.resolves("ops-web.query.consul"));
 }

@@ -18,7 +18,8 @@ fn block(agent: &Guarded<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
             first.header("x-consul-index").unwrap()
         ),
     );
-    // The agent handles requests in order, so the query is waiting once a later request has its response.
+    // The agent handles requests in order, so the query is waiting once a later request has its
+    // response.
     agent.http(token, "GET status/leader");
     query
 }

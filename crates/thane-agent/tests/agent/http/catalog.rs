@@ -1,4 +1,5 @@
-//! The freshness of the service catalog in each of the agent's interfaces, and the files that `thane template` renders from it.
+//! The freshness of the service catalog in each of the agent's interfaces, and the files that
+//! `thane template` renders from it.
 
 use std::fs;
 use std::process::{Command, Stdio};

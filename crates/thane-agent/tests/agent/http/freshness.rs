@@ -110,7 +110,8 @@ fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately(
     assert_eq!(index(), before);
     a.consul("PUT", "kv/app/color?flags=1", "blue");
     assert_ne!(index(), before);
-    // The first epoch's revisions start at the current time, so these voters have never issued this revision.
+    // The first epoch's revisions start at the current time, so these voters have never issued this
+    // revision.
     assert_eq!(
         a.consul("GET", "kv/missing?index=1000&wait=5m", "")
             .header("x-consul-index"),

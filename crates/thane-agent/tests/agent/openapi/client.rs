@@ -95,7 +95,8 @@ fn matches(template: &str, path: &str) -> bool {
 
 pub(super) struct Client {
     pub(super) document: Value,
-    /// The operations that were called, and the JSON responses and streams that were validated, as `GET /path application/json`.
+    /// The operations that were called, and the JSON responses and streams that were validated, as
+    /// `GET /path application/json`.
     covered: BTreeSet<String>,
 }
 
@@ -144,8 +145,8 @@ impl Client {
         }
     }
 
-    /// Sends each line, `STATUS METHOD TARGET [BODY]`, and expects that status. A body that starts with `{` or `[` is sent as JSON, and
-    /// `@PATH` sends a file.
+    /// Sends each line, `STATUS METHOD TARGET [BODY]`, and expects that status. A body that starts
+    /// with `{` or `[` is sent as JSON, and `@PATH` sends a file.
     pub(super) fn run(&mut self, agent: &Served, script: &str) {
         for line in script
             .lines()
@@ -283,7 +284,8 @@ impl Client {
         (response, schema)
     }
 
-    /// Returns the operations that were never called, and the successful JSON responses and streams that were never validated.
+    /// Returns the operations that were never called, and the successful JSON responses and streams
+    /// that were never validated.
     pub(super) fn not_covered(&self) -> Vec<String> {
         let mut expected = Vec::new();
         for (method, path, operation) in operations(&self.document) {

@@ -1,7 +1,7 @@
 //! A validator for the subset of JSON Schema that the document uses.
 //!
-//! It is stricter than the standard in one way: an object that lists its properties may have no others. A field that is added to a
-//! response therefore fails the tests until it is described.
+//! It is stricter than the standard in one way: an object that lists its properties may have no
+//! others. A field that is added to a response therefore fails the tests until it is described.
 
 use serde_json::Value;
 
@@ -15,7 +15,8 @@ pub(super) fn resolve<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
         .unwrap_or_else(|| panic!("{reference} is not defined"))
 }
 
-/// Checks `value` against `schema`. An error starts with `path`, extended to the part that does not match.
+/// Checks `value` against `schema`. An error starts with `path`, extended to the part that does not
+/// match.
 pub(super) fn validate(
     document: &Value,
     schema: &Value,

@@ -1,4 +1,5 @@
-//! A Consul cluster follows the migration guide command by command, while requests go through Traefik.
+//! A Consul cluster follows the migration guide command by command, while requests go through
+//! Traefik.
 //!
 //! Each host is a loopback address and a directory. A shell function stands in for `systemctl`.
 
@@ -246,22 +247,30 @@ fn no_request_fails_while_a_cluster_follows_the_guide() {
 
     let sites = [Site::start(233, "one"), Site::start(234, "two")];
     let settings = json!({ "retry_join": [server.ip], "acl": acl(json!({ "agent": MANAGEMENT })) });
-    let clients = [("client-1", 231, &sites[0]), ("client-2", 232, &sites[1])].map(|(name, last, site)| {
-        let host = Host::new(name, last, &folder, &consul, &settings);
-        let check = format!("check {{\n http = \"http://{}/\"\n interval = \"1s\"\n}}", site.address());
-        let fields =
-            format!("address = \"{}\"\n port = {}\n token = \"{}\"", site.host, site.port, tokens.web);
-        host.configure(
-            "web.hcl",
-            &format!(
-                "service {{\n name = \"web\"\n tags = [\"traefik.enable=true\"]\n {fields}\n {check}\n}}\n"
-            ),
-        );
-        host.run("systemctl restart consul");
-        host
-    });
+    let clients =
+        [("client-1", 231, &sites[0]), ("client-2", 232, &sites[1])].map(|(name, last, site)| {
+            let host = Host::new(name, last, &folder, &consul, &settings);
+            let check = format!(
+                "check {{\n http = \"http://{}/\"\n interval = \"1s\"\n}}",
+                site.address()
+            );
+            let fields = format!(
+                "address = \"{}\"\n port = {}\n token = \"{}\"",
+                site.host, site.port, tokens.web
+            );
+            host.configure(
+                "web.hcl",
+                &format!(
+                    "service {{\n name = \"web\"\n tags = [\"traefik.enable=true\"]\n {fields}\n \
+                 {check}\n}}\n"
+                ),
+            );
+            host.run("systemctl restart consul");
+            host
+        });
     wait_for_web(&clients[1].api(8500));
-    // Traefik reads from Consul while the first client moves, and from Thane while its own host and the server move.
+    // Traefik reads from Consul while the first client moves, and from Thane while its own host and
+    // the server move.
     let balancer = format!("{}:8000", own_host(235));
     let _traefik = start_traefik(&traefik, &balancer, &clients[1], &tokens.traefik);
     wait_for_answers(&balancer, &[(200, "one"), (200, "two")]);
@@ -297,7 +306,8 @@ fn no_request_fails_while_a_cluster_follows_the_guide() {
     wait_for_answers(&balancer, &[(200, "two")]);
 }
 
-/// Returns the keys and the external service that Thane must then have. The server is the last host.
+/// Returns the keys and the external service that Thane must then have. The server is the last
+/// host.
 fn follow_guide(hosts: [&Host; 3], tokens: &Tokens) -> (Vec<[Value; 3]>, Vec<Value>) {
     let [keygen, start, copy, hand_over, last_copy, stop] = blocks(GUIDE, "sh").try_into().unwrap();
     let server = hosts[2];
@@ -321,7 +331,8 @@ fn follow_guide(hosts: [&Host; 3], tokens: &Tokens) -> (Vec<[Value; 3]>, Vec<Val
     );
 
     for (host, consul_port) in hosts.into_iter().zip([8500, 8500, 18500]) {
-        // The applications on a host write to Consul until that host moves, and to Thane afterwards.
+        // The applications on a host write to Consul until that host moves, and to Thane
+        // afterwards.
         let app = host.api(8500).with_token(&tokens.app);
         app.ok("PUT", &format!("kv/app/before/{}", host.ip), "consul");
         host.run(&hand_over);

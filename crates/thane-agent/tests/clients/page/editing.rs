@@ -30,7 +30,10 @@ fn enter(browser: &mut Browser, field: &str, text: &str) {
 }
 
 fn buttons(browser: &mut Browser) -> Value {
-    browser.js("[...document.querySelectorAll('aside button, .heading button')].filter((it) => it.offsetParent).map((it) => it.textContent).join()")
+    browser.js(
+        "[...document.querySelectorAll('aside button, .heading button')].filter((it) => \
+                it.offsetParent).map((it) => it.textContent).join()",
+    )
 }
 
 fn check_layout(browser: &mut Browser, axe: &str) {

@@ -32,7 +32,8 @@ struct Process {
     kind: Cell<Kind>,
     name: String,
     ip: Ipv4Addr,
-    /// The base path of the agent's files, which have the extensions `log` (standard output), `err` and `events`.
+    /// The base path of the agent's files, which have the extensions `log` (standard output), `err`
+    /// and `events`.
     files: PathBuf,
     arguments: Vec<OsString>,
     /// A command prefix for running the agent and its CLI commands. Empty if they run directly.
@@ -107,10 +108,11 @@ impl Agent {
         format!("{}:7373", self.0.ip)
     }
 
-    /// Starts the process, on the same address and with the same flags as before, and waits until it runs.
+    /// Starts the process, on the same address and with the same flags as before, and waits until
+    /// it runs.
     ///
-    /// The fastest profile allows one second for a join. If a busy machine stalls either side for that long, the agent
-    /// exits and is restarted, as a service manager would do.
+    /// The fastest profile allows one second for a join. If a busy machine stalls either side for
+    /// that long, the agent exits and is restarted, as a service manager would do.
     #[track_caller]
     pub(crate) fn start(&self) {
         assert!(
@@ -130,7 +132,8 @@ impl Agent {
         let before = self.log().len();
         self.spawn();
         loop {
-            // Check for an exit before reading the log, so that the log is complete if the process has exited.
+            // Check for an exit before reading the log, so that the log is complete if the process
+            // has exited.
             let ended = self.ended();
             let said = self.log().split_off(before);
             if said.contains(RUNNING_LINE) {
@@ -163,8 +166,8 @@ impl Agent {
         self.join_by(self.kind(), &[&other.gossip_address()])
     }
 
-    /// Runs `join` with these arguments using the CLI of `kind`. Retries if either side stalled for longer than the
-    /// fastest profile's one-second timeout.
+    /// Runs `join` with these arguments using the CLI of `kind`. Retries if either side stalled for
+    /// longer than the fastest profile's one-second timeout.
     #[track_caller]
     pub(crate) fn join_by(&self, kind: Kind, arguments: &[&str]) -> Answer {
         let deadline = Instant::now() + PROCESS_DEADLINE;
@@ -212,7 +215,8 @@ impl Agent {
         *self.0.child.borrow_mut() = Some(child);
     }
 
-    /// Runs a command against this agent, using the CLI of `kind`. The first argument is the command's name.
+    /// Runs a command against this agent, using the CLI of `kind`. The first argument is the
+    /// command's name.
     pub(crate) fn cli<A: AsRef<OsStr>>(&self, kind: Kind, arguments: &[A]) -> Answer {
         let (command, rest) = arguments.split_first().expect("a command has a name");
         let address = OsString::from(format!("-rpc-addr={}", self.rpc_address()));
@@ -293,7 +297,8 @@ impl Agent {
         read(&self.file("err"))
     }
 
-    /// Returns the events that the agent's recording handler received, in order. The agent must have been built with that handler.
+    /// Returns the events that the agent's recording handler received, in order. The agent must
+    /// have been built with that handler.
     #[track_caller]
     pub(crate) fn recorded(&self) -> Vec<Recorded> {
         recorder::records_in(&self.file("events"))

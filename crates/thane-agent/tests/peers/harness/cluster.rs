@@ -21,8 +21,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time to wait for a condition. The slowest one, a failure seen by ten agents with LAN timing, takes about 15
-/// s on an idle machine.
+/// Maximum time to wait for a condition. The slowest one, a failure seen by ten agents with LAN
+/// timing, takes about 15 s on an idle machine.
 const CONDITION_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The delay before repeating a prune that has not reached every member.
@@ -52,8 +52,8 @@ pub(crate) struct Cluster {
     tolerated: RefCell<Vec<String>>,
 }
 
-/// Runs `story` with an empty cluster, and then checks the agents' logs for unexpected problems. If it fails, the end
-/// of each agent's log is printed.
+/// Runs `story` with an empty cluster, and then checks the agents' logs for unexpected problems. If
+/// it fails, the end of each agent's log is printed.
 #[track_caller]
 pub(crate) fn with_cluster(profile: Profile, story: impl FnOnce(&Cluster)) {
     with_programs(|| {
@@ -154,7 +154,8 @@ impl Cluster {
         self.directory.join(name)
     }
 
-    /// Starts `monitor` against `agent` using the CLI of `kind`, and waits until it shows the agent's log.
+    /// Starts `monitor` against `agent` using the CLI of `kind`, and waits until it shows the
+    /// agent's log.
     #[track_caller]
     pub(crate) fn monitor(&self, kind: Kind, agent: &Agent) -> Monitor {
         let monitor = Monitor::start(
@@ -224,8 +225,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until each of `agents` lists exactly `expected` (name and status). Then checks through both CLIs that they
-    /// all agree, including on addresses, tags and versions.
+    /// Waits until each of `agents` lists exactly `expected` (name and status). Then checks through
+    /// both CLIs that they all agree, including on addresses, tags and versions.
     #[track_caller]
     pub(crate) fn wait_for_members(&self, agents: &[&Agent], expected: &[(&str, &str)]) {
         self.wait_for_members_within(CONDITION_DEADLINE, agents, expected);
@@ -270,10 +271,11 @@ impl Cluster {
         self.wait_for_members(agents, &expected);
     }
 
-    /// Waits until each of `agents` lists exactly these agents, all alive, and has received all join intents.
+    /// Waits until each of `agents` lists exactly these agents, all alive, and has received all
+    /// join intents.
     ///
-    /// This matters before a force-leave. If the sender's member clock is behind, the force-leave has an older Lamport
-    /// time than the member's join, so other members ignore it.
+    /// This matters before a force-leave. If the sender's member clock is behind, the force-leave
+    /// has an older Lamport time than the member's join, so other members ignore it.
     #[track_caller]
     pub(crate) fn wait_until_settled(&self, agents: &[&Agent]) {
         self.wait_until_all_alive(agents);
@@ -297,8 +299,8 @@ impl Cluster {
         });
     }
 
-    /// Waits until each of `agents` has emptied the gossip queue with this name in `info`. Agents that start later then
-    /// receive none of those messages by gossip.
+    /// Waits until each of `agents` has emptied the gossip queue with this name in `info`. Agents
+    /// that start later then receive none of those messages by gossip.
     #[track_caller]
     pub(crate) fn wait_until_told(&self, queue: &str, agents: &[&Agent]) {
         let empty = format!("{queue} = 0");
@@ -315,10 +317,11 @@ impl Cluster {
         }
     }
 
-    /// Makes `asked` prune a failed member using the CLI of `program`, and waits until `other` no longer lists the member either.
+    /// Makes `asked` prune a failed member using the CLI of `program`, and waits until `other` no
+    /// longer lists the member either.
     ///
-    /// A prune spreads only by gossip, and the fastest profile occasionally sends both copies to the dead member. In
-    /// that case the prune is repeated.
+    /// A prune spreads only by gossip, and the fastest profile occasionally sends both copies to
+    /// the dead member. In that case the prune is repeated.
     #[track_caller]
     pub(crate) fn prune(&self, asked: &Agent, program: Kind, member: &Agent, other: &Agent) {
         let prune = || {
@@ -343,8 +346,8 @@ impl Cluster {
         });
     }
 
-    /// Fails if an agent panicked, or logged a problem that the test does not allow. Serf must accept everything that
-    /// Thane sends, and Thane must understand everything that Serf sends.
+    /// Fails if an agent panicked, or logged a problem that the test does not allow. Serf must
+    /// accept everything that Thane sends, and Thane must understand everything that Serf sends.
     #[track_caller]
     fn check_logs(&self) {
         let tolerated = self.tolerated.borrow();

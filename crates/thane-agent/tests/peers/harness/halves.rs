@@ -14,7 +14,8 @@ use std::{
 /// The timeout for an `ip` command.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The two halves of the network. Each namespace is held open by a process, which is killed on drop.
+/// The two halves of the network. Each namespace is held open by a process, which is killed on
+/// drop.
 #[derive(Debug)]
 pub(crate) struct Halves {
     holders: [Child; 2],
@@ -23,7 +24,8 @@ pub(crate) struct Halves {
 }
 
 impl Halves {
-    /// Creates the namespaces. Many systems do not allow this, in which case the reason is printed on standard error.
+    /// Creates the namespaces. Many systems do not allow this, in which case the reason is printed
+    /// on standard error.
     pub(crate) fn make() -> Option<Self> {
         let programs = ["unshare", "nsenter", "ip"];
         if let Some(missing) = programs
@@ -157,7 +159,8 @@ fn hosts(half: usize) -> RangeInclusive<u8> {
     if half == 0 { 1..=4 } else { 5..=8 }
 }
 
-/// Builds a command that is killed when the thread that started it exits, if the system supports that.
+/// Builds a command that is killed when the thread that started it exits, if the system supports
+/// that.
 fn command(program: &str) -> Command {
     if setpriv_is_present() {
         let mut command = Command::new("setpriv");

@@ -23,7 +23,8 @@ struct Sender {
     rpc_address: String,
 }
 
-/// A thread that sends uniquely named user events and queries until it is stopped. It rotates through the members and both CLIs.
+/// A thread that sends uniquely named user events and queries until it is stopped. It rotates
+/// through the members and both CLIs.
 #[derive(Debug)]
 pub(crate) struct Load {
     shared: Arc<Shared>,
@@ -61,7 +62,8 @@ impl Load {
         load
     }
 
-    /// Switches to these members. Once this returns, no command is in progress on any other member. An empty list pauses the load.
+    /// Switches to these members. Once this returns, no command is in progress on any other member.
+    /// An empty list pauses the load.
     pub(crate) fn send_through(&self, agents: &[&Agent]) {
         let sender = |agent: &&Agent| Sender {
             name: agent.name().to_owned(),

@@ -45,8 +45,9 @@ const TIMEOUTS: [&str; 6] = [
 /// Thane's messages for an exchange that ended early, because the peer closed it or exited.
 const CLOSED_EARLY: &str = "the peer closed the stream after ";
 
-/// Maximum number of warnings per agent that may be attributed to a stalled peer. Thane reports its own stalls, in which case there
-/// is no limit. Serf does not, but a real protocol error would be logged every second and exceed this limit.
+/// Maximum number of warnings per agent that may be attributed to a stalled peer. Thane reports its
+/// own stalls, in which case there is no limit. Serf does not, but a real protocol error would be
+/// logged every second and exceed this limit.
 const AFTER_HOLD_UP_MAX: usize = 4;
 
 /// Whether the output of a command or an agent reports a timed-out exchange.
@@ -59,7 +60,8 @@ pub(crate) fn tells_of_a_hold_up(log: &str) -> bool {
     log.contains(HELD_UP)
 }
 
-/// The warnings that Thane and Serf log when a peer is gone or paused, or when they are suspected themselves.
+/// The warnings that Thane and Serf log when a peer is gone or paused, or when they are suspected
+/// themselves.
 pub(crate) const LOST_MEMBERS: [&str; 14] = [
     "[ERR] memberlist: Failed fallback ping: ",
     "[ERR] memberlist: Push/Pull with ",
@@ -77,7 +79,8 @@ pub(crate) const LOST_MEMBERS: [&str; 14] = [
     "[WARN] memberlist: refuting a death notice by ",
 ];
 
-/// Returns the warnings and errors in `log` that are explained neither by `tolerated` nor by a known or possible stall in the cluster.
+/// Returns the warnings and errors in `log` that are explained neither by `tolerated` nor by a
+/// known or possible stall in the cluster.
 pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> Vec<String> {
     let has_any = |text: &str, fine: &[&str]| fine.iter().any(|fine| text.contains(fine));
     let mut complaints = Vec::<String>::new();
@@ -110,7 +113,8 @@ pub(crate) fn complaints(log: &str, tolerated: &[String], was_held_up: bool) -> 
     }
 }
 
-/// Whether a line starts a log entry, as in `2026/11/21 19:45:38 [INFO] agent: text`, with or without indentation.
+/// Whether a line starts a log entry, as in `2026/11/21 19:45:38 [INFO] agent: text`, with or
+/// without indentation.
 fn is_first(line: &str) -> bool {
     line.trim_start()
         .starts_with(|first: char| first.is_ascii_digit())

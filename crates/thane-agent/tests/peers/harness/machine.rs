@@ -1,4 +1,5 @@
-//! A production-like machine: an agent whose settings, keys, tags and snapshot are all in files that outlive the process.
+//! A production-like machine: an agent whose settings, keys, tags and snapshot are all in files
+//! that outlive the process.
 
 use super::{Agent, Cluster, Kind};
 use serde_json::{Map, Value, json};
@@ -9,8 +10,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Logs each user event, and each member of a member event, as one line. The script uses only shell builtins, which keeps events cheap.
-/// Each line is a single write, so handlers can run concurrently. It reads all its input, because Serf logs an error otherwise.
+/// Logs each user event, and each member of a member event, as one line. The script uses only shell
+/// builtins, which keeps events cheap. Each line is a single write, so handlers can run
+/// concurrently. It reads all its input, because Serf logs an error otherwise.
 const SCRIPT: &str = r#"
 while read -r name _; do
     case "$SERF_EVENT" in member-*) printf '%s %s\n' "$SERF_EVENT" "$name" ;; esac
@@ -141,7 +143,8 @@ impl Agent {
             .collect()
     }
 
-    /// Returns the kind and member of the member events that the handlers received in all runs, in order.
+    /// Returns the kind and member of the member events that the handlers received in all runs, in
+    /// order.
     pub(crate) fn noted_member_events(&self) -> Vec<(String, String)> {
         let notes = self.notes();
         let events = notes.lines().filter(|line| line.starts_with("member-"));
@@ -166,7 +169,8 @@ impl Agent {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Whether the snapshot lists all of `others` as alive, so that the agent rejoins them after a restart.
+    /// Whether the snapshot lists all of `others` as alive, so that the agent rejoins them after a
+    /// restart.
     pub(crate) fn remembers(&self, others: &[&Self]) -> Result<(), String> {
         let snapshot = self.snapshot();
         for other in others {

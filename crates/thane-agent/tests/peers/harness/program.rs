@@ -11,7 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The timeout for one command. Serf's slowest command, a force-leave with pruning, takes about 6 s. The rest allows for a busy machine.
+/// The timeout for one command. Serf's slowest command, a force-leave with pruning, takes about 6
+/// s. The rest allows for a busy machine.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Thane or Serf.
@@ -49,8 +50,9 @@ impl Kind {
         env::var_os(variable).map_or_else(|| PathBuf::from(default), PathBuf::from)
     }
 
-    /// Builds a command for this binary, without the environment variables that would change its behavior. If the
-    /// system supports it, the process is killed when the thread that started it exits.
+    /// Builds a command for this binary, without the environment variables that would change its
+    /// behavior. If the system supports it, the process is killed when the thread that started it
+    /// exits.
     pub(crate) fn command(self) -> Command {
         self.command_within(&[])
     }
@@ -141,7 +143,8 @@ impl Answer {
         self
     }
 
-    /// Asserts that the command exited with status 1 and printed `words` on standard output, and returns `self`.
+    /// Asserts that the command exited with status 1 and printed `words` on standard output, and
+    /// returns `self`.
     #[track_caller]
     pub(crate) fn refused(self, words: &str) -> Self {
         assert_eq!(
@@ -212,7 +215,8 @@ pub(crate) fn wait_until(child: &mut Child, deadline: Instant) -> Option<ExitSta
 pub(crate) fn with_programs(story: impl FnOnce()) {
     if env::var_os("THANE_WITHOUT_PEERS").is_some_and(|value| value != "0" && !value.is_empty()) {
         eprintln!(
-            "skipped: THANE_WITHOUT_PEERS is set; unset it and run `cargo xtask test` to test against Serf"
+            "skipped: THANE_WITHOUT_PEERS is set; unset it and run `cargo xtask test` to test \
+             against Serf"
         );
         return;
     }
@@ -220,7 +224,8 @@ pub(crate) fn with_programs(story: impl FnOnce()) {
         let program = kind.program();
         assert!(
             found(&program),
-            "cannot find `{}`; run `cargo xtask test`, which installs it, or set THANE_WITHOUT_PEERS=1 to skip the tests against Serf",
+            "cannot find `{}`; run `cargo xtask test`, which installs it, or set \
+             THANE_WITHOUT_PEERS=1 to skip the tests against Serf",
             program.display()
         );
     }
@@ -242,7 +247,8 @@ pub(crate) fn setpriv_is_present() -> bool {
     *PRESENT.get_or_init(|| found(Path::new("setpriv")))
 }
 
-/// A slot that limits the number of concurrent clusters, so that a small machine can still meet the protocol's timeouts.
+/// A slot that limits the number of concurrent clusters, so that a small machine can still meet the
+/// protocol's timeouts.
 struct Place;
 
 static TAKEN: Mutex<usize> = Mutex::new(0);

@@ -8,8 +8,8 @@ use std::{
     process::{Child, Stdio},
 };
 
-/// Records each invocation atomically as two files, which are written under a name that the reader ignores and then
-/// renamed. Names start with a timestamp, so they sort chronologically.
+/// Records each invocation atomically as two files, which are written under a name that the reader
+/// ignores and then renamed. Names start with a timestamp, so they sort chronologically.
 const SCRIPT: &str = r#"
 record="$1/$(date +%s%N)-$$"
 env | grep '^SERF_' > "$record.env.part"
@@ -45,7 +45,8 @@ impl Recorded {
     }
 }
 
-/// Writes the script, and returns the `-event-handler` value that records the events that match `filter` for the agent with these files.
+/// Writes the script, and returns the `-event-handler` value that records the events that match
+/// `filter` for the agent with these files.
 pub(crate) fn handler_in(files: &Path, filter: &str) -> String {
     let script = files.with_extension("sh");
     fs::write(&script, SCRIPT).expect("the script can be written");

@@ -12,7 +12,8 @@ use thane_term::output::Failure;
 
 use super::{NOTHING_IMPORTED, unreadable};
 
-/// A key. Like `consul kv import`, this also reads the response of `GET /v1/kv/?recurse`, whose fields are capitalized.
+/// A key. Like `consul kv import`, this also reads the response of `GET /v1/kv/?recurse`, whose
+/// fields are capitalized.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct ConsulKey {
     #[serde(alias = "Key")]
@@ -32,7 +33,8 @@ pub fn consul_value<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Er
         .map_err(|_invalid| D::Error::custom("the value is not valid base64"))
 }
 
-/// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's exports omit flags of 0.
+/// Whether a line looks like an entry that was taken out of the array, as by `jq -c '.[]'`. Thane's
+/// exports omit flags of 0.
 pub(super) fn resembles_entry(line: &str) -> bool {
     serde_json::from_str::<ConsulKey>(line)
         .is_ok_and(|entry| entry.flags == 0 && !entry.value.is_empty())
@@ -60,7 +62,8 @@ pub(super) fn parse(
     Ok(keys)
 }
 
-/// Checks that no key would be imported under a different name, or overwrite another key from the same file.
+/// Checks that no key would be imported under a different name, or overwrite another key from the
+/// same file.
 fn check_names(keys: &[ConsulKey]) -> anyhow::Result<()> {
     let mut seen = BTreeMap::new();
     for (number, entry) in (1_u64..).zip(keys) {
@@ -68,14 +71,16 @@ fn check_names(keys: &[ConsulKey]) -> anyhow::Result<()> {
         // Consul's JSON replaces the bytes that are not UTF-8, so the real name is unknown.
         if key.contains(char::REPLACEMENT_CHARACTER) {
             bail!(
-                "entry {number}, {key:?}, has a name that is not valid UTF-8 in Consul; rename or remove it"
+                "entry {number}, {key:?}, has a name that is not valid UTF-8 in Consul; rename or \
+                 remove it"
             );
         }
         if let Some((earlier, other)) = seen.insert(key, (number, entry))
             && other != entry
         {
             bail!(
-                "entries {earlier} and {number} give the key {key:?} different contents; rename or remove one"
+                "entries {earlier} and {number} give the key {key:?} different contents; rename or \
+                 remove one"
             );
         }
     }

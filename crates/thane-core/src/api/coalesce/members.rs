@@ -1,8 +1,8 @@
 //! The coalescing stage for membership events.
 //!
-//! The stage remembers what it last reported about each member: whether the member is present, and its address and
-//! tags. When the delay ends, it reports the differences. A listener that applies every event therefore ends up with
-//! the correct member list, and nothing is reported twice.
+//! The stage remembers what it last reported about each member: whether the member is present, and
+//! its address and tags. When the delay ends, it reports the differences. A listener that applies
+//! every event therefore ends up with the correct member list, and nothing is reported twice.
 //!
 //! | Last reported | What happened since | Reported now |
 //! | --- | --- | --- |
@@ -12,9 +12,9 @@
 //! | present | departed and came back changed | the departure, then a join |
 //! | present | departed, and was possibly reaped | the departure, then the reap |
 //!
-//! An update is not enough for a member that came back changed, because many scripts maintain a list from joins and
-//! leaves alone, removing the old address when the member departs. For the same reason, a departure is reported with
-//! the previously reported address and tags.
+//! An update is not enough for a member that came back changed, because many scripts maintain a
+//! list from joins and leaves alone, removing the old address when the member departs. For the same
+//! reason, a departure is reported with the previously reported address and tags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,8 +26,8 @@ use crate::api::member::{Member, Status};
 
 /// Maximum number of members with delayed events. Reaching it ends the delay immediately.
 pub(super) const HELD_MAX: usize = 1 << 16;
-/// Maximum number of members whose last delivered event is remembered. An evicted member's event may be delivered
-/// twice.
+/// Maximum number of members whose last delivered event is remembered. An evicted member's event
+/// may be delivered twice.
 pub(super) const DELIVERED_MAX: usize = 1 << 17;
 
 /// Delayed membership events, and the last event delivered for each member.
@@ -35,7 +35,8 @@ pub(super) const DELIVERED_MAX: usize = 1 << 17;
 pub(super) struct MemberStage {
     /// The changes since the last flush.
     held: BTreeMap<Arc<str>, Held>,
-    /// The last event delivered for each member. Reaped members are omitted, since their next event can only be a join.
+    /// The last event delivered for each member. Reaped members are omitted, since their next event
+    /// can only be a join.
     delivered: BTreeMap<Arc<str>, Delivered>,
 }
 
@@ -60,8 +61,8 @@ struct Delivered {
     member: Member,
 }
 
-/// The delivery order. All events with [`Turn::First`] come before those with [`Turn::Usual`]. Within a turn, events
-/// are ordered by kind.
+/// The delivery order. All events with [`Turn::First`] come before those with [`Turn::Usual`].
+/// Within a turn, events are ordered by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
     /// The member is gone, and a joining member now has its name or address.
@@ -91,7 +92,8 @@ impl MemberStage {
         }
     }
 
-    /// Delays the differences between the current member list and the delivered events, after events were missed.
+    /// Delays the differences between the current member list and the delivered events, after
+    /// events were missed.
     pub(super) fn catch_up(&mut self, members: &[Member]) {
         // Delayed events are older than the list.
         self.held.clear();
@@ -144,8 +146,8 @@ impl MemberStage {
 
     /// Delivers the changes, kind by kind.
     ///
-    /// A member that takes over a name or an address joins after the former holder is gone. Otherwise, scripts that
-    /// keep a list by name or address would remove the new member.
+    /// A member that takes over a name or an address joins after the former holder is gone.
+    /// Otherwise, scripts that keep a list by name or address would remove the new member.
     pub(super) fn flush(&mut self) -> impl Iterator<Item = (MemberEventKind, Vec<Change>)> + use<> {
         let mut news = Vec::new();
         for held in std::mem::take(&mut self.held).into_values() {

@@ -73,7 +73,8 @@ fn polled(coalescer: &mut Coalescer, now: Time) -> Vec<CoalescedEvent> {
     std::iter::from_fn(|| coalescer.poll(now)).collect()
 }
 
-/// Formats events like the recordings, in order: `member-join` and its members, with `name=role` for updates.
+/// Formats events like the recordings, in order: `member-join` and its members, with `name=role`
+/// for updates.
 fn shown(events: &[CoalescedEvent]) -> Vec<(&'static str, Vec<String>)> {
     let show = |event: &CoalescedEvent| {
         let CoalescedEvent::Members { kind, changes } = event else {
@@ -254,7 +255,8 @@ fn events_wait_for_quiet_and_never_longer_than_the_period() {
     assert_eq!(polled(&mut coalescer, at(1100)).len(), 1);
     assert_eq!(coalescer.poll_timeout(), Time::NEVER);
 
-    // With an event every 900 ms the stage is never quiescent, so the maximum delay ends the window.
+    // With an event every 900 ms the stage is never quiescent, so the maximum delay ends the
+    // window.
     for (number, millis) in [5000, 5900, 6800, 7700].into_iter().enumerate() {
         coalescer.push(
             at(millis),
@@ -286,7 +288,8 @@ fn a_member_that_fails_and_returns_within_the_window_is_not_reported() {
     assert_eq!(polled(&mut coalescer, at(1000)).len(), 1);
     coalescer.push(at(5000), member_event("member-failed", "a", ""));
     coalescer.push(at(5900), member_event("member-join", "a", ""));
-    // As in Serf, nothing is delivered because the final state is unchanged. The next window delivers the next failure.
+    // As in Serf, nothing is delivered because the final state is unchanged. The next window
+    // delivers the next failure.
     assert_eq!(polled(&mut coalescer, at(6900)), []);
     assert_eq!(coalescer.poll_timeout(), Time::NEVER);
     coalescer.push(at(9000), member_event("member-failed", "a", ""));
@@ -328,7 +331,8 @@ fn a_listener_receives_only_the_changes_since_the_last_report() {
     let failed = "member-failed";
     let update = "member-update";
     let reap = "member-reap";
-    // Each case lists the earlier events for `a`, the events within one window, and the expected output.
+    // Each case lists the earlier events for `a`, the events within one window, and the expected
+    // output.
     for (before, events, told) in [
         (
             &[][..],
@@ -351,7 +355,8 @@ fn a_listener_receives_only_the_changes_since_the_last_report() {
             &[(leave, "1"), (join, "1"), (update, "2")],
             &["Leave a=1", "Join a=2"],
         ),
-        // The departure carries the previously reported tags, so that a listener can find the member.
+        // The departure carries the previously reported tags, so that a listener can find the
+        // member.
         (
             &[(join, "1")],
             &[(update, "2"), (failed, "2")],
@@ -516,7 +521,8 @@ impl Listener {
 }
 
 proptest::proptest! {
-    /// Generates arbitrary histories of four members on three addresses, split into windows at arbitrary points.
+    /// Generates arbitrary histories of four members on three addresses, split into windows at
+    /// arbitrary points.
     #[test]
     fn a_listener_that_applies_every_event_ends_with_the_correct_list(
         steps in proptest::collection::vec((0..4_usize, 0..8_u8, 0..3_u8, proptest::bool::weighted(0.2)), 0..120)
@@ -528,7 +534,8 @@ proptest::proptest! {
         for (who, what, value, window_ends) in steps {
             let name = ["a", "b", "c", "d"][who];
             let (kind, member) = match (what, truth[who].take()) {
-                // The member joins, or restarts before its failure is noticed, in which case it cannot have moved.
+                // The member joins, or restarts before its failure is noticed, in which case it
+                // cannot have moved.
                 (0..=2, before) | (_, before @ None) => {
                     let mut member = change(name, &value.to_string()).member;
                     member.addr = match before {
@@ -583,7 +590,8 @@ fn tell(coalescer: &mut Coalescer, listener: &mut Listener) {
 fn a_window_that_is_over_takes_no_late_event() {
     let mut coalescer = both();
     coalescer.push(at(0), member_event("member-join", "a", ""));
-    // Even though the caller polled late, the update starts the next window and does not hide the join.
+    // Even though the caller polled late, the update starts the next window and does not hide the
+    // join.
     coalescer.push(at(1500), member_event("member-update", "a", "x"));
     assert_eq!(
         shown(&polled(&mut coalescer, at(1500))),

@@ -1,31 +1,35 @@
 //! Limits the cost of identities during a member's startup, and during a burst of joins.
 //!
-//! The first packet to each member needs a handshake, and a packet holds only three or four signed announcements. If
-//! hundreds of new members gossiped as usual, the handshakes could overload their machines. Probes would then time out,
-//! and checking each false accusation would start further handshakes.
+//! The first packet to each member needs a handshake, and a packet holds only three or four signed
+//! announcements. If hundreds of new members gossiped as usual, the handshakes could overload their
+//! machines. Probes would then time out, and checking each false accusation would start further
+//! handshakes.
 //!
-//! Until a member has keys for most of its peers, it therefore prefers the peers that need no handshake. In a *crowd*,
-//! new members arrive faster than gossip forwards their announcements. Frequent state exchanges then carry those
-//! announcements (see `node/anti_entropy/newcomers.rs`), and all other gossip continues as usual.
+//! Until a member has keys for most of its peers, it therefore prefers the peers that need no
+//! handshake. In a *crowd*, new members arrive faster than gossip forwards their announcements.
+//! Frequent state exchanges then carry those announcements (see `node/anti_entropy/newcomers.rs`),
+//! and all other gossip continues as usual.
 
 use crate::context::Context;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
-/// Minimum number of members to which a node limits its packets. Members that each choose this many peers at random
-/// are almost certainly connected.
+/// Minimum number of members to which a node limits its packets. Members that each choose this many
+/// peers at random are almost certainly connected.
 const OVERLAY_MIN: usize = 8;
 /// Maximum number of queued statements at which gossip is keeping up with new members.
 const BACKLOG_MAX: usize = 8;
 /// The number of state exchanges without a new member after which a crowd ends.
 const QUIET_EXCHANGES: u32 = 9;
-/// The same number for a node that has just joined, and cannot tell yet whether it is part of a crowd.
+/// The same number for a node that has just joined, and cannot tell yet whether it is part of a
+/// crowd.
 const QUIET_EXCHANGES_AFTER_JOIN: u32 = 5;
 /// An exchange that finds no difference at all counts as this many additional exchanges.
 const SAME_BONUS: u32 = 2;
 
-/// The number of state exchanges that must find no new member before the crowd ends, or 0 if there is no crowd.
+/// The number of state exchanges that must find no new member before the crowd ends, or 0 if there
+/// is no crowd.
 #[derive(Debug, Default)]
 pub(crate) struct Crowd(u32);
 
@@ -79,8 +83,8 @@ impl Context {
         }
     }
 
-    /// Returns whether to leave this member's probe to the members that have keys for it. On a busy machine, a
-    /// handshake can take longer than the probe.
+    /// Returns whether to leave this member's probe to the members that have keys for it. On a busy
+    /// machine, a handshake can take longer than the probe.
     pub(crate) fn skips_probe_of(&self, id: MemberId) -> bool {
         let is_starting = self
             .identities
@@ -89,8 +93,8 @@ impl Context {
         is_starting && self.is_in_crowd() && self.lacks_keys(id)
     }
 
-    /// Chooses up to `k` random members. During startup and in a crowd, members that need no new handshake come first,
-    /// until this node has keys for most members.
+    /// Chooses up to `k` random members. During startup and in a crowd, members that need no new
+    /// handshake come first, until this node has keys for most members.
     pub(crate) fn choose_with_keys(
         &mut self,
         k: usize,

@@ -8,8 +8,8 @@ use super::Peer;
 use crate::api::output::StreamId;
 use crate::util::time::Time;
 
-/// Number of key pairs kept for one name. Each side sends with its newest pair, but the two sides may disagree on which
-/// pair is newest.
+/// Number of key pairs kept for one name. Each side sends with its newest pair, but the two sides
+/// may disagree on which pair is newest.
 const PAIRS_RETAINED: usize = 3;
 
 /// The keys from one handshake.
@@ -20,7 +20,8 @@ pub(crate) struct KeyPair {
     /// The address that was dialed, or from which the last packet came.
     pub(crate) seen_at: Option<SocketAddr>,
     pub(crate) since: Time,
-    /// Whether the peer is known to have the keys. A dialer may give up before it has read the acceptor's hello.
+    /// Whether the peer is known to have the keys. A dialer may give up before it has read the
+    /// acceptor's hello.
     pub(crate) is_confirmed: bool,
 }
 

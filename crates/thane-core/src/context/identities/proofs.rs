@@ -12,7 +12,8 @@ use crate::trust::grant::Role;
 use crate::util::member_id::MemberId;
 
 impl Identities {
-    /// Returns whether the token has signed this name and key. A signature that is already known is not verified again.
+    /// Returns whether the token has signed this name and key. A signature that is already known is
+    /// not verified again.
     pub(crate) fn is_admitted(&self, name: &str, admission: &Admission) -> bool {
         self.proofs
             .get(name)
@@ -25,14 +26,15 @@ impl Identities {
             || admission.is_signed_for(name)
     }
 
-    /// Returns an announcement's proof if both of its signatures are valid. The token may still be unknown or closed.
+    /// Returns an announcement's proof if both of its signatures are valid. The token may still be
+    /// unknown or closed.
     pub(crate) fn verify(&self, alive: &Alive<'_>) -> Option<Proof> {
         let proof = Proof::attached_to(alive)?;
         (self.is_admitted(alive.node, &proof.admission) && proof.signs(alive)).then_some(proof)
     }
 
-    /// Checks the credential with which a member signed its announcement. Returns `None` if the announcement is
-    /// unsigned.
+    /// Checks the credential with which a member signed its announcement. Returns `None` if the
+    /// announcement is unsigned.
     pub(crate) fn announced_role(&self, name: &str) -> Option<Result<Role, Refusal>> {
         Some(self.directory.role(name, &self.proofs.get(name)?.admission))
     }
@@ -48,8 +50,9 @@ impl Context {
         self.identities.as_ref()?.announced_role(name)?.ok()
     }
 
-    /// Returns whether a member's entry lacks the signature of the key with which that member authenticates. Digests do
-    /// not reveal a missing signature, because they must match the digests of earlier releases, which drop signatures.
+    /// Returns whether a member's entry lacks the signature of the key with which that member
+    /// authenticates. Digests do not reveal a missing signature, because they must match the
+    /// digests of earlier releases, which drop signatures.
     pub(crate) fn is_proof_outdated(&self, id: MemberId) -> bool {
         let (Some(identities), entry) = (&self.identities, &self.table[id]) else {
             return false;
@@ -89,8 +92,8 @@ impl Context {
             .insert(entry.name.clone(), Proof::sign(&identities.own, &alive));
     }
 
-    /// Stores the proof of the announcement that a member's entry now holds, or removes the proof of an earlier
-    /// announcement.
+    /// Stores the proof of the announcement that a member's entry now holds, or removes the proof
+    /// of an earlier announcement.
     pub(crate) fn set_proof(&mut self, id: MemberId, proof: Option<Proof>) {
         let Some(identities) = &mut self.identities else {
             return;
@@ -103,8 +106,9 @@ impl Context {
         identities.revision +=
             u64::from(before.map(|it| it.admission) != proof.map(|it| it.admission));
         identities.hints.remove(&entry.reached_at());
-        // Serf members drop all capabilities when they forward a record, so an empty set proves nothing. A member has
-        // turned its identity off only if it still announces other capabilities.
+        // Serf members drop all capabilities when they forward a record, so an empty set proves
+        // nothing. A member has turned its identity off only if it still announces other
+        // capabilities.
         if entry.abilities != Capabilities::NONE && !entry.abilities.has(Capabilities::IDENTITY) {
             let name = entry.name.clone();
             self.drop_keys_of(&name);

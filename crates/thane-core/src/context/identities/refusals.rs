@@ -1,7 +1,8 @@
-//! Recent refusals in both directions: whether the cluster has shut this node out, and which hosts this node refuses.
+//! Recent refusals in both directions: whether the cluster has shut this node out, and which hosts
+//! this node refuses.
 //!
-//! A refusal is not authenticated, and may come from any host that has taken a member's address. Only the signed records
-//! that follow a refusal can exclude this node lastingly.
+//! A refusal is not authenticated, and may come from any host that has taken a member's address.
+//! Only the signed records that follow a refusal can exclude this node lastingly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -46,13 +47,15 @@ pub struct RefusedPeer {
 pub(crate) struct Refusals {
     /// The reason for which this node's own records ban it.
     pub(crate) own_ban: Option<Refusal>,
-    /// The latest refusal of this node, unless a member has shown since then that it admits the node.
+    /// The latest refusal of this node, unless a member has shown since then that it admits the
+    /// node.
     pub(crate) unresolved: Option<LastRefusal>,
     /// Oldest first.
     peers: VecDeque<RefusedPeer>,
 }
 
-/// Returns whether the operator has excluded the member, as opposed to a mismatch of two configurations.
+/// Returns whether the operator has excluded the member, as opposed to a mismatch of two
+/// configurations.
 pub(crate) fn is_ban(reason: Refusal) -> bool {
     matches!(reason, Refusal::Revoked | Refusal::TokenClosed)
 }

@@ -1,8 +1,8 @@
 //! Chooses the transport for each stream and packet, and makes packets wait for their keys.
 //!
-//! A node that requires identities always uses TLS and datagram keys. During a migration, a node uses them only with
-//! members that announce an identity. For any other address, it tries Serf's protocol first, so that a Serf member
-//! never sees TLS.
+//! A node that requires identities always uses TLS and datagram keys. During a migration, a node
+//! uses them only with members that announce an identity. For any other address, it tries Serf's
+//! protocol first, so that a Serf member never sees TLS.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -30,7 +30,8 @@ const WAITING_PACKETS_MAX: usize = 8;
 pub(crate) const HANDSHAKES_MAX: usize = 128;
 /// Minimum time between two handshakes for the keys of one member.
 const HANDSHAKE_GAP: Duration = Duration::from_millis(500);
-/// Maximum number of addresses whose transport is remembered. A forgotten address only costs another fallback.
+/// Maximum number of addresses whose transport is remembered. A forgotten address only costs
+/// another fallback.
 pub(crate) const HINTS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,9 +52,11 @@ pub(crate) struct StreamState {
     pub(crate) expected: Option<Arc<str>>,
     /// Set once the peer is admitted.
     pub(crate) peer: Option<Arc<Peer>>,
-    /// Whether the peer's operator records differ from this node's, and this node has not sent its records yet.
+    /// Whether the peer's operator records differ from this node's, and this node has not sent its
+    /// records yet.
     pub(crate) owes_records: bool,
-    /// The ban that the acceptor has claimed. The stream stays open only for the records that prove it.
+    /// The ban that the acceptor has claimed. The stream stays open only for the records that prove
+    /// it.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) writes: u32,
 }
@@ -150,7 +153,8 @@ impl Context {
         Some((pair.id, self.now.since(pair.since)))
     }
 
-    /// Chooses the transport for the member with this name, or for whichever member is at the address.
+    /// Chooses the transport for the member with this name, or for whichever member is at the
+    /// address.
     pub(crate) fn transport_to(&self, name: Option<&str>, to: SocketAddr) -> Transport {
         let Some(identities) = &self.identities else {
             return Transport::Plain;
@@ -193,7 +197,8 @@ impl Context {
 
     // ---- packets ----
 
-    /// Sends a packet with datagram keys, now or after a handshake. Returns false if the receiver needs Serf's protocol.
+    /// Sends a packet with datagram keys, now or after a handshake. Returns false if the receiver
+    /// needs Serf's protocol.
     pub(crate) fn send_secure(
         &mut self,
         to: SocketAddr,
@@ -292,7 +297,8 @@ impl Context {
         }
     }
 
-    /// Starts to use keys that the peer is known to have, and sends the packets that have waited for them.
+    /// Starts to use keys that the peer is known to have, and sends the packets that have waited
+    /// for them.
     pub(crate) fn confirm_keys(&mut self, keys: StreamId) {
         let Some(identities) = &mut self.identities else {
             return;
@@ -367,7 +373,8 @@ impl Context {
             .is_some_and(|state| state.transport == Transport::Secure)
     }
 
-    /// Translates an ID from the driver. Returns `None` for a connection that a newer connection has replaced.
+    /// Translates an ID from the driver. Returns `None` for a connection that a newer connection
+    /// has replaced.
     pub(crate) fn stream_for(&self, driver_id: StreamId) -> Option<StreamId> {
         let Some(identities) = &self.identities else {
             return Some(driver_id);
@@ -418,7 +425,8 @@ impl Context {
         let output = match self.identities.as_ref().zip(self.stream_state(id)) {
             Some((identities, state)) if state.transport == Transport::Secure => {
                 let wants_keys = match stream.purpose {
-                    // A probe uses TCP only if its packet got no ack, perhaps because the peer has lost the keys.
+                    // A probe uses TCP only if its packet got no ack, perhaps because the peer has
+                    // lost the keys.
                     Purpose::Handshake
                     | Purpose::Ping { .. }
                     | Purpose::Look { .. }
@@ -445,9 +453,9 @@ impl Context {
         self.outputs.push_back(output);
     }
 
-    /// Remembers that a stream's peer needs the other transport, and dials the peer again with that transport. Returns
-    /// false if the stream must fail instead, because it has already fallen back or has carried more than its first
-    /// message.
+    /// Remembers that a stream's peer needs the other transport, and dials the peer again with that
+    /// transport. Returns false if the stream must fail instead, because it has already fallen back
+    /// or has carried more than its first message.
     pub(crate) fn fall_back(&mut self, id: StreamId, transport: Transport) -> bool {
         let Some(identities) = self.identities.as_mut().filter(|it| !it.is_required) else {
             return false;

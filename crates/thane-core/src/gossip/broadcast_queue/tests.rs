@@ -1,4 +1,5 @@
-//! Tests the queue against traces recorded from memberlist and Serf, and against memberlist's own test tables.
+//! Tests the queue against traces recorded from memberlist and Serf, and against memberlist's own
+//! test tables.
 
 use serde_json::Value;
 
@@ -67,7 +68,8 @@ fn finished(queue: &mut BroadcastQueue) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether the lists differ, and asserts that they differ only among messages of equal length.
+/// Returns whether the lists differ, and asserts that they differ only among messages of equal
+/// length.
 fn turned_round(
     got: &[String],
     wanted: &[String],
@@ -79,9 +81,9 @@ fn turned_round(
     got != wanted
 }
 
-/// Differs from memberlist: it resets the numbers that order messages by age whenever the queue is empty, however
-/// briefly, so an older message can appear newer. In those steps, our queue returns a different message of the same
-/// length.
+/// Differs from memberlist: it resets the numbers that order messages by age whenever the queue is
+/// empty, however briefly, so an older message can appear newer. In those steps, our queue returns
+/// a different message of the same length.
 #[test]
 fn the_queue_matches_every_recorded_memberlist_trace() {
     let all: Value =
@@ -277,7 +279,8 @@ fn an_escort_goes_in_front_and_behind_and_counts_with_its_message() {
         Some(OpId(1)),
     );
     queue.queue(about(Some("b"), "m2", 20), None, None);
-    // With its escort, the message is 10 + 2 × (6 + 2) bytes. That makes it the longer one, so it goes first.
+    // With its escort, the message is 10 + 2 × (6 + 2) bytes. That makes it the longer one, so it
+    // goes first.
     assert_eq!(
         take(&mut queue, 2, 27, 4),
         ["m2"],
@@ -309,9 +312,9 @@ fn a_rush_takes_the_oldest_messages_and_removes_them() {
     for at in 0..6 {
         let message = message(&format!("m{at}"), 10 + at);
         if at % 2 == 0 {
-            queue.queue(message, None, None)
+            queue.queue(message, None, None);
         } else {
-            queue.queue_ours(message)
+            queue.queue_ours(message);
         }
     }
     // Having been transmitted does not change a message's age.

@@ -1,5 +1,6 @@
-//! Caller authentication. A member with an [identity](crate::identity) has authenticated its stream. Any other member
-//! proves its name with a signature, for which the topics layer holds the keys.
+//! Caller authentication. A member with an [identity](crate::identity) has authenticated its
+//! stream. Any other member proves its name with a signature, for which the topics layer holds the
+//! keys.
 
 use bytes::Bytes;
 use thane_wire::Error;
@@ -14,7 +15,8 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
-/// Returns a signature that proves this member's identity to `member`, or empty bytes if none is available.
+/// Returns a signature that proves this member's identity to `member`, or empty bytes if none is
+/// available.
 pub(super) fn prove_to(cx: &mut LayerContext<'_>, member: &str) -> Bytes {
     match ask_topics(cx, Request::Prove(member.to_owned())) {
         Some(Reply::Proof(proof)) => proof,
@@ -60,15 +62,16 @@ pub(super) fn check_caller(
         proof: Bytes::copy_from_slice(proof),
     };
     match ask_topics(cx, check) {
-        // The topics layer is queried even for an authenticated caller, because it tracks callers and their keys.
+        // The topics layer is queried even for an authenticated caller, because it tracks callers
+        // and their keys.
         _ if is_authenticated => Ok(()),
         Some(Reply::Caller(Caller::Proven)) => Ok(()),
-        // A member that was reinstalled has a new key. Accept the key unless the call comes from another member's
-        // address.
+        // A member that was reinstalled has a new key. Accept the key unless the call comes from
+        // another member's address.
         Some(Reply::Caller(Caller::Doubted)) if !is_elsewhere(cx, stream, id) => Ok(()),
         Some(Reply::Caller(Caller::Doubted)) => Err(Error::denied(format!(
-            "{own} does not trust the key of {by}, and the call came from another member's address; if {by} was \
-             reinstalled, run 'thane topics trust {by}' on {own}"
+            "{own} does not trust the key of {by}, and the call came from another member's \
+             address; if {by} was reinstalled, run 'thane topics trust {by}' on {own}"
         ))),
         _ => Err(Error::denied(format!(
             "{own} received a call that falsely claims to be from {by}"
@@ -95,8 +98,8 @@ fn ask_topics(cx: &mut LayerContext<'_>, request: Request) -> Option<Reply> {
     }
 }
 
-/// Returns whether a stream comes from another member's address instead of the caller's. An unknown address is
-/// acceptable, since a caller behind NAT can come from anywhere.
+/// Returns whether a stream comes from another member's address instead of the caller's. An unknown
+/// address is acceptable, since a caller behind NAT can come from anywhere.
 fn is_elsewhere(cx: &LayerContext<'_>, stream: StreamId, id: MemberId) -> bool {
     let peer = cx
         .cx

@@ -1,7 +1,7 @@
 //! Rejoins members that the application has to reach, such as voters.
 //!
-//! A member that restarts knows only its seeds, and rejects calls from all other members. Serf's reconnection would fix
-//! that after 30 s on average, which is longer than a lease.
+//! A member that restarts knows only its seeds, and rejects calls from all other members. Serf's
+//! reconnection would fix that after 30 s on average, which is longer than a lease.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Closing a cell: its last member removes the summary, and delays its leave until another cell has received the
-//! removal.
+//! Closing a cell: its last member removes the summary, and delays its leave until another cell has
+//! received the removal.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time that closing the cell may take. After that, the other cells keep listing the closed cell.
+/// Maximum time that closing the cell may take. After that, the other cells keep listing the closed
+/// cell.
 const TIME_MAX: Duration = Duration::from_secs(4);
 /// The number of cells that are contacted concurrently, and the maximum number of such rounds.
 const PEERS: usize = 3;
@@ -65,7 +66,8 @@ impl Cells {
         set_timer(cx, timer::CLOSING, CHECK_INTERVAL);
     }
 
-    /// Failed members and unknown contacts may be alive beyond a partition, so they keep the cell open.
+    /// Failed members and unknown contacts may be alive beyond a partition, so they keep the cell
+    /// open.
     fn is_last_member(&self, cx: &LayerContext<'_>, listing: &Listing) -> bool {
         self.readiness.is_cell_whole()
             && cx.have_all_others_left()

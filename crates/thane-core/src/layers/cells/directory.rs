@@ -13,11 +13,11 @@ use crate::membership::networks::is_reachable;
 use crate::snapshot::Peer;
 use crate::util::time::Time;
 
-/// Maximum number of contacts per cell. If 80% of a cell fails at the same time, at least one contact survives in five
-/// cases out of six.
+/// Maximum number of contacts per cell. If 80% of a cell fails at the same time, at least one
+/// contact survives in five cases out of six.
 pub(super) const CONTACTS_MAX: usize = 8;
-/// How long a cell stays in the directory after its last summary. A cell expires 30 days after it is first considered
-/// silent.
+/// How long a cell stays in the directory after its last summary. A cell expires 30 days after it
+/// is first considered silent.
 pub const LEASE: Duration = Duration::from_secs(30 * 86_400 + SILENT_AFTER.as_secs());
 /// Age at which a summary is rewritten.
 pub const RENEW_AFTER: Duration = Duration::from_secs(3600);
@@ -29,8 +29,8 @@ const ROOT: &str = "root";
 
 /// Everything that other cells know about a cell.
 ///
-/// It is stored as text so that handlers can read it: `v1 live=200 failed=1`, followed by a line `ADDRESS NAME` for
-/// each contact. Later releases may append words to the first line.
+/// It is stored as text so that handlers can read it: `v1 live=200 failed=1`, followed by a line
+/// `ADDRESS NAME` for each contact. Later releases may append words to the first line.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Summary {
@@ -40,7 +40,8 @@ pub struct Summary {
     pub failed: u64,
     /// The members that accept calls from other cells.
     pub contacts: Vec<Peer>,
-    /// Whether the cell has no seed in any other cell, so that other cells must contact it if it loses its data.
+    /// Whether the cell has no seed in any other cell, so that other cells must contact it if it
+    /// loses its data.
     pub is_root: bool,
 }
 
@@ -108,8 +109,8 @@ impl Summary {
 pub struct Listing {
     /// The name of the cell.
     pub name: String,
-    /// The cell's summary. Concurrent summaries are merged: the result has the counts of the largest summary and the
-    /// contacts of all of them.
+    /// The cell's summary. Concurrent summaries are merged: the result has the counts of the
+    /// largest summary and the contacts of all of them.
     pub summary: Summary,
     /// The age of the summary. It is derived from the lease, so clocks do not need to agree.
     pub age: Duration,
@@ -120,8 +121,9 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// Whether the cell has missed the hourly renewal of its summary while this member was running. Only a wall clock
-    /// can measure the time before this member started, and a wrong clock must not make a live cell look abandoned.
+    /// Whether the cell has missed the hourly renewal of its summary while this member was running.
+    /// Only a wall clock can measure the time before this member started, and a wrong clock must
+    /// not make a live cell look abandoned.
     pub fn is_silent(&self) -> bool {
         self.is_silent
     }
@@ -154,13 +156,14 @@ impl Directory {
             .filter_map(move |entry| self.listing(&entry, now))
     }
 
-    /// Whether the directory lists the whole fleet. Until then, a cell that is missing from it may still exist.
+    /// Whether the directory lists the whole fleet. Until then, a cell that is missing from it may
+    /// still exist.
     pub fn is_loaded(&self) -> bool {
         self.0.has_directory.load(Ordering::Acquire)
     }
 
-    /// Returns the freshness of the directory, as seen from the cell `own`. The directory is stale if the shared store
-    /// is stale, or if all other cells are silent.
+    /// Returns the freshness of the directory, as seen from the cell `own`. The directory is stale
+    /// if the shared store is stale, or if all other cells are silent.
     pub fn freshness(&self, own: &str, now: Time) -> Freshness {
         if !self.is_loaded() {
             return Freshness::Loading;

@@ -1,8 +1,8 @@
 //! Anti-entropy of the shared store between cells.
 //!
-//! A cell's contacts share the work. When idle, they compare with one other cell per minute. That includes silent
-//! cells, which is how a partitioned fleet heals. After a change, they compare three times a second until enough cells
-//! have reported matching contents.
+//! A cell's contacts share the work. When idle, they compare with one other cell per minute. That
+//! includes silent cells, which is how a partitioned fleet heals. After a change, they compare
+//! three times a second until enough cells have reported matching contents.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,8 +23,8 @@ use crate::util::time::Time;
 /// Time between comparisons across a whole cell, after a change and when idle.
 const HOT_PERIOD: Duration = Duration::from_millis(333);
 const REST_PERIOD: Duration = Duration::from_secs(60);
-/// Number of matching digests, across a whole cell, that ends the comparisons. Idle cells do not pull, so an update
-/// misses a cell with a probability of about `exp(-SAME_MIN)`.
+/// Number of matching digests, across a whole cell, that ends the comparisons. Idle cells do not
+/// pull, so an update misses a cell with a probability of about `exp(-SAME_MIN)`.
 const SAME_MIN: usize = 16;
 /// Maximum number of comparisons across a whole cell after the last change.
 const ATTEMPTS_MAX: usize = 8 * SAME_MIN;
@@ -38,10 +38,12 @@ pub(super) struct Federation {
     greetings: BTreeMap<StreamId, Intent>,
     /// The digest of the contents at the last tick.
     contents: Option<u64>,
-    /// The number of matching digests still needed, and the number of comparisons left in which to get them.
+    /// The number of matching digests still needed, and the number of comparisons left in which to
+    /// get them.
     wanted: usize,
     attempts: usize,
-    /// Walks the directory from a random position (quasirandom rumor spreading), so a small fleet is fully covered.
+    /// Walks the directory from a random position (quasirandom rumor spreading), so a small fleet
+    /// is fully covered.
     cursor: usize,
     rests_until: Time,
     /// The digest of the contents that another cell last reported.
@@ -92,8 +94,8 @@ impl Cells {
         } else if cx.now() < it.rests_until {
             return;
         }
-        // Pick the delay uniformly from a range that starts at zero, so that contacts that go idle together do not
-        // leave a long gap.
+        // Pick the delay uniformly from a range that starts at zero, so that contacts that go idle
+        // together do not leave a long gap.
         let rest = REST_PERIOD * contacts as u32;
         it.rests_until = cx.now() + jitter(cx, rest * 2).saturating_sub(rest);
         if let Some(addr) = self.next_peer(cx) {

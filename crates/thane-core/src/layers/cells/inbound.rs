@@ -19,10 +19,11 @@ use crate::layer::LayerContext;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
 
-/// Maximum number of streams on which calls are served. The rest of the node's inbound streams are left for the local
-/// cell.
+/// Maximum number of streams on which calls are served. The rest of the node's inbound streams are
+/// left for the local cell.
 const CLIENTS_MAX: usize = 384;
-/// Maximum keep-alive interval. It stays within the default stream timeout, even if this cell uses a longer timeout.
+/// Maximum keep-alive interval. It stays within the default stream timeout, even if this cell uses
+/// a longer timeout.
 const KEEP_ALIVE_MAX: Duration = Duration::from_secs(3);
 /// Time that a new link has to deliver its first request before it counts as idle.
 const FIRST_CALL_MAX: Duration = Duration::from_secs(5);
@@ -246,13 +247,15 @@ impl Cells {
         }
     }
 
-    /// Returns the reason for not serving this intent. On a link, it is checked again for every call.
+    /// Returns the reason for not serving this intent. On a link, it is checked again for every
+    /// call.
     fn refusal(&self, cx: &LayerContext<'_>, fleet: &str, intent: &Intent) -> Option<String> {
         let reason = match intent {
             _ if fleet != self.own.fleet => "is in another fleet",
             _ if !cx.is_alive() => "is leaving",
             Intent::Call { cell, .. } if *cell != self.own.name => {
-                "is in another cell; check that each contact of the called cell has its own address in -advertise"
+                "is in another cell; check that each contact of the called cell has its own \
+                 address in -advertise"
             }
             // A contact that has just restarted would deliver an event only to itself.
             Intent::Call { members, .. } if 2 * cx.listed() as u64 <= *members => {
@@ -676,7 +679,7 @@ impl Cells {
         match (sent, self.inbound.calls.get(&id).map(|served| served.stage)) {
             (Sent::End { .. }, _) => drop(self.inbound.remove_call(id)),
             (Sent::Chunk { bytes, .. }, Some(Stage::Relayed)) => {
-                self.consumed(Caller::Member(id), bytes)
+                self.consumed(Caller::Member(id), bytes);
             }
             (
                 Sent::Chunk {
@@ -695,8 +698,8 @@ fn check_size(size: usize, has_link: bool) -> Result<(), CallError> {
     match size {
         ..=BODY_BYTES_MAX => Ok(()),
         _ if !has_link => Err(CallError::Failed(
-            "the response exceeds 1 MiB, which is the limit for older releases; upgrade the calling agent and its \
-            gateways, or request less data"
+            "the response exceeds 1 MiB, which is the limit for older releases; upgrade the \
+             calling agent and its gateways, or request less data"
                 .to_owned(),
         )),
         _ if size <= RESPONSE_BYTES_MAX => Ok(()),

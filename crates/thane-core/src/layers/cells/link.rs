@@ -1,8 +1,10 @@
-//! A link: one lasting stream that carries many calls. Both ends use this type to frame and pace what they send.
+//! A link: one lasting stream that carries many calls. Both ends use this type to frame and pace
+//! what they send.
 //!
-//! A request or response travels in chunks, and calls take turns, so a large body does not hold up a small one. Two
-//! limits apply to a sender. The receiver grants each call credit, so a slow consumer stalls only its own call. The
-//! link's [`Window`] keeps the queue in the network short, because a chunk cannot overtake what is already queued.
+//! A request or response travels in chunks, and calls take turns, so a large body does not hold up
+//! a small one. Two limits apply to a sender. The receiver grants each call credit, so a slow
+//! consumer stalls only its own call. The link's [`Window`] keeps the queue in the network short,
+//! because a chunk cannot overtake what is already queued.
 
 mod frames;
 mod rotation;
@@ -28,20 +30,23 @@ use crate::util::time::Time;
 
 /// Time without calls after which the caller closes a link.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Time without any message after which either end drops a link. It covers a caller that vanished without closing.
+/// Time without any message after which either end drops a link. It covers a caller that vanished
+/// without closing.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(90);
-/// Maximum number of body bytes in one frame. A message takes no further frames once it has this size.
+/// Maximum number of body bytes in one frame. A message takes no further frames once it has this
+/// size.
 const CHUNK_BYTES: usize = 16 << 10;
-/// Maximum number of bytes that all links together compress and encrypt during one input, and the pause after such a
-/// burst. Failure detection probes run during the pause.
+/// Maximum number of bytes that all links together compress and encrypt during one input, and the
+/// pause after such a burst. Failure detection probes run during the pause.
 const BURST_BYTES_MAX: usize = 128 << 10;
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 
 /// One end of a link.
 #[derive(Debug, Default)]
 pub(super) struct Link {
-    /// The sequence numbers of the next message in each direction. Messages are encrypted one by one, so these numbers
-    /// are the only way to detect a message that was dropped, reordered or replayed.
+    /// The sequence numbers of the next message in each direction. Messages are encrypted one by
+    /// one, so these numbers are the only way to detect a message that was dropped, reordered or
+    /// replayed.
     next_sent: u64,
     next_received: u64,
     /// Frames that are sent ahead of all bodies.
@@ -105,7 +110,8 @@ impl Body {
 }
 
 impl Link {
-    /// Each end chooses the first sequence number that it expects, so messages from an earlier link are useless.
+    /// Each end chooses the first sequence number that it expects, so messages from an earlier link
+    /// are useless.
     pub(super) fn new(first_sent: u64, first_received: u64) -> Self {
         Self {
             next_sent: first_sent,
@@ -169,7 +175,8 @@ impl Link {
         }
     }
 
-    /// Checks a message's sequence number and applies its flow control. Returns the remaining frames.
+    /// Checks a message's sequence number and applies its flow control. Returns the remaining
+    /// frames.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -224,7 +231,8 @@ impl Link {
         if !self.window.is_open() {
             return None;
         }
-        // Every other turn goes to the newest call, so a lookup overtakes thousands of blocking queries that woke up.
+        // Every other turn goes to the newest call, so a lookup overtakes thousands of blocking
+        // queries that woke up.
         self.is_turn_of_newest = !self.is_turn_of_newest;
         let call = if self.is_turn_of_newest {
             self.ready.pop_last()
@@ -268,7 +276,8 @@ impl Violation {
 }
 
 impl Cells {
-    /// Sends what the links have queued, one message at a time from each. Runs at the end of every input to the layer.
+    /// Sends what the links have queued, one message at a time from each. Runs at the end of every
+    /// input to the layer.
     pub(super) fn flush_links(&mut self, cx: &mut LayerContext<'_>) {
         let mut budget = BURST_BYTES_MAX;
         while let Some(stream) = self.unsent.pop_next() {

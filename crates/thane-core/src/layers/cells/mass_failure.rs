@@ -1,7 +1,7 @@
 //! Catching up after much of a cell has failed at the same time.
 //!
-//! During such a failure, most gossip goes to dead members and dies out. The survivors therefore run extra state
-//! exchanges while failures are being detected, and once more afterward.
+//! During such a failure, most gossip goes to dead members and dies out. The survivors therefore
+//! run extra state exchanges while failures are being detected, and once more afterward.
 
 use std::collections::VecDeque;
 use std::time::Duration;

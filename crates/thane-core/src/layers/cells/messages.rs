@@ -27,7 +27,8 @@ pub(super) enum Message {
     Refused(String),
     /// The reply to [`Intent::LookUp`]. Empty if the directory has no such cell.
     Summary(String),
-    /// The reply to [`Intent::Compare`]. If the digests differ, the shared store takes over the stream.
+    /// The reply to [`Intent::Compare`]. If the digests differ, the shared store takes over the
+    /// stream.
     Compared {
         cell: String,
         digests: Digests,
@@ -38,7 +39,8 @@ pub(super) enum Message {
     /// Keeps the stream open while the application handles the request.
     Pending,
     Answer(Result<Bytes, CallError>),
-    /// The reply to an [`Intent::Call`] that accepts its offer of a link, with the first sequence number to send.
+    /// The reply to an [`Intent::Call`] that accepts its offer of a link, with the first sequence
+    /// number to send.
     Linked {
         first: u64,
     },
@@ -54,12 +56,13 @@ pub(super) enum Intent {
     /// Asks for the summary of the sender's own cell.
     LookUp,
     Compare(Digests),
-    /// Asks whether the receiver can serve calls for this cell, which has roughly `members` members.
+    /// Asks whether the receiver can serve calls for this cell, which has roughly `members`
+    /// members.
     Call {
         cell: String,
         members: u64,
-        /// If nonzero, offers a link whose first message to the caller has this sequence number. Older releases ignore
-        /// it, because it is the last field of the message.
+        /// If nonzero, offers a link whose first message to the caller has this sequence number.
+        /// Older releases ignore it, because it is the last field of the message.
         link: u64,
     },
 }
@@ -128,8 +131,8 @@ pub struct Pong {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Command {
-    /// Calls another cell, and reports the result as [`Notification::Ended`]. The application is responsible for timing out a
-    /// contact that is still working on the request.
+    /// Calls another cell, and reports the result as [`Notification::Ended`]. The application is
+    /// responsible for timing out a contact that is still working on the request.
     Call {
         /// An ID that is unique for each call.
         id: u64,
@@ -141,33 +144,36 @@ pub enum Command {
         /// The call's ID.
         id: u64,
     },
-    /// Responds to [`Notification::Called`]. [`CallError::Unreached`] makes the caller try another contact.
+    /// Responds to [`Notification::Called`]. [`CallError::Unreached`] makes the caller try another
+    /// contact.
     Answer {
         /// The stream on which the request arrived.
         stream: u64,
         /// The result.
         answer: Result<Bytes, CallError>,
     },
-    /// Like [`Command::Call`], but a large response arrives in [parts](Transfer::Part), and [`Notification::Ended`]
-    /// carries only the last part.
+    /// Like [`Command::Call`], but a large response arrives in [parts](Transfer::Part), and
+    /// [`Notification::Ended`] carries only the last part.
     Stream {
         /// An ID that is unique for each call.
         id: u64,
         /// The request to send.
         request: Request,
-        /// Whether executing the request more than once is harmless. If so, the request is resent on another link when
-        /// its link fails.
+        /// Whether executing the request more than once is harmless. If so, the request is resent
+        /// on another link when its link fails.
         is_repeatable: bool,
     },
-    /// Sends a part of a response ahead of [`Command::Answer`]. Wait for [`Transfer::Drained`] before sending the next.
+    /// Sends a part of a response ahead of [`Command::Answer`]. Wait for [`Transfer::Drained`]
+    /// before sending the next.
     Part {
         /// The stream on which the request arrived.
         stream: u64,
         /// The next bytes of the response.
         bytes: Bytes,
     },
-    /// Like [`Command::Stream`], for consistent keys, sessions and locks. If [identities](crate::identity) are required,
-    /// the request is sent only to gateways and contacts with the role `locks` or `voter`.
+    /// Like [`Command::Stream`], for consistent keys, sessions and locks. If
+    /// [identities](crate::identity) are required, the request is sent only to gateways and
+    /// contacts with the role `locks` or `voter`.
     StreamForLocks {
         /// An ID that is unique for each call.
         id: u64,
@@ -308,8 +314,9 @@ impl Notification {
         wire::decode(encoded)
     }
 
-    /// Like [`Notification::decode`], but also returns the lowest role among the caller and its gateway in
-    /// [`Notification::Called`]. There is a role only if [identities](crate::identity) are required.
+    /// Like [`Notification::decode`], but also returns the lowest role among the caller and its
+    /// gateway in [`Notification::Called`]. There is a role only if [identities](crate::identity)
+    /// are required.
     ///
     /// # Errors
     /// Fails if the bytes came from another layer.

@@ -1,8 +1,9 @@
 //! Calls to other cells: the choice of a contact, and retries.
 //!
-//! A call goes through a round over the cell's contacts, and uses the first [connection](connections) that proves to be
-//! alive. Only a reply is proof, because a hung process still accepts connections. Several contacts are tried
-//! concurrently. A request is sent again only if it is known not to have been executed, or if it is repeatable.
+//! A call goes through a round over the cell's contacts, and uses the first
+//! [connection](connections) that proves to be alive. Only a reply is proof, because a hung process
+//! still accepts connections. Several contacts are tried concurrently. A request is sent again only
+//! if it is known not to have been executed, or if it is repeatable.
 
 mod agenda;
 mod connections;
@@ -30,14 +31,16 @@ use crate::util::time::Time;
 
 /// Number of contacts tried concurrently.
 const HEDGE: usize = 3;
-/// Maximum number of calls that try several contacts from the start (hedging). Beyond this limit, each call starts with
-/// one contact, so that there are enough streams for all cells.
+/// Maximum number of calls that try several contacts from the start (hedging). Beyond this limit,
+/// each call starts with one contact, so that there are enough streams for all cells.
 const HEDGED_CALLS_MAX: usize = 32;
 /// Maximum number of gateways tried in one round.
 const GATEWAYS_MAX: usize = 8;
-/// Maximum number of times that a repeatable request is sent again although it may have been executed.
+/// Maximum number of times that a repeatable request is sent again although it may have been
+/// executed.
 const REPEATS_MAX: u8 = 2;
-/// Maximum number of times per round that a call returns to a contact whose connection became unusable.
+/// Maximum number of times per round that a call returns to a contact whose connection became
+/// unusable.
 const REDIALS_MAX: u8 = 4;
 /// Delay before retrying after all contacts of a cell have failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -58,8 +61,8 @@ pub(super) struct Delivery {
     pub(super) is_in_parts: bool,
     /// The role of the member for which this gateway makes the call.
     pub(super) role: Option<Role>,
-    /// Whether the request is about consistent keys or locks. Any member can list itself as a contact or a gateway, so
-    /// only its role shows that it may see such a request.
+    /// Whether the request is about consistent keys or locks. Any member can list itself as a
+    /// contact or a gateway, so only its role shows that it may see such a request.
     pub(super) needs_locks_role: bool,
 }
 
@@ -97,7 +100,8 @@ pub(super) struct Outbound {
     agenda: Agenda<Due>,
     /// When the layer's timer fires.
     alarm: Option<Time>,
-    /// The contact that last responded for each cell. It is tried first, so that a client reads its own writes.
+    /// The contact that last responded for each cell. It is tried first, so that a client reads its
+    /// own writes.
     sticky: BTreeMap<String, SocketAddr>,
     /// The entry for the local cell is the distance to its gateways.
     distances: BTreeMap<String, Distance>,
@@ -143,8 +147,8 @@ struct Placed {
 struct Round {
     /// False between two rounds.
     is_running: bool,
-    /// The cell whose members are contacted, and its approximate size. For a call through gateways, this is the local
-    /// cell.
+    /// The cell whose members are contacted, and its approximate size. For a call through gateways,
+    /// this is the local cell.
     cell: String,
     members: u64,
     /// The contacts not yet tried, with the next at the end.
@@ -172,8 +176,9 @@ impl Obstacle {
             Self::Fault(fault, addr) => (fault, addr),
             Self::LowRole(addr) => {
                 return format!(
-                    "no gateway or contact with the role locks responds, and {addr} has the role member; consistent keys, \
-                     sessions and locks in another cell require the role locks along the whole path"
+                    "no gateway or contact with the role locks responds, and {addr} has the role \
+                     member; consistent keys, sessions and locks in another cell require the role \
+                     locks along the whole path"
                 );
             }
             Self::Refusal(reason) => return reason,
@@ -186,19 +191,23 @@ impl Obstacle {
                 "is unreachable or closed the connection; check the network and that agent's log"
             }
             StreamFault::PortClosed => {
-                "refused the connection; check that an agent is running there, and that the port is open"
+                "refused the connection; check that an agent is running there, and that the port \
+                 is open"
             }
             StreamFault::WrongKey => {
-                "uses a different gossip key; install each cell's primary key in the keyring of the other cell"
+                "uses a different gossip key; install each cell's primary key in the keyring of \
+                 the other cell"
             }
             StreamFault::IdentityRefused => {
-                "and this agent do not accept each other's identity; see the reason in either agent's log"
+                "and this agent do not accept each other's identity; see the reason in either \
+                 agent's log"
             }
         };
         format!("none of its contacts responds: {addr} {detail}")
     }
 
-    /// Explains why a cell was not reached. Unless a contact has shown that it is running, the cell may be gone.
+    /// Explains why a cell was not reached. Unless a contact has shown that it is running, the cell
+    /// may be gone.
     fn explain(obstacle: Option<Self>, cell: &str) -> String {
         let is_running = matches!(
             obstacle,
@@ -224,7 +233,8 @@ impl Call {
         self.delivery.is_repeatable && self.repeats < REPEATS_MAX && self.received == 0
     }
 
-    /// Returns whether the peer of an established connection may see the request. If not, notes the reason.
+    /// Returns whether the peer of an established connection may see the request. If not, notes the
+    /// reason.
     fn trusts(&mut self, cx: &LayerContext<'_>, stream: StreamId, addr: SocketAddr) -> bool {
         let is_trusted = !self.delivery.needs_locks_role
             || !cx.requires_identities()
@@ -331,8 +341,8 @@ impl Cells {
         );
     }
 
-    /// Drops a call without reporting a result. A connection that is being opened for the call is kept, since on a slow
-    /// path the next call may otherwise time out in the same way.
+    /// Drops a call without reporting a result. A connection that is being opened for the call is
+    /// kept, since on a slow path the next call may otherwise time out in the same way.
     pub(super) fn cancel(&mut self, cx: &mut LayerContext<'_>, caller: Caller) {
         if let Some(mut call) = self.outbound.calls.remove(&caller) {
             self.withdraw(cx, &mut call);
@@ -541,7 +551,8 @@ impl Cells {
         self.consumed(caller, size);
     }
 
-    /// Handles a contact's final response to a call. The call has already been removed from its connection.
+    /// Handles a contact's final response to a call. The call has already been removed from its
+    /// connection.
     fn answer_arrived(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -618,7 +629,7 @@ impl Cells {
         ));
         match caller {
             Caller::Application(id) => {
-                cx.tell(&wire::encode(&Notification::Ended { id, answer, took }))
+                cx.tell(&wire::encode(&Notification::Ended { id, answer, took }));
             }
             Caller::Member(id) => self.answer(cx, id, answer),
         }

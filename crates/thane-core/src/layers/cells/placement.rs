@@ -1,9 +1,9 @@
 //! Finding or creating the local cell, and keeping its summary current.
 //!
-//! A newcomer requests its cell's summary from a seed in any cell, and joins the contacts listed there. If there is no
-//! summary, it waits, tries again, and then creates the cell. One rule heals everything else: **join any contact of the
-//! local cell that is not a live member.** That merges the two halves of a partitioned cell, or two cells that were
-//! created concurrently.
+//! A newcomer requests its cell's summary from a seed in any cell, and joins the contacts listed
+//! there. If there is no summary, it waits, tries again, and then creates the cell. One rule heals
+//! everything else: **join any contact of the local cell that is not a live member.** That merges
+//! the two halves of a partitioned cell, or two cells that were created concurrently.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -100,8 +100,9 @@ impl Placement {
 
 /// Joins the contacts in a summary that are not live members.
 ///
-/// A newcomer skips the events that the cell had before it arrived. A part of the cell that is found later may have
-/// accepted events while the newcomer was running, so that part's events are delivered.
+/// A newcomer skips the events that the cell had before it arrived. A part of the cell that is
+/// found later may have accepted events while the newcomer was running, so that part's events are
+/// delivered.
 pub(super) fn heal(cx: &mut LayerContext<'_>, summary: &Summary) {
     let missing = summary
         .contacts
@@ -123,7 +124,8 @@ impl Cells {
         self.expect_fleet(cx);
         if self.placement.is_placed() {
             if directory(cx).len() < 2 {
-                // The seeds responded late. Until their directory arrives, "all cells" would mean only this one.
+                // The seeds responded late. Until their directory arrives, "all cells" would mean
+                // only this one.
                 self.placement.stage = Stage::Settling(cx.now() + SETTLE_TIMEOUT);
                 cx.fleet().is_placed = false;
                 self.placement.review_soon(cx);
@@ -202,7 +204,8 @@ impl Cells {
         {
             self.look_up(cx, seed);
         }
-        // A gateway that restarts may have no other way to its cell, since the summary lists only gateways.
+        // A gateway that restarts may have no other way to its cell, since the summary lists only
+        // gateways.
         let mut gateways = cx.lost_gateways();
         if gateways.is_empty() {
             return;
@@ -269,8 +272,8 @@ impl Cells {
             ..
         }) = listing
         {
-            // A cell is marked as a root only at its next renewal, since the writer may simply not have reached its
-            // seeds yet.
+            // A cell is marked as a root only at its next renewal, since the writer may simply not
+            // have reached its seeds yet.
             let was_root = listed.is_root && !summary.is_root;
             if !is_contested && *age < RENEW_AFTER && !roster.outdates(listed) && !was_root {
                 return RENEW_AFTER.saturating_sub(*age);
@@ -300,8 +303,8 @@ impl Cells {
         } else if directory(cx).len() >= CELLS_MAX {
             cx.notice(Level::Error, "cells_full", || {
                 format!(
-                    "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of this cell; \
-                    remove the cells that no longer exist with 'thane cells remove'"
+                    "the fleet already has {CELLS_MAX} cells, so the other cells cannot learn of \
+                     this cell; remove the cells that no longer exist with 'thane cells remove'"
                 )
             });
             return HEAL_PERIOD;
@@ -321,7 +324,7 @@ impl Cells {
         cx.counters().cell_summaries_written += 1;
         let key = Directory::key(&self.own.name);
         store(cx, |kv, cx| {
-            kv.put_lease(cx, &key, summary.to_string().into(), LEASE)
+            kv.put_lease(cx, &key, summary.to_string().into(), LEASE);
         });
         if let Some(seed) = seed.filter(|_| is_first) {
             // Other newcomers query the seed, and the directory may have no other cell yet.

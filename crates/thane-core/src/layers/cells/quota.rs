@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 /// Maximum number of concurrent calls that a member makes, and that it serves.
 pub(super) const CALLS_MAX: usize = 32_768;
-/// Maximum number of concurrent calls for one service, so that blocking queries leave room for events and lookups.
+/// Maximum number of concurrent calls for one service, so that blocking queries leave room for
+/// events and lookups.
 const SERVICE_CALLS_MAX: usize = CALLS_MAX / 4 * 3;
 
 /// The number of calls in progress, by service.

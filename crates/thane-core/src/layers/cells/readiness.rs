@@ -1,9 +1,10 @@
-//! Whether a member that has just started knows enough to speak for its cell, and to list the fleet.
+//! Whether a member that has just started knows enough to speak for its cell, and to list the
+//! fleet.
 //!
-//! Two mistakes look like success. A member that has not found the rest of its cell would accept an event on behalf of
-//! the whole cell, and report that the cell's services do not exist. A seed that has lost its data would mistake its
-//! cell for the whole fleet. Both are prevented by waiting for the members or cells that may still turn up, for a
-//! bounded time.
+//! Two mistakes look like success. A member that has not found the rest of its cell would accept an
+//! event on behalf of the whole cell, and report that the cell's services do not exist. A seed that
+//! has lost its data would mistake its cell for the whole fleet. Both are prevented by waiting for
+//! the members or cells that may still turn up, for a bounded time.
 
 use std::time::Duration;
 
@@ -13,16 +14,19 @@ use crate::layer::LayerContext;
 use crate::layers::kv::Kv;
 use crate::util::time::Time;
 
-/// How long a cell that knows no other cell waits to be contacted. It is longer than the period in `root_watch`.
+/// How long a cell that knows no other cell waits to be contacted. It is longer than the period in
+/// `root_watch`.
 const LISTEN_TIME: Duration = Duration::from_secs(5);
 /// Maximum time for the directory to arrive from a cell that has made contact.
 const IMPORT_TIME_MAX: Duration = Duration::from_secs(12);
-/// If the directory arrives after the cell has formed, it counts as complete once it has been unchanged for this long.
-/// The directory spreads within the cell one summary at a time.
+/// If the directory arrives after the cell has formed, it counts as complete once it has been
+/// unchanged for this long. The directory spreads within the cell one summary at a time.
 const IMPORT_QUIET_TIME: Duration = Duration::from_millis(2500);
-/// How long the summary of a replaced cell must have existed, so that all new members have found its contacts.
+/// How long the summary of a replaced cell must have existed, so that all new members have found
+/// its contacts.
 const GATHER_TIME: Duration = Duration::from_secs(5);
-/// Maximum time to wait for the rest of the cell. Its members try to reach a lost contact every 10 to 30 seconds.
+/// Maximum time to wait for the rest of the cell. Its members try to reach a lost contact every 10
+/// to 30 seconds.
 const WHOLE_TIME_MAX: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Default)]
@@ -53,8 +57,8 @@ enum CellState {
     Searching,
     /// This member is a contact, and only the missing members know how to reach each other.
     AwaitingMembers,
-    /// The summary has listed only unreachable contacts, so there may be several new parts of the cell. The time is
-    /// when this member's part got into the summary.
+    /// The summary has listed only unreachable contacts, so there may be several new parts of the
+    /// cell. The time is when this member's part got into the summary.
     Replacing(Option<Time>),
     Whole,
 }
@@ -62,7 +66,8 @@ enum CellState {
 /// The local cell's summary, compared with the member list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evidence {
-    /// This member may still find a summary, or has just begun to join the contacts that it is missing.
+    /// This member may still find a summary, or has just begun to join the contacts that it is
+    /// missing.
     Pending,
     /// Nothing suggests that the cell has other members.
     Complete { age: Duration },
@@ -70,8 +75,8 @@ enum Evidence {
     Strangers,
     /// Another part of the cell has written a summary concurrently.
     Contested,
-    /// This member is a contact, but its member list has at most half of the cell, and the summary counts more members
-    /// than contacts.
+    /// This member is a contact, but its member list has at most half of the cell, and the summary
+    /// counts more members than contacts.
     Minority,
 }
 
@@ -148,8 +153,8 @@ impl Readiness {
         self.cell == CellState::Whole
     }
 
-    /// Whether the summary must stay as it is. Other cells reject a contact that knows far fewer members than the
-    /// summary reports.
+    /// Whether the summary must stay as it is. Other cells reject a contact that knows far fewer
+    /// members than the summary reports.
     pub(super) fn is_awaiting_members(&self) -> bool {
         self.cell == CellState::AwaitingMembers
     }
@@ -179,7 +184,8 @@ impl Readiness {
 }
 
 impl Cells {
-    /// Notes that another cell exists. If the directory lists no other cell, it goes back to loading.
+    /// Notes that another cell exists. If the directory lists no other cell, it goes back to
+    /// loading.
     pub(super) fn expect_fleet(&mut self, cx: &mut LayerContext<'_>) {
         if !self.readiness.has_seen_fleet && !self.knows_other_cell(cx) {
             self.readiness.expects_fleet_until = cx.now() + IMPORT_TIME_MAX;
@@ -189,8 +195,9 @@ impl Cells {
         }
     }
 
-    /// Keeps the local replicas loading if the summary from a seed counts more members than contacts. A gateway that has
-    /// restarted may find only itself listed, and has to wait until the others reach it.
+    /// Keeps the local replicas loading if the summary from a seed counts more members than
+    /// contacts. A gateway that has restarted may find only itself listed, and has to wait until
+    /// the others reach it.
     pub(super) fn expect_members(&self, cx: &mut LayerContext<'_>, summary: &Summary) {
         cx.fleet().expects_members |=
             !self.readiness.is_cell_whole() && summary.live > summary.contacts.len() as u64;
@@ -212,12 +219,13 @@ impl Cells {
         let is_alone = is_placed && !readiness.has_seen_fleet;
         let is_importing = readiness.is_importing(size, is_alone, now);
         let uptime = now.since(*readiness.started.get_or_insert(now));
-        // Old summaries are not gossiped, so a member that only waited could miss the directory that its cell has received.
+        // Old summaries are not gossiped, so a member that only waited could miss the directory
+        // that its cell has received.
         if is_importing && uptime < WHOLE_TIME_MAX && cx.listed() > 1 {
             store(cx, Kv::pull);
         }
-        // The directory may bring an earlier summary of this cell, so even a cell that seems complete is checked again
-        // until the directory has loaded.
+        // The directory may bring an earlier summary of this cell, so even a cell that seems
+        // complete is checked again until the directory has loaded.
         readiness.cell = if uptime >= WHOLE_TIME_MAX {
             CellState::Whole
         } else {
@@ -229,8 +237,8 @@ impl Cells {
         fleet.expects_members |= fleet.has_met_other_cell && readiness.is_awaiting_members();
         fleet.expects_members &= !readiness.is_cell_whole();
 
-        // A summary of that age shows that an earlier run, or another member, has already waited for other cells to
-        // make contact.
+        // A summary of that age shows that an earlier run, or another member, has already waited
+        // for other cells to make contact.
         let has_listened = uptime.max(listing.map(|listing| listing.age).unwrap_or_default())
             >= LISTEN_TIME
             && now >= readiness.expects_fleet_until;

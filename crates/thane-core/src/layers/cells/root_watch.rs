@@ -1,8 +1,9 @@
 //! Frequent contact with the cells that cannot find the fleet by themselves.
 //!
-//! A *root* is a cell without a seed in any other cell. If it loses its data, nothing distinguishes it from the first
-//! cell of a new fleet, so the other cells must reach it before it stops waiting for them (see `readiness`). They share
-//! that work, which costs the whole fleet about one comparison per second for each root.
+//! A *root* is a cell without a seed in any other cell. If it loses its data, nothing distinguishes
+//! it from the first cell of a new fleet, so the other cells must reach it before it stops waiting
+//! for them (see `readiness`). They share that work, which costs the whole fleet about one
+//! comparison per second for each root.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,13 +13,14 @@ use super::{Cells, directory, set_timer, timer};
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// A cell contacts the roots once per period: this duration times the number of cells that share the work, but at least
-/// `PERIOD_MIN`.
+/// A cell contacts the roots once per period: this duration times the number of cells that share
+/// the work, but at least `PERIOD_MIN`.
 const PERIOD_PER_CELL: Duration = Duration::from_secs(1);
 const PERIOD_MIN: Duration = Duration::from_millis(2500);
 /// Maximum number of roots that one cell contacts per period.
 const ROOTS_MAX: usize = 3;
-/// How long a root is contacted after it has left the directory. A graceful leave often precedes a rebuild.
+/// How long a root is contacted after it has left the directory. A graceful leave often precedes a
+/// rebuild.
 const MEMORY: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Default)]
@@ -31,7 +33,8 @@ pub(super) struct RootWatch {
 }
 
 impl Cells {
-    /// Reads the roots from the directory. Only the member that writes the cell's summary calls this.
+    /// Reads the roots from the directory. Only the member that writes the cell's summary calls
+    /// this.
     pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
         let watch = &mut self.root_watch;
         let now = cx.now();
@@ -69,7 +72,8 @@ impl Cells {
             return;
         }
         watch.turn = watch.turn.wrapping_add(1);
-        // The seed is the machine that matters most, and it may not be a contact, or may have a new address.
+        // The seed is the machine that matters most, and it may not be a contact, or may have a new
+        // address.
         let seed = self.placement.seed();
         let others = watch
             .roots

@@ -1,4 +1,5 @@
-//! The members that represent a cell. Each member derives the roster from its own member list, so there is no election.
+//! The members that represent a cell. Each member derives the roster from its own member list, so
+//! there is no election.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ const PRECISION: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct Roster {
-    /// The live members that may connect to other cells, ordered by name hash. The first writes the summary.
+    /// The live members that may connect to other cells, ordered by name hash. The first writes the
+    /// summary.
     eligible: Vec<Peer>,
     live: u64,
     failed: u64,
@@ -80,7 +82,8 @@ fn eligible<'a>(members: impl Iterator<Item = (&'a Arc<str>, SocketAddr, &'a [u8
 }
 
 impl Summary {
-    /// Returns the summary for a cell with these live members, for simulations that start with a running fleet.
+    /// Returns the summary for a cell with these live members, for simulations that start with a
+    /// running fleet.
     #[doc(hidden)]
     pub fn of(members: &[Member]) -> Self {
         let eligible = eligible(members.iter().map(|it| (&it.name, it.addr, &it.meta[..])));

@@ -46,8 +46,9 @@ impl KeysBackup {
 }
 
 impl ConsistentStore {
-    /// Returns the keys as they would be if every session ended now. A session belongs to a running process, so it is
-    /// meaningless by the time a backup is restored. The values share their memory with the store.
+    /// Returns the keys as they would be if every session ended now. A session belongs to a running
+    /// process, so it is meaningless by the time a backup is restored. The values share their
+    /// memory with the store.
     pub fn backup(&self) -> KeysBackup {
         let outlives_its_holder = |pair: &&Pair| {
             let session = pair.holder.and_then(|holder| self.session(holder.session));
@@ -66,16 +67,18 @@ impl ConsistentStore {
         }
     }
 
-    /// Returns the store that results from restoring `backup`, as the only command of a new `epoch`.
+    /// Returns the store that results from restoring `backup`, as the only command of a new
+    /// `epoch`.
     ///
-    /// * Sessions, lock delays and held keys stay as they are. Their holders are still running, so taking a lock away would let a second
-    ///   holder in.
+    /// * Sessions, lock delays and held keys stay as they are. Their holders are still running, so
+    ///   taking a lock away would let a second holder in.
     /// * All other keys are replaced by the backup's keys.
-    /// * A key that changes gets the epoch's revision, not its old one. This wakes blocking queries, and fails any compare-and-set that is
-    ///   based on an earlier read.
+    /// * A key that changes gets the epoch's revision, not its old one. This wakes blocking
+    ///   queries, and fails any compare-and-set that is based on an earlier read.
     ///
     /// # Errors
-    /// [`Why::Invalid`] if a key or a value exceeds its limit, and [`Why::Full`] if the result would not fit.
+    /// [`Why::Invalid`] if a key or a value exceeds its limit, and [`Why::Full`] if the result
+    /// would not fit.
     pub fn restored(&self, backup: KeysBackup, epoch: Epoch) -> Result<Self, Why> {
         let revision = epoch.first;
         debug_assert!(
@@ -126,8 +129,8 @@ impl ConsistentStore {
         }
     }
 
-    /// Returns the first revision of a recent epoch, which shows whether and when a [restore](Self::restored) took
-    /// effect.
+    /// Returns the first revision of a recent epoch, which shows whether and when a
+    /// [restore](Self::restored) took effect.
     pub fn start_of_epoch(&self, id: u64) -> Option<u64> {
         self.epochs
             .to_list()

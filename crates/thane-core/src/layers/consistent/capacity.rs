@@ -1,7 +1,7 @@
 //! The store's capacity, and the reserve that keeps a full store usable.
 //!
-//! An application whose data has filled the store must still be able to fail over, which takes a lock and often a small
-//! record about the new leader.
+//! An application whose data has filled the store must still be able to fail over, which takes a
+//! lock and often a small record about the new leader.
 
 use bytes::Bytes;
 use thane_wire::wire;
@@ -27,7 +27,8 @@ pub(super) enum Purpose {
 }
 
 impl Command {
-    /// Encodes a [`Command::Lead`] that also sets the capacity. Earlier releases read it as a plain `Lead`.
+    /// Encodes a [`Command::Lead`] that also sets the capacity. Earlier releases read it as a plain
+    /// `Lead`.
     pub fn lead_with_capacity(epoch: u64, bytes: usize) -> Bytes {
         wire::encode(&(Self::Lead { epoch }, bytes as u64)).into()
     }
@@ -101,8 +102,8 @@ impl ConsistentStore {
     }
 }
 
-/// The first two levels of a key's directory. Vault, for example, keeps its leader under `vault/core/`, and its tokens under
-/// `vault/sys/`.
+/// The first two levels of a key's directory. Vault, for example, keeps its leader under
+/// `vault/core/`, and its tokens under `vault/sys/`.
 fn directory(key: &str) -> &str {
     let end = key
         .match_indices('/')

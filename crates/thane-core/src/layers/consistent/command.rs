@@ -10,7 +10,8 @@ use super::limits::{LARGE_STEPS_MAX, STEPS_MAX};
 use super::pair::{Copied, Pair};
 use super::session::{Session, SessionId};
 
-/// The first byte of an encoded [`Command::Transact`], before and after it is [admitted](Command::admit).
+/// The first byte of an encoded [`Command::Transact`], before and after it is
+/// [admitted](Command::admit).
 const TRANSACT: u8 = 7;
 const ADMITTED: u8 = 8;
 
@@ -62,7 +63,8 @@ pub enum Step {
         value: Bytes,
         /// See [`Pair::flags`].
         flags: u64,
-        /// For compare-and-set, the [`Pair::modified`] that the key must have. 0 means that the key must not exist.
+        /// For compare-and-set, the [`Pair::modified`] that the key must have. 0 means that the key
+        /// must not exist.
         expects: Option<u64>,
     },
     /// Acquires a lock, or writes to a lock that the session already holds.
@@ -123,8 +125,8 @@ pub enum Check {
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The command succeeded. A transaction returns the pairs that it read, plus the pairs that it wrote without their
-    /// values.
+    /// The command succeeded. A transaction returns the pairs that it read, plus the pairs that it
+    /// wrote without their values.
     Done(Vec<Pair>),
     /// The command was rejected and had no effect.
     Refused(Vec<Refusal>),
@@ -166,12 +168,14 @@ pub enum Why {
     Exists,
     /// The store is at capacity.
     #[error(
-        "the consistent key space is full, or has 16,384 sessions; delete keys, or run 'thane voters resize'"
+        "the consistent key space is full, or has 16,384 sessions; delete keys, or run 'thane \
+         voters resize'"
     )]
     Full,
     /// The command exceeds a limit, or comes from a later release.
     #[error(
-        "the command exceeds a limit, or requires a newer version; keys above 1 KiB may need 'thane voters resize'"
+        "the command exceeds a limit, or requires a newer version; keys above 1 KiB may need \
+         'thane voters resize'"
     )]
     Invalid,
 }
@@ -208,7 +212,8 @@ impl Command {
     /// Decodes a command.
     ///
     /// # Errors
-    /// If the bytes are not a command that this version knows, or a large transaction that has not been [admitted](Command::admit).
+    /// If the bytes are not a command that this version knows, or a large transaction that has not
+    /// been [admitted](Command::admit).
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         if !Self::is_admitted(bytes) {
             return wire::decode(bytes);
@@ -217,7 +222,8 @@ impl Command {
         <Most<LARGE_STEPS_MAX>>::read(&mut Reader::of(&steps), "steps").map(Self::Transact)
     }
 
-    /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that has not been admitted yet.
+    /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that
+    /// has not been admitted yet.
     pub fn needs_admission(encoded: &[u8]) -> bool {
         let Some((&TRANSACT, steps)) = encoded.split_first() else {
             return false;
@@ -227,9 +233,9 @@ impl Command {
 
     /// Marks an encoded large transaction as safe to apply, and leaves other commands unchanged.
     ///
-    /// Earlier releases reject large transactions, and all replicas must reach the same outcome. This release
-    /// therefore rejects them too, unless they have this mark. Only a leader adds the mark, and it keeps
-    /// marked commands away from replicas of earlier releases.
+    /// Earlier releases reject large transactions, and all replicas must reach the same outcome.
+    /// This release therefore rejects them too, unless they have this mark. Only a leader adds the
+    /// mark, and it keeps marked commands away from replicas of earlier releases.
     pub fn admit(encoded: &mut Bytes) {
         if Self::needs_admission(encoded) {
             *encoded = [&[ADMITTED], &encoded[1..]].concat().into();

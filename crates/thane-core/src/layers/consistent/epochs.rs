@@ -1,4 +1,5 @@
-//! Epochs: the history of leaders, which lets a replica detect that it has seen commands that the voters have lost.
+//! Epochs: the history of leaders, which lets a replica detect that it has seen commands that the
+//! voters have lost.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,8 @@ pub struct Epoch {
     pub first: u64,
 }
 
-/// A position in the command history. A revision alone would be ambiguous after the voters are restored from a backup.
+/// A position in the command history. A revision alone would be ambiguous after the voters are
+/// restored from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
     /// The ID of the last [`Epoch`], or 0 before the first.
@@ -49,7 +51,8 @@ impl Epochs {
 
     pub(super) fn includes(&self, position: Position, revision: u64) -> bool {
         if position == Position::default() {
-            // An empty replica counts as a prefix of this history only if no epochs have been forgotten.
+            // An empty replica counts as a prefix of this history only if no epochs have been
+            // forgotten.
             return self.all.front().is_none_or(|(_, before)| *before == 0);
         }
         let Some(at) = self

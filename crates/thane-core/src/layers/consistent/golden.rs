@@ -1,5 +1,5 @@
-//! Golden encodings from the first version of each format. They exist on voters' disks, so later releases must read
-//! them.
+//! Golden encodings from the first version of each format. They exist on voters' disks, so later
+//! releases must read them.
 
 use super::*;
 

@@ -33,8 +33,8 @@ pub struct Pair {
 pub struct Holder {
     /// The session.
     pub session: SessionId,
-    /// The fencing token: the revision at which the session acquired the lock. A later holder always has a higher
-    /// token.
+    /// The fencing token: the revision at which the session acquired the lock. A later holder
+    /// always has a higher token.
     pub fence: u64,
     /// When the lock was acquired, in milliseconds since the Unix epoch.
     pub since: u64,
@@ -52,7 +52,8 @@ wire! {
     struct Holder[3] { session, fence, since }
 }
 
-/// Decodes bytes into a separate allocation. Otherwise a small value would keep its whole message in memory.
+/// Decodes bytes into a separate allocation. Otherwise a small value would keep its whole message
+/// in memory.
 pub(super) struct Copied;
 
 impl Form<Bytes> for Copied {

@@ -12,8 +12,8 @@ const FREE_SLOTS_MIN: usize = 1024;
 
 /// Pairs by key.
 ///
-/// Every write looks its key up several times on each replica. A search in a tree compares dozens of keys that are
-/// scattered over the heap, so lookups use a hash table.
+/// Every write looks its key up several times on each replica. A search in a tree compares dozens
+/// of keys that are scattered over the heap, so lookups use a hash table.
 #[derive(Clone, Default)]
 pub(super) struct Pairs {
     slots: Vec<Option<Pair>>,

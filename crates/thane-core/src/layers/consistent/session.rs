@@ -24,15 +24,18 @@ pub struct Session {
     pub name: String,
     /// The member that the session belongs to.
     pub member: String,
-    /// The session expires if it is not renewed for this many milliseconds. With 0, it needs no renewal.
+    /// The session expires if it is not renewed for this many milliseconds. With 0, it needs no
+    /// renewal.
     pub lease_ms: u64,
-    /// The lock delay in milliseconds: if the session ends while it holds locks, they cannot be acquired for this long.
+    /// The lock delay in milliseconds: if the session ends while it holds locks, they cannot be
+    /// acquired for this long.
     pub lock_delay_ms: u64,
     /// What happens to the session's locks when it ends.
     pub on_end: OnEnd,
     /// Health checks on the session's member. The session is ended when any of them is critical.
     pub checks: Vec<String>,
-    /// The revision at which the session was opened. The store sets this field and the fields below.
+    /// The revision at which the session was opened. The store sets this field and the fields
+    /// below.
     pub created: u64,
     /// The revision of the last renewal.
     pub renewed: u64,
@@ -50,8 +53,8 @@ pub enum OnEnd {
     Delete,
 }
 
-/// The delay on a lock whose holder was lost. The holder may not know yet that its session has ended, so no other
-/// session can acquire the lock for a while.
+/// The delay on a lock whose holder was lost. The holder may not know yet that its session has
+/// ended, so no other session can acquire the lock for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LockDelay {
     /// The revision at which the holder's session ended.

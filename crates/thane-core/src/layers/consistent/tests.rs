@@ -393,7 +393,8 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 proptest! {
-    /// All replicas agree, including one that started from a snapshot, and their derived fields match their pairs.
+    /// All replicas agree, including one that started from a snapshot, and their derived fields
+    /// match their pairs.
     #[test]
     fn replicas_agree(commands in proptest::collection::vec(any_command(), 1..40), at in 0_usize..40) {
         let mut replica = Replica::default();

@@ -205,7 +205,8 @@ impl Transaction<'_> {
         }
         let freed = former.map_or(0, Pair::bytes);
         let added = key.len() + value.len() + PAIR_COST;
-        // A write that does not grow the store always succeeds, so that locks can be released when it is full.
+        // A write that does not grow the store always succeeds, so that locks can be released when
+        // it is full.
         if added > freed
             && !self
                 .store

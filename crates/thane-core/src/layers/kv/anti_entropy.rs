@@ -1,7 +1,8 @@
 //! Anti-entropy: pairs of replicas find the writes that only one of them has, and exchange them.
 //!
-//! After a change, each member sends two digests to random members: one of its contents, and one of its version vector.
-//! If the digests differ, it opens a session, which finds and exchanges the differences (`session`).
+//! After a change, each member sends two digests to random members: one of its contents, and one of
+//! its version vector. If the digests differ, it opens a session, which finds and exchanges the
+//! differences (`session`).
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::layer::LayerContext;
 use crate::layers::replication::{Judged, PeerState};
 use crate::util::time::Time;
 
-/// After this many sessions that found differences, the next session also merges the version vector, which is slower.
+/// After this many sessions that found differences, the next session also merges the version
+/// vector, which is slower.
 const WITHOUT_VECTOR_MAX: u32 = 3;
 /// Delay between a new member's join and its first comparison.
 const SOON: Duration = Duration::from_millis(20);
@@ -39,7 +41,8 @@ pub(super) struct AntiEntropy {
     /// Whether a full comparison has succeeded since the start.
     pub(super) is_complete: bool,
     without_vector: u32,
-    /// Whether this replica has [taken over](Replica::takes_over) a peer's session since it last completed one.
+    /// Whether this replica has [taken over](Replica::takes_over) a peer's session since it last
+    /// completed one.
     pub(super) has_taken_over: bool,
 }
 
@@ -125,7 +128,8 @@ impl Replica {
 
     /// Sends this replica's digests to a random member, if a comparison is due.
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
-        // A peer would copy the part that has arrived so far, and then need a slow comparison for the rest.
+        // A peer would copy the part that has arrived so far, and then need a slow comparison for
+        // the rest.
         if self.keys_to_copy() > 0 {
             self.comparisons.schedule.skip();
         } else if self.comparisons.schedule.is_due(cx.now()) {
@@ -249,8 +253,8 @@ impl Replica {
         Some(message.into_bytes())
     }
 
-    /// Whether this replica has different contents for any of the sender's own writes. If so, `objection` lists those
-    /// writes.
+    /// Whether this replica has different contents for any of the sender's own writes. If so,
+    /// `objection` lists those writes.
     fn objects(&self, parts: &[Part], objection: &mut Option<Part>) -> bool {
         *objection = parts.iter().find_map(|part| match part {
             Part::Fingerprints { writer, prints } => self.identity.objection(*writer, prints),
@@ -259,8 +263,9 @@ impl Replica {
         objection.is_some()
     }
 
-    /// Replaces the session of a peer that is far ahead with this replica's own session, because only the side that opens
-    /// a session can copy in bulk. Returns false if that was tried before, since this member may be unable to connect.
+    /// Replaces the session of a peer that is far ahead with this replica's own session, because
+    /// only the side that opens a session can copy in bulk. Returns false if that was tried before,
+    /// since this member may be unable to connect.
     pub(super) fn takes_over(
         &mut self,
         cx: &mut LayerContext<'_>,

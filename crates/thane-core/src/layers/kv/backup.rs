@@ -1,7 +1,8 @@
 //! The part of a backup that makes it a replica: the dots of its values, and its version vector.
 //!
-//! A restore merges the backup like a peer's replica before it writes anything. A member that was away then finds the
-//! writes that it knows, so it neither doubles a counter nor revives a deleted key. This module is for Thane's own crates.
+//! A restore merges the backup like a peer's replica before it writes anything. A member that was
+//! away then finds the writes that it knows, so it neither doubles a counter nor revives a deleted
+//! key. This module is for Thane's own crates.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -26,10 +27,12 @@ use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
-/// A command for [`crate::Node::command_layer`]. A restore consists of `Begin`, any number of `Merge`, and `Finish`.
+/// A command for [`crate::Node::command_layer`]. A restore consists of `Begin`, any number of
+/// `Merge`, and `Finish`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupCommand {
-    /// Returns the history of the keys with this prefix. Read the keys afterward, so that none that it covers is missing.
+    /// Returns the history of the keys with this prefix. Read the keys afterward, so that none that
+    /// it covers is missing.
     Save {
         /// The wall-clock time, in milliseconds since 1970.
         now: u64,
@@ -57,7 +60,8 @@ pub enum BackupCommand {
 pub struct BackupAnswer {
     /// The result of `Save`.
     pub history: Bytes,
-    /// The command is durable once [`OnDisk::number`](super::command::OnDisk::number) has reached this number.
+    /// The command is durable once [`OnDisk::number`](super::command::OnDisk::number) has reached
+    /// this number.
     pub number: u64,
 }
 
@@ -81,7 +85,8 @@ struct SavedWrites {
 struct SavedWrite {
     write: Write,
     lineage: Lineage,
-    /// When the lease expires, in milliseconds since 1970 by the clock of the member that saved it, or 0.
+    /// When the lease expires, in milliseconds since 1970 by the clock of the member that saved it,
+    /// or 0.
     expires: u64,
     /// Whether the write has the key's value, which the backup stores only once.
     has_value: bool,
@@ -186,7 +191,8 @@ impl Command for BackupCommand {
         kv.with(cx, |replica, cx, contents| {
             match self {
                 Self::Save { now, prefix } => {
-                    // The clock may have been set since the last write, and expiry times are saved on that clock.
+                    // The clock may have been set since the last write, and expiry times are saved
+                    // on that clock.
                     replica.set_clock(cx.now(), now);
                     let history = wire::encode(&replica.history(contents, &prefix)).into();
                     return Ok(BackupAnswer { history, number: 0 });

@@ -13,8 +13,8 @@ pub use crate::layers::replication::OnDisk;
 /// A command from the application to the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KvCommand {
-    /// The first command: the wall-clock time of [`Time::ZERO`](crate::Time::ZERO), in milliseconds since
-    /// 1970.
+    /// The first command: the wall-clock time of [`Time::ZERO`](crate::Time::ZERO), in milliseconds
+    /// since 1970.
     Begin {
         /// Milliseconds since 1970.
         epoch: u64,
@@ -44,10 +44,11 @@ pub struct Edit {
     pub key: String,
     /// The operation.
     pub action: Action,
-    /// Compare-and-set: apply the edit only if the key has this [version](super::Entry::version). 0 means that the key
-    /// must not exist.
+    /// Compare-and-set: apply the edit only if the key has this [version](super::Entry::version). 0
+    /// means that the key must not exist.
     pub expects: Option<u64>,
-    /// The lease: the value expires after this duration, which must be at least a millisecond. `None` never expires.
+    /// The lease: the value expires after this duration, which must be at least a millisecond.
+    /// `None` never expires.
     pub lasts: Option<Duration>,
 }
 
@@ -77,12 +78,14 @@ pub enum KvAnswer {
     Done,
     /// Result of [`KvCommand::Write`]: the edits were applied.
     Written {
-        /// The write is durable once [`OnDisk::number`] has reached this number. 0 if there is no disk.
+        /// The write is durable once [`OnDisk::number`] has reached this number. 0 if there is no
+        /// disk.
         number: u64,
         /// The new values of the counters, in the order of the edits.
         sums: Vec<i64>,
     },
-    /// Result of [`KvCommand::Write`]: a key did not have the expected version. Nothing was applied.
+    /// Result of [`KvCommand::Write`]: a key did not have the expected version. Nothing was
+    /// applied.
     Differs {
         /// The index of that edit.
         edit: u32,

@@ -30,8 +30,8 @@ pub(crate) struct Contents {
     ends: CopyOnWrite<BTreeMap<(KeyId, Dot), Time>>,
     /// The number of keys that are [resets](super::counters).
     resets: usize,
-    /// The time of the current input, and the wall-clock time of time zero in milliseconds. Together they determine the
-    /// remaining time of leases.
+    /// The time of the current input, and the wall-clock time of time zero in milliseconds.
+    /// Together they determine the remaining time of leases.
     pub(super) now: Time,
     pub(super) epoch: u64,
     pub(super) bytes: u64,
@@ -289,8 +289,8 @@ impl Contents {
         }
     }
 
-    /// The remaining time of each write in milliseconds, or 0 for a write without a lease. Empty if no write has a
-    /// lease.
+    /// The remaining time of each write in milliseconds, or 0 for a write without a lease. Empty if
+    /// no write has a lease.
     pub(crate) fn left(&self, key: Key<'_>, writes: &[Write]) -> Vec<u64> {
         if writes.iter().all(|write| write.until == 0) {
             return Vec::new();

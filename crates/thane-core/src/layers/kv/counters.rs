@@ -1,11 +1,13 @@
-//! Counters: one *part* for each process that has counted, and *resets* for the parts that were deleted.
+//! Counters: one *part* for each process that has counted, and *resets* for the parts that were
+//! deleted.
 //!
-//! Each increment replaces its writer's subtotal. If another member deletes the counter at the same time, the new subtotal
-//! survives, and still contains the deleted amount. A deletion therefore leaves a reset for each part, which readers
-//! subtract from that part's later subtotals.
+//! Each increment replaces its writer's subtotal. If another member deletes the counter at the same
+//! time, the new subtotal survives, and still contains the deleted amount. A deletion therefore
+//! leaves a reset for each part, which readers subtract from that part's later subtotals.
 //!
-//! Resets are ordinary keys that applications do not see, so earlier releases replicate them too. Only a part's writer
-//! knows that the part will never be continued, so only that writer removes the part's resets.
+//! Resets are ordinary keys that applications do not see, so earlier releases replicate them too.
+//! Only a part's writer knows that the part will never be continued, so only that writer removes
+//! the part's resets.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -27,8 +29,9 @@ pub const RESETS_PREFIX: &str = ".thane/resets/";
 pub(super) const AFTER_RESETS: &str = ".thane/resets0";
 const RESET_KEY_BYTES: usize = RESETS_PREFIX.len() + 4 * 17;
 
-/// The subtotals of a part have the same timestamp, except for this many low bits. The rest identifies the part, even if
-/// an earlier release forwards it. The low bits vary, so that fingerprints can detect a writer that was rolled back.
+/// The subtotals of a part have the same timestamp, except for this many low bits. The rest
+/// identifies the part, even if an earlier release forwards it. The low bits vary, so that
+/// fingerprints can detect a writer that was rolled back.
 const VARYING_BITS: u32 = 10;
 
 fn part_id(write: &Write) -> u64 {
@@ -39,7 +42,8 @@ fn is_subtotal(write: &Write) -> bool {
     write.what.kind() == Some(Kind::Counter)
 }
 
-/// Whether a write is a subtotal that resets apply to. A lease needs an exact timestamp, so it cannot identify its part.
+/// Whether a write is a subtotal that resets apply to. A lease needs an exact timestamp, so it
+/// cannot identify its part.
 fn is_resettable(write: &Write) -> bool {
     is_subtotal(write) && write.until == 0 && write.dot.writer < FOLD_PREFIX
 }
@@ -100,7 +104,8 @@ impl Reset {
 }
 
 impl Contents {
-    /// Iterates over the resets whose first fields are these, in the order of their remaining fields.
+    /// Iterates over the resets whose first fields are these, in the order of their remaining
+    /// fields.
     pub(super) fn resets(
         &self,
         fields: &[u64],
@@ -136,7 +141,8 @@ impl Contents {
         total.clamp(i64::MIN.into(), i64::MAX.into()) as i64
     }
 
-    /// Returns what these writes of a key add to its counter. The subtotals of a part must be adjacent.
+    /// Returns what these writes of a key add to its counter. The subtotals of a part must be
+    /// adjacent.
     pub(super) fn sum(&self, key: &str, writes: &[Write]) -> i128 {
         let counter = hash_of(key);
         let has_resets =
@@ -157,7 +163,8 @@ impl Contents {
     }
 }
 
-/// Whether one of these writes, which all have the same part ID, is a later subtotal of the same writer.
+/// Whether one of these writes, which all have the same part ID, is a later subtotal of the same
+/// writer.
 fn is_continued(write: &Write, peers: &[Write]) -> bool {
     peers.iter().any(|other| {
         other.lineage.continued_at > 0
@@ -168,7 +175,8 @@ fn is_continued(write: &Write, peers: &[Write]) -> bool {
 
 #[derive(Debug, Default)]
 pub(super) struct OwnParts {
-    /// The highest ID of a part that this process has replaced or deleted. A new part must not reuse it.
+    /// The highest ID of a part that this process has replaced or deleted. A new part must not
+    /// reuse it.
     last_ended: u64,
     /// The counters, by hash, whose resets may have become unnecessary in this input.
     to_review: BTreeSet<u64>,
@@ -184,7 +192,8 @@ impl Replica {
             .max_by_key(|write| write.dot)
     }
 
-    /// Makes the timestamp of a new subtotal identify its part. `previous` is the subtotal that it replaces.
+    /// Makes the timestamp of a new subtotal identify its part. `previous` is the subtotal that it
+    /// replaces.
     pub(super) fn identify_part(&self, write: &mut Write, previous: Option<&Write>) {
         if !is_resettable(write) {
             return;
@@ -212,7 +221,8 @@ impl Replica {
                 continue;
             }
             let reset = Reset::of(key, part);
-            // Members may write the same reset concurrently, and subtotals are the only values that never conflict.
+            // Members may write the same reset concurrently, and subtotals are the only values that
+            // never conflict.
             let amount = Payload::counter(part.what.count());
             let write = Write::new(self.next_dot(cx), self.next_time(cx.now()), 0, amount);
             let change = Change {

@@ -17,15 +17,15 @@ pub struct Entry {
     pub key: Arc<str>,
     /// The value. If there are concurrent values, this is the newest: the last writer wins.
     pub value: Value,
-    /// The other concurrent values, newest first. They remain until the key is written again. For a map, they contain
-    /// only the conflicting fields.
+    /// The other concurrent values, newest first. They remain until the key is written again. For a
+    /// map, they contain only the conflicting fields.
     pub others: Vec<Value>,
     /// Identifies this state of the key, for compare-and-set.
     pub version: u64,
     /// The time of the last write, in milliseconds since 1970 by the writer's clock.
     pub time: u64,
-    /// When the value's lease expires, in milliseconds since 1970 by this member's clock. Elements and fields may
-    /// expire individually; this is the latest of their expiry times.
+    /// When the value's lease expires, in milliseconds since 1970 by this member's clock. Elements
+    /// and fields may expire individually; this is the latest of their expiry times.
     pub ends: Option<u64>,
 }
 
@@ -76,7 +76,8 @@ pub(super) fn version_of(dots: impl Iterator<Item = Dot>) -> u64 {
 }
 
 impl Entry {
-    /// Builds an entry. `total` returns the value of its counter, and `ends` the time at which a write's lease expires.
+    /// Builds an entry. `total` returns the value of its counter, and `ends` the time at which a
+    /// write's lease expires.
     pub(crate) fn new(
         key: &str,
         writes: &[Write],

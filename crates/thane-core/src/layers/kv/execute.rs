@@ -127,7 +127,8 @@ impl Replica {
         Ok(KvAnswer::Written { number, sums })
     }
 
-    /// Checks an edit regardless of the store's contents, and returns the size of its key, name and value.
+    /// Checks an edit regardless of the store's contents, and returns the size of its key, name and
+    /// value.
     fn check_form(
         &self,
         key: &str,
@@ -142,12 +143,14 @@ impl Replica {
         }
         if !is_key(key) {
             return Err(Error::invalid(format!(
-                "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no control characters"
+                "{key:?} is not a valid key: it must have 1 to {KEY_BYTES_MAX} bytes and no \
+                 control characters"
             )));
         }
         if key.starts_with(RESETS_PREFIX) {
             return Err(Error::invalid(format!(
-                "{key:?} is reserved for deleted counters; choose a key that does not begin with {RESETS_PREFIX:?}"
+                "{key:?} is reserved for deleted counters; choose a key that does not begin with \
+                 {RESETS_PREFIX:?}"
             )));
         }
         if self.scope == Scope::Fleet
@@ -155,7 +158,8 @@ impl Replica {
             && *action != Action::Delete
         {
             return Err(Error::invalid(format!(
-                "{key:?} is reserved for the directory of cells; choose a key that does not begin with {DIRECTORY_PREFIX:?}"
+                "{key:?} is reserved for the directory of cells; choose a key that does not begin \
+                 with {DIRECTORY_PREFIX:?}"
             )));
         }
         let (name, value): (&str, &[u8]) = match action {
@@ -234,7 +238,8 @@ impl Replica {
                 && self.seen.of(self.identity.author.writer).is_none()
             {
                 return Err(Error::overloaded(format!(
-                    "{store} has the maximum of {WRITERS_MAX} writers; write through an agent that has written since it started"
+                    "{store} has the maximum of {WRITERS_MAX} writers; write through an agent that \
+                     has written since it started"
                 )));
             }
             if adds {
@@ -262,7 +267,8 @@ impl Replica {
             };
             if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
                 return Err(Error::overloaded(format!(
-                    "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that are no longer needed",
+                    "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that \
+                     are no longer needed",
                     contents.visible_len(),
                     contents.bytes() >> 20,
                     bytes_max >> 20
@@ -332,8 +338,8 @@ impl Replica {
         }
         let write = what.map(|what| {
             let time = self.next_time(cx.now());
-            // Measured from the write's timestamp, so that every replica knows the duration regardless of its own
-            // clock.
+            // Measured from the write's timestamp, so that every replica knows the duration
+            // regardless of its own clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
             let mut write = Write::new(self.next_dot(cx), time, until, what);
             if write.what.kind() == Some(Kind::Counter) && keeps_writers(cx) {
@@ -349,13 +355,14 @@ impl Replica {
         })
     }
 
-    /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even if the disk is
-    /// lost.
+    /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even
+    /// if the disk is lost.
     pub(super) fn next_dot(&mut self, cx: &mut LayerContext<'_>) -> Dot {
         if self.identity.author.writer == 0 {
             let day = self.clock(cx.now()) / DAY;
             let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
-            // Clones of one memory image draw the same random number, but are unlikely to do so at the same time.
+            // Clones of one memory image draw the same random number, but are unlikely to do so at
+            // the same time.
             let chance = mix(
                 random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)
             ) >> 16;
@@ -371,7 +378,8 @@ impl Replica {
     }
 }
 
-/// The number of a key's writes that count toward its limit. Earlier releases compare all of them in one message.
+/// The number of a key's writes that count toward its limit. Earlier releases compare all of them
+/// in one message.
 fn limited_parts(cx: &LayerContext<'_>, key: Key<'_>) -> usize {
     let is_upgraded = key.len() >= COUNTER_PARTS_MAX
         && cx

@@ -1,5 +1,5 @@
-//! Pins the encoding of the store's messages and commands with hashes, because other releases and recordings depend on
-//! it.
+//! Pins the encoding of the store's messages and commands with hashes, because other releases and
+//! recordings depend on it.
 
 use std::time::Duration;
 

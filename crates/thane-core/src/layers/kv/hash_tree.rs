@@ -1,7 +1,9 @@
-//! A hash tree (Merkle tree) over the keys, which lets two replicas find their differences in a few steps.
+//! A hash tree (Merkle tree) over the keys, which lets two replicas find their differences in a few
+//! steps.
 //!
-//! The leaves are ordered by the hashes of the keys. A range contains all keys whose hashes have a common prefix, and
-//! has 64 child ranges. Hashes are summed instead of rehashed, so that a write changes one number per level.
+//! The leaves are ordered by the hashes of the keys. A range contains all keys whose hashes have a
+//! common prefix, and has 64 child ranges. Hashes are summed instead of rehashed, so that a write
+//! changes one number per level.
 
 use std::ops::RangeInclusive;
 

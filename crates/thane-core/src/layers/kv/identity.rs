@@ -1,15 +1,18 @@
 //! Detection of and recovery from reused dots.
 //!
-//! A virtual machine that is restored to a memory snapshot reuses sequence numbers, and so does a clone that runs
-//! alongside the original. Other replicas have already seen these dots, and would ignore the new writes.
+//! A virtual machine that is restored to a memory snapshot reuses sequence numbers, and so does a
+//! clone that runs alongside the original. Other replicas have already seen these dots, and would
+//! ignore the new writes.
 //!
-//! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each replica sends a sample of
-//!   its own fingerprints, and the peer reports any dot for which it has a different fingerprint.
-//! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet, switches to a new
-//!   writer ID. It requests the fingerprints that other members have for the old ID, which show where its history
-//!   diverges from the history of the other process that used the ID.
-//! * It then repeats the writes that it made after that point, and forgets the old dots. It can then receive
-//!   the writes that other replicas hold under those dots.
+//! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each
+//!   replica sends a sample of its own fingerprints, and the peer reports any dot for which it has
+//!   a different fingerprint.
+//! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet,
+//!   switches to a new writer ID. It requests the fingerprints that other members have for the old
+//!   ID, which show where its history diverges from the history of the other process that used the
+//!   ID.
+//! * It then repeats the writes that it made after that point, and forgets the old dots. It can
+//!   then receive the writes that other replicas hold under those dots.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,9 +34,11 @@ use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::time::Time;
 
-/// Maximum number of local writes that are retained so that they can be repeated if their dots were reused.
+/// Maximum number of local writes that are retained so that they can be repeated if their dots were
+/// reused.
 const OWN_MAX: usize = 8192;
-/// The number of old local writes that are retained, so that a reuse of their dots is still detected.
+/// The number of old local writes that are retained, so that a reuse of their dots is still
+/// detected.
 const OWN_MIN: u64 = 64;
 /// Maximum total size of the retained values, in bytes.
 const OWN_BYTES_MAX: usize = 16 << 20;
@@ -45,10 +50,11 @@ const PRINT_TRIMS_MAX: u32 = 14;
 const TRIM_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
-/// The number of members that must report their fingerprints, if the cluster has enough. Each may have missed writes.
+/// The number of members that must report their fingerprints, if the cluster has enough. Each may
+/// have missed writes.
 const WITNESSES: usize = 3;
-/// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so after the last round the
-/// writer relies on the reports that it has received.
+/// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so
+/// after the last round the writer relies on the reports that it has received.
 const ASKED_MAX: u32 = 3;
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +66,8 @@ const UNKNOWN: u64 = 0;
 /// The bits of a fingerprint that come from the key.
 const KEY: u64 = 0xffff_ffff_0000_0000;
 
-/// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the key.
+/// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the
+/// key.
 pub(super) fn print_of(hash: u64, write: &Write) -> u64 {
     let what = write.what.bytes();
     let beginning = thane_wire::gossip::digest(&what[..what.len().min(64)]);
@@ -120,7 +127,8 @@ struct OwnWrite {
     print: u64,
     /// `None` once the write has been replaced.
     write: Option<Write>,
-    /// For a counter, the sequence number and the subtotal of the previous write, which this write builds on.
+    /// For a counter, the sequence number and the subtotal of the previous write, which this write
+    /// builds on.
     before: Option<(u64, i64)>,
 }
 
@@ -137,8 +145,8 @@ pub(super) struct Author {
     shared: u64,
     /// The number of the last write when digests were last sent.
     compared: u64,
-    /// Live writes that another replica has reported as deleted. The report may refer to a different write with the
-    /// same dot.
+    /// Live writes that another replica has reported as deleted. The report may refer to a
+    /// different write with the same dot.
     accused: BTreeSet<u64>,
     /// The value of `shared` at the last [trim](Identity::trim).
     shared_at_trim: u64,
@@ -196,8 +204,8 @@ impl Author {
         }
     }
 
-    /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known fingerprint, with a mask
-    /// of the bits to compare.
+    /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known
+    /// fingerprint, with a mask of the bits to compare.
     fn is_foreign(&self, dot: Dot, print: Option<(u64, u64)>) -> bool {
         let differs = |(print, known)| {
             self.recent
@@ -207,7 +215,8 @@ impl Author {
         dot.writer == self.writer && (dot.number > self.last || print.is_some_and(differs))
     }
 
-    /// Returns the sequence numbers in a message part that another process has used under this writer ID.
+    /// Returns the sequence numbers in a message part that another process has used under this
+    /// writer ID.
     fn foreign_in(&self, part: &Part) -> Vec<u64> {
         let refs = |refs: &[WriteRef]| {
             let foreign = refs
@@ -280,7 +289,8 @@ impl Author {
         }
     }
 
-    /// Returns the last write to a counter before the two processes diverged, and that write's subtotal.
+    /// Returns the last write to a counter before the two processes diverged, and that write's
+    /// subtotal.
     fn base(&self, number: u64, parted: u64) -> Option<(u64, i64)> {
         let mut before = self.recent.get(&number)?.before;
         while let Some((number, _)) = before.filter(|(number, _)| *number > parted) {
@@ -307,12 +317,12 @@ struct ReusedWriter {
 pub(super) struct Identity {
     pub(super) author: Author,
     reused: Option<ReusedWriter>,
-    /// Local writes whose dots were reused, with short fingerprints. In-flight deletions of these writes must not
-    /// remove the other process's writes.
+    /// Local writes whose dots were reused, with short fingerprints. In-flight deletions of these
+    /// writes must not remove the other process's writes.
     given_up: BTreeMap<Dot, u32>,
     prints: Fingerprints,
-    /// Counters that were rewritten in full, with the subtotal from before the two processes diverged, which is now
-    /// counted twice.
+    /// Counters that were rewritten in full, with the subtotal from before the two processes
+    /// diverged, which is now counted twice.
     twice: BTreeMap<Arc<str>, (u64, i64)>,
     /// The number of replicas whose digests have matched since that rewrite.
     same: u32,
@@ -322,7 +332,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Whether a dot is ambiguous: it may identify several writes, and the reuse is not resolved yet.
+    /// Whether a dot is ambiguous: it may identify several writes, and the reuse is not resolved
+    /// yet.
     pub(super) fn is_reused(&self, dot: Dot) -> bool {
         self.reused
             .as_ref()
@@ -333,8 +344,8 @@ impl Identity {
             })
     }
 
-    /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused, the peer's write
-    /// may be a different write.
+    /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused,
+    /// the peer's write may be a different write.
     pub(super) fn may_be_another(&self, dot: Dot) -> bool {
         let Author {
             writer,
@@ -350,8 +361,8 @@ impl Identity {
         !self.is_blind && dot.writer == *writer && dot.number > *shared && is_replaced()
     }
 
-    /// Whether to accept a report that a write was deleted. The first report is ignored for a local write that peers
-    /// may have confused with a different write.
+    /// Whether to accept a report that a write was deleted. The first report is ignored for a local
+    /// write that peers may have confused with a different write.
     pub(super) fn accepts_end_of(&mut self, dot: Dot) -> bool {
         let Author {
             writer,
@@ -380,7 +391,8 @@ impl Identity {
         self.prints.add(write.dot, print_of(hash, write));
     }
 
-    /// Like [`Self::took`], but for a write that was replaced before it arrived. `print` is its short fingerprint.
+    /// Like [`Self::took`], but for a write that was replaced before it arrived. `print` is its
+    /// short fingerprint.
     pub(super) fn took_replaced(&mut self, hash: u64, dot: Dot, print: u32) {
         if print != 0 && self.print(dot).is_none() {
             self.prints.add(dot, hash & KEY | u64::from(print));
@@ -433,7 +445,8 @@ impl Identity {
         self.is_blind || self.print(write.dot) == Some(print_of(hash, write))
     }
 
-    /// Returns a sample of local fingerprints for another replica to check: the latest, and some chosen at random.
+    /// Returns a sample of local fingerprints for another replica to check: the latest, and some
+    /// chosen at random.
     pub(super) fn sample(&self, cx: &mut LayerContext<'_>) -> Option<Part> {
         let Author {
             writer,
@@ -456,8 +469,8 @@ impl Identity {
         })
     }
 
-    /// Returns this replica's fingerprints where they differ from `prints`, plus the writer's highest known sequence
-    /// number if it is beyond those in `prints`.
+    /// Returns this replica's fingerprints where they differ from `prints`, plus the writer's
+    /// highest known sequence number if it is beyond those in `prints`.
     pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
         let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
         let mut others: Vec<_> = prints
@@ -485,7 +498,8 @@ impl Identity {
         })
     }
 
-    /// Returns all known fingerprints of a writer. `highest` is its highest number in the version vector.
+    /// Returns all known fingerprints of a writer. `highest` is its highest number in the version
+    /// vector.
     pub(super) fn known(&self, writer: u64, highest: u64) -> Part {
         let mut prints = self.prints.of(writer);
         if prints.last().is_none_or(|(number, _)| *number < highest) {
@@ -522,7 +536,8 @@ impl Identity {
     }
 }
 
-/// Returns false for a node that replays the recording of an earlier release, and must behave like that release.
+/// Returns false for a node that replays the recording of an earlier release, and must behave like
+/// that release.
 pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
     cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
@@ -601,8 +616,10 @@ impl Replica {
         self.rewrite_reused(cx, contents);
         cx.counters().kv_identities_renewed += 1;
         cx.notice(Level::Warn, "kv_identity", || {
-            "other members have store writes from this member that it did not make: its memory was rolled back, or a \
-             copy of it is running elsewhere; switching to a new identity and repeating its writes since then".to_owned()
+            "other members have store writes from this member that it did not make: its memory was \
+             rolled back, or a copy of it is running elsewhere; switching to a new identity and \
+             repeating its writes since then"
+                .to_owned()
         });
         let mut author = std::mem::take(&mut self.identity.author);
         // Equal digests prove little here, since they cover dots and not contents.
@@ -664,7 +681,8 @@ impl Replica {
         by: &Arc<str>,
         parts: &[Part],
     ) {
-        // A single member may have missed the other process's writes, and know only this process's writes.
+        // A single member may have missed the other process's writes, and know only this process's
+        // writes.
         let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
         for part in parts {
             let Part::Known { writer, prints } = part else {
@@ -745,8 +763,8 @@ impl Replica {
                 )
             })
             .collect();
-        // These numbers were used by both processes. Replicas that missed the other process's write may have
-        // accepted ours, while the rest would report ours as deleted.
+        // These numbers were used by both processes. Replicas that missed the other process's write
+        // may have accepted ours, while the rest would report ours as deleted.
         let is_taken = |number: u64| number <= end;
         // Forget these dots, so that other replicas can send their writes.
         for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {
@@ -817,8 +835,8 @@ impl Replica {
         self.has_news(cx);
     }
 
-    /// Corrects counters after a writer ID was reused. The subtotal from before the two processes diverged is counted
-    /// under both the old and the new ID, so it is subtracted once.
+    /// Corrects counters after a writer ID was reused. The subtotal from before the two processes
+    /// diverged is counted under both the old and the new ID, so it is subtracted once.
     pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if self.identity.twice.is_empty() {
             return;

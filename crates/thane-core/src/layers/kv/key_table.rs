@@ -1,7 +1,8 @@
 //! The writes of every key, indexed by name and by hash.
 //!
-//! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and costs about 40 bytes
-//! more than its name and value. The record of any other key has only the name, and its writes are stored separately.
+//! Nearly all keys have one small write. Such a key is packed into one record of an [`Arena`], and
+//! costs about 40 bytes more than its name and value. The record of any other key has only the
+//! name, and its writes are stored separately.
 //!
 //! A key can also have a [`PackedCounter`]. Its other writes are then called *loose*.
 
@@ -41,7 +42,8 @@ pub(crate) fn hash_of(key: &str) -> u64 {
 pub(super) struct KeyTable {
     records: Arena,
     by_name: SortedList<KeyId>,
-    /// Ordered by hash and then by name. The upper half of the hash decides nearly all comparisons without a record.
+    /// Ordered by hash and then by name. The upper half of the hash decides nearly all comparisons
+    /// without a record.
     by_hash: SortedList<(u32, KeyId)>,
     unpacked: BTreeMap<KeyId, Vec<Write>>,
     pub(super) counters: BTreeMap<KeyId, PackedCounter>,
@@ -121,7 +123,8 @@ impl<'a> Key<'a> {
         )
     }
 
-    /// The loose writes, and a subtotal that stands for the packed counter. The newest of them has the key's type.
+    /// The loose writes, and a subtotal that stands for the packed counter. The newest of them has
+    /// the key's type.
     pub(crate) fn summary(self) -> Cow<'a, [Write]> {
         let Some(subtotals) = self.subtotals() else {
             return self.loose();

@@ -1,9 +1,11 @@
-//! What remains of the data of Thane 0.1.1, which forgets old writers and folds old parts of counters.
+//! What remains of the data of Thane 0.1.1, which forgets old writers and folds old parts of
+//! counters.
 //!
-//! That release gives each write a [`Stamp`], and treats writes that are older than a *horizon* as seen. This release
-//! creates neither, but keeps and forwards both, because its version vector may be missing the writers behind a horizon.
-//! An unseen write from behind a horizon is ambiguous: it was either deleted long ago, or made during a long partition.
-//! It is therefore moved to a key under [`SET_ASIDE_PREFIX`], where the operator can decide.
+//! That release gives each write a [`Stamp`], and treats writes that are older than a *horizon* as
+//! seen. This release creates neither, but keeps and forwards both, because its version vector may
+//! be missing the writers behind a horizon. An unseen write from behind a horizon is ambiguous: it
+//! was either deleted long ago, or made during a long partition. It is therefore moved to a key
+//! under [`SET_ASIDE_PREFIX`], where the operator can decide.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +26,8 @@ use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
-/// Keys with this prefix hold writes that may have been deleted. The rest of the key is the original key.
+/// Keys with this prefix hold writes that may have been deleted. The rest of the key is the
+/// original key.
 pub const SET_ASIDE_PREFIX: &str = ".thane/set-aside/";
 
 pub(super) const DAY: u64 = 86_400_000;
@@ -51,7 +54,8 @@ impl Stamp {
     pub(super) const PENDING: Self = Self { branch: 0, time: 1 };
 }
 
-/// The hour in which a counter part was written. Replicas of Thane 0.1.1 need it to compute equal folds.
+/// The hour in which a counter part was written. Replicas of Thane 0.1.1 need it to compute equal
+/// folds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Period {
     pub(super) bits: u32,
@@ -75,7 +79,8 @@ impl Branch {
 /// Branches by ID.
 pub(crate) type Branches = Vec<(u64, Branch)>;
 
-/// The last subtotal that another replica is known to have, for a counter part that is still pending.
+/// The last subtotal that another replica is known to have, for a counter part that is still
+/// pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Base {
     /// The sequence number of that subtotal's write.
@@ -132,9 +137,11 @@ pub(super) struct Legacy {
     pub(super) horizons: Horizons,
     /// The horizons that peers have reported.
     reported: Horizons,
-    /// Writes that this replica dropped while loading, and that are not ambiguous when a peer sends them again.
+    /// Writes that this replica dropped while loading, and that are not ambiguous when a peer sends
+    /// them again.
     pub(super) awaited: BTreeSet<Dot>,
-    /// Restored counter parts that continue a subtotal which peers may have folded, with their keys.
+    /// Restored counter parts that continue a subtotal which peers may have folded, with their
+    /// keys.
     pub(super) bases: BTreeMap<Dot, (Arc<str>, Base)>,
 }
 
@@ -190,7 +197,8 @@ impl Replica {
         }
     }
 
-    /// Copies an ambiguous write to a key under [`SET_ASIDE_PREFIX`]. Returns the copy, or `None` if the store is full.
+    /// Copies an ambiguous write to a key under [`SET_ASIDE_PREFIX`]. Returns the copy, or `None`
+    /// if the store is full.
     pub(super) fn set_aside(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -211,7 +219,8 @@ impl Replica {
             let store = self.scope.terms().name;
             cx.notice(Level::Warn, "kv_set_aside", || {
                 format!(
-                    "moved a value of {key:?} in {store} to {aside:?}: Thane 0.1.1 did not record whether it was deleted"
+                    "moved a value of {key:?} in {store} to {aside:?}: Thane 0.1.1 did not record \
+                     whether it was deleted"
                 )
             });
             self.has_news(cx);
@@ -222,8 +231,8 @@ impl Replica {
         })
     }
 
-    /// Sets a write aside if the peer that reports its deletion may only have guessed that from its age. Returns whether
-    /// the write may be removed.
+    /// Sets a write aside if the peer that reports its deletion may only have guessed that from its
+    /// age. Returns whether the write may be removed.
     pub(super) fn secure_before_deletion(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -238,8 +247,8 @@ impl Replica {
         !may_be_a_guess || self.set_aside(cx, contents, key, write, None).is_some()
     }
 
-    /// If `write` is a fold, keeps only the larger of it and the present fold of its branch, because a later fold contains
-    /// every earlier one. Returns false if `write` loses.
+    /// If `write` is a fold, keeps only the larger of it and the present fold of its branch,
+    /// because a later fold contains every earlier one. Returns false if `write` loses.
     pub(super) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
         let Some(tag) = fold_tag(write) else {
             return true;
@@ -262,15 +271,17 @@ impl Replica {
         is_larger
     }
 
-    /// Marks the successors of a deleted fold as seen, since other replicas may already have made them.
+    /// Marks the successors of a deleted fold as seen, since other replicas may already have made
+    /// them.
     pub(super) fn delete_fold(&mut self, write: &Write) {
         if fold_tag(write).is_some() {
             self.mark_all_seen(write.dot.writer, &std::iter::once(1..NUMBER_MAX).collect());
         }
     }
 
-    /// Handles the branches in a message, and splits each pending counter part whose base may have been folded. Its
-    /// later increments become a new part. The base comes back from the peer, folded or not.
+    /// Handles the branches in a message, and splits each pending counter part whose base may have
+    /// been folded. Its later increments become a new part. The base comes back from the peer,
+    /// folded or not.
     pub(super) fn read_branches(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -1,8 +1,8 @@
 //! The writes that a write has replaced.
 //!
-//! A replica may receive a value without ever seeing its predecessors, for example in a comparison that breaks off. If it
-//! then deletes the value, the version vector alone cannot keep a predecessor from returning. Each write therefore names
-//! its latest *ancestors*.
+//! A replica may receive a value without ever seeing its predecessors, for example in a comparison
+//! that breaks off. If it then deletes the value, the version vector alone cannot keep a
+//! predecessor from returning. Each write therefore names its latest *ancestors*.
 
 use thane_wire::wire::{Most, wire};
 
@@ -24,7 +24,8 @@ pub(crate) struct Ancestor {
 /// How a write relates to earlier writes. Releases up to 0.1.1 drop it when they forward the write.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Lineage {
-    /// For a subtotal that continues a [counter part](super::counters), the time of its increment. Otherwise 0.
+    /// For a subtotal that continues a [counter part](super::counters), the time of its increment.
+    /// Otherwise 0.
     pub(super) continued_at: u64,
     /// Newest first.
     pub(super) ancestors: Vec<Ancestor>,
@@ -76,8 +77,8 @@ impl Contents {
 }
 
 impl Replica {
-    /// Removes the ancestors that are present. The others need no entry in the version vector while their descendant is
-    /// live, which spares a bulk copy a gap for each key.
+    /// Removes the ancestors that are present. The others need no entry in the version vector while
+    /// their descendant is live, which spares a bulk copy a gap for each key.
     pub(super) fn remove_ancestors(
         &mut self,
         contents: &mut Contents,
@@ -94,7 +95,8 @@ impl Replica {
         }
     }
 
-    /// Like [`Self::remove_ancestors`], but for a descendant that is gone, so absent ancestors are marked as seen.
+    /// Like [`Self::remove_ancestors`], but for a descendant that is gone, so absent ancestors are
+    /// marked as seen.
     pub(super) fn end_ancestors(
         &mut self,
         contents: &mut Contents,

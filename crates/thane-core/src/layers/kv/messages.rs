@@ -1,4 +1,5 @@
-//! The wire format of the store: messages in packets, in state exchanges, and in anti-entropy sessions.
+//! The wire format of the store: messages in packets, in state exchanges, and in anti-entropy
+//! sessions.
 
 use std::sync::Arc;
 
@@ -46,8 +47,8 @@ pub(crate) struct Change {
     pub(crate) write: Option<Write>,
     /// The writes that it replaces or deletes.
     pub(crate) replaces: Vec<Dot>,
-    /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave this empty. The dot
-    /// alone is ambiguous if its writer was rolled back and reused it.
+    /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave
+    /// this empty. The dot alone is ambiguous if its writer was rolled back and reused it.
     pub(crate) prints: Vec<u32>,
 }
 
@@ -77,8 +78,9 @@ pub(crate) enum Part {
     Same,
     /// The digests differ, and these are the sender's.
     Differ(Digests),
-    /// Fingerprints of the sender's own writes, by number. The receiver reports any that differ from its records. In a
-    /// session, the receiver returns all fingerprints that it knows for this writer.
+    /// Fingerprints of the sender's own writes, by number. The receiver reports any that differ
+    /// from its records. In a session, the receiver returns all fingerprints that it knows for this
+    /// writer.
     Fingerprints {
         writer: u64,
         prints: Vec<(u64, u64)>,
@@ -88,11 +90,13 @@ pub(crate) enum Part {
         writer: u64,
         prints: Vec<(u64, u64)>,
     },
-    /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from other members.
+    /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
+    /// other members.
     Behind { has_own_data: bool },
     /// The sender's [horizons](super::legacy). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
-    /// The stamps and periods of the writes in the preceding part. Decoding moves them into those writes.
+    /// The stamps and periods of the writes in the preceding part. Decoding moves them into those
+    /// writes.
     Stamps(Vec<(Stamp, Period)>),
     /// Like [`Part::Stamps`], but with the lineage of each write.
     Lineages(Vec<Lineage>),
@@ -103,7 +107,8 @@ pub(crate) enum Part {
     VersionVector(Vec<(u64, IntervalSet)>),
     /// A page of a writer's [overflow](super::overflow). An empty page is the last.
     Overflow { writer: u64, numbers: IntervalSet },
-    /// Requests the page of the overflow that begins at this dot. In a reply, the request must be repeated.
+    /// Requests the page of the overflow that begins at this dot. In a reply, the request must be
+    /// repeated.
     OverflowFrom(Dot),
     /// The hashes of the child ranges of a range.
     Hashes { span: HashRange, sums: Vec<u64> },
@@ -116,7 +121,8 @@ pub(crate) enum Part {
     Copy { from: u64, until: u64 },
     /// The number of keys remaining between two hashes.
     Left { from: u64, until: u64, keys: u64 },
-    /// The number of keys that the sender has, in the first message of a session. A peer with many more offers a bulk copy.
+    /// The number of keys that the sender has, in the first message of a session. A peer with many
+    /// more offers a bulk copy.
     KeyCount(u64),
     /// Offers or continues a bulk copy: about `keys` keys remain whose names sort after this one.
     Bulk { after: Arc<str>, keys: u64 },
@@ -128,20 +134,21 @@ pub(crate) enum Part {
     Offer(Vec<WriteRef>),
     /// These writes were deleted: the sender has seen them, and no longer has them.
     Dead(Vec<WriteRef>),
-    /// Writes of one key. If some are leases, `left` has the remaining time of each in milliseconds, or 0.
-    /// Clocks differ between members, but time passes at the same rate.
+    /// Writes of one key. If some are leases, `left` has the remaining time of each in
+    /// milliseconds, or 0. Clocks differ between members, but time passes at the same rate.
     Writes {
         key: Arc<str>,
         writes: Vec<Write>,
         left: Vec<u64>,
     },
     // ---- in sessions, for large tables ----
-    /// The sender understands the following parts. Earlier releases skip them, and would miss differences.
+    /// The sender understands the following parts. Earlier releases skip them, and would miss
+    /// differences.
     Slices,
     /// Hashes of the gapless entries of the version vector.
     EntryHashes(Vec<RangeHash>),
-    /// Requests the gapless entries of these writers, or their hashes if the sender has some. In a reply, the request must
-    /// be repeated.
+    /// Requests the gapless entries of these writers, or their hashes if the sender has some. In a
+    /// reply, the request must be repeated.
     WantEntries { writers: Writers, has_some: bool },
     /// Gapless entries of the version vector.
     PackedEntries(PackedRows<Gapless>),
@@ -206,7 +213,8 @@ wire! {
 }
 
 impl Part {
-    /// Turns packed writes into ordinary ones. Decoding leaves that for later, because it multiplies their size.
+    /// Turns packed writes into ordinary ones. Decoding leaves that for later, because it
+    /// multiplies their size.
     pub(super) fn unpacked(self) -> Self {
         let Self::PackedWrites { key, subtotals } = self else {
             return self;
@@ -317,8 +325,8 @@ impl Change {
     }
 }
 
-/// A change is the last field of its part. Earlier releases read pairs there, and ignore the unpaired trailing field
-/// that holds the fingerprints.
+/// A change is the last field of its part. Earlier releases read pairs there, and ignore the
+/// unpaired trailing field that holds the fingerprints.
 impl Wire for Change {
     fn values(&self) -> usize {
         2 + 2 * self.replaces.len() + usize::from(!self.prints.is_empty())

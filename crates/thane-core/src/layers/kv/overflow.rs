@@ -1,8 +1,9 @@
 //! The ranges of dots that do not fit in the version vector.
 //!
-//! A writer that fails in the middle of a burst leaves its peers with a scattered subset of its dots, and the gaps stay
-//! open until it returns. An entry of the version vector has a limited number of gaps. If the remaining ranges were
-//! forgotten, the writer would bring back values that have been deleted in the meantime.
+//! A writer that fails in the middle of a burst leaves its peers with a scattered subset of its
+//! dots, and the gaps stay open until it returns. An entry of the version vector has a limited
+//! number of gaps. If the remaining ranges were forgotten, the writer would bring back values that
+//! have been deleted in the meantime.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,8 @@ use crate::util::copy_on_write::CopyOnWrite;
 pub(crate) struct Overflow {
     /// The end of each range, by its first dot.
     ends: CopyOnWrite<BTreeMap<Dot, u64>>,
-    /// The first dots of the ranges that were added, changed or removed since the last [`Self::take_changed`].
+    /// The first dots of the ranges that were added, changed or removed since the last
+    /// [`Self::take_changed`].
     changed: Vec<Dot>,
 }
 

@@ -1,4 +1,5 @@
-//! Counters that many processes have changed. Their parts take about 14 bytes each, and their value is cached.
+//! Counters that many processes have changed. Their parts take about 14 bytes each, and their value
+//! is cached.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ impl From<Subtotal> for Write {
     }
 }
 
-/// Noon of the day on which a writer started, in microseconds since 1970. Most of its timestamps are close to that.
+/// Noon of the day on which a writer started, in microseconds since 1970. Most of its timestamps
+/// are close to that.
 fn noon(writer: u64) -> u64 {
     ((writer >> 48) * DAY + DAY / 2) * 1000
 }
@@ -135,7 +137,8 @@ pub(super) struct Share {
 }
 
 impl Contents {
-    /// Returns the share that depends on a write to this key, if there is one. Pass it to [`Self::recount`] after the change.
+    /// Returns the share that depends on a write to this key, if there is one. Pass it to
+    /// [`Self::recount`] after the change.
     pub(super) fn share(&self, key: &str, dot: Dot) -> Option<Share> {
         if self.keys.counters.is_empty() {
             return None;
@@ -174,7 +177,8 @@ impl Contents {
         }
     }
 
-    /// Adds a write to the key's packed counter. Returns false if there is none, or if the write cannot be packed.
+    /// Adds a write to the key's packed counter. Returns false if there is none, or if the write
+    /// cannot be packed.
     pub(super) fn add_packed(&mut self, id: KeyId, write: &Write) -> bool {
         let Some(counter) = self.keys.counters.get(&id) else {
             return false;
@@ -248,7 +252,8 @@ impl Contents {
         self.clashes += usize::from(self.keys.key(id).is_mixed());
     }
 
-    /// Appends a persisted block to a counter. All blocks must be restored before the counter's other writes.
+    /// Appends a persisted block to a counter. All blocks must be restored before the counter's
+    /// other writes.
     pub(super) fn restore_block(
         &mut self,
         key: &str,

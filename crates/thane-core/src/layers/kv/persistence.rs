@@ -1,7 +1,9 @@
-//! Persistence of a replica: a row for each write, for each entry of the version vector, and for each range in its overflow.
+//! Persistence of a replica: a row for each write, for each entry of the version vector, and for
+//! each range in its overflow.
 //!
-//! A store with a long history switches to [`BLOCKS_VERSION`], in which gapless entries and packed counters have a row for each
-//! block instead. An earlier release would skip those rows, and report their writes as deleted.
+//! A store with a long history switches to [`BLOCKS_VERSION`], in which gapless entries and packed
+//! counters have a row for each block instead. An earlier release would skip those rows, and report
+//! their writes as deleted.
 
 use std::sync::Arc;
 
@@ -26,11 +28,11 @@ use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 use crate::util::packed_table::{PackedRows, PackedTable, Row};
 use crate::util::time::Time;
 
-/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has failed. A longer backlog
-/// would make larger records, whose memory the allocator keeps.
+/// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has
+/// failed. A longer backlog would make larger records, whose memory the allocator keeps.
 const BEHIND: usize = 2048;
-/// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database more, so this leaves room for
-/// the message that makes anti-entropy wait.
+/// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database
+/// more, so this leaves room for the message that makes anti-entropy wait.
 const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
 /// The format version that has blocks.
 const BLOCKS_VERSION: u32 = 2;
@@ -71,9 +73,11 @@ pub(super) enum Item {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyItem {
-    /// All writes. Individual writes would pile up in the backlog if a key changes often while the disk fails.
+    /// All writes. Individual writes would pile up in the backlog if a key changes often while the
+    /// disk fails.
     All,
-    /// One write, which may since have been removed. A set may have thousands of other, unchanged writes.
+    /// One write, which may since have been removed. A set may have thousands of other, unchanged
+    /// writes.
     Write(Dot),
     Block(u64),
 }
@@ -87,8 +91,9 @@ pub(super) enum SeenItem {
 }
 
 impl Item {
-    /// The writes of a key share a record. Otherwise a crash could persist the removal of a value without its replacement.
-    /// The same goes for entries of the version vector, which move between rows.
+    /// The writes of a key share a record. Otherwise a crash could persist the removal of a value
+    /// without its replacement. The same goes for entries of the version vector, which move between
+    /// rows.
     fn shares_record(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Key(ours, _), Self::Key(theirs, _)) => ours == theirs,
@@ -147,7 +152,8 @@ impl Persistence {
     }
 }
 
-/// The prefix of the rows of a key's writes. Keys contain no control characters, so a zero byte terminates them.
+/// The prefix of the rows of a key's writes. Keys contain no control characters, so a zero byte
+/// terminates them.
 fn writes_prefix(key: &str) -> Vec<u8> {
     [&[row::WRITE], key.as_bytes(), &[0]].concat()
 }
@@ -198,9 +204,9 @@ fn read_write_key(key: &[u8]) -> Option<(&str, Dot)> {
     ))
 }
 
-/// Writes the value of a write's row. A lease is followed by its expiry time on this member's clock, because the
-/// writer's clock may differ. The stamp, the period, and the base or the lineage come last. Earlier releases ignore the
-/// fields that they do not know.
+/// Writes the value of a write's row. A lease is followed by its expiry time on this member's
+/// clock, because the writer's clock may differ. The stamp, the period, and the base or the lineage
+/// come last. Earlier releases ignore the fields that they do not know.
 fn write_row(contents: &Contents, legacy: &Legacy, key: &str, write: &Write, w: &mut Writer<'_>) {
     write.write(w);
     let ends = (write.until > 0)
@@ -241,7 +247,8 @@ pub(crate) fn remove_all() -> Changes {
     changes
 }
 
-/// Returns the keys and values in a replica's rows. A key with concurrent values appears once for each.
+/// Returns the keys and values in a replica's rows. A key with concurrent values appears once for
+/// each.
 pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&str, Bytes)> {
     rows.iter().filter_map(|(key, value)| {
         let (key, _) = read_write_key(key.strip_prefix(&[row::WRITE])?)?;
@@ -315,7 +322,7 @@ impl Source<'_> {
 
     fn put_write(&self, key: &str, write: &Write, changes: &mut Changes) {
         changes.put_with(&write_key(key, write.dot), |w| {
-            write_row(self.contents, self.legacy, key, write, w)
+            write_row(self.contents, self.legacy, key, write, w);
         });
     }
 
@@ -371,8 +378,8 @@ impl Replica {
         let store = self.scope.terms().name;
         cx.notice(Level::Info, "kv_packed", || {
             format!(
-                "{store} has more than {FIRST_FORMAT_ROWS_MAX} writers, so it now uses a compact format on disk, which \
-                Thane 0.1.1 cannot open"
+                "{store} has more than {FIRST_FORMAT_ROWS_MAX} writers, so it now uses a compact \
+                 format on disk, which Thane 0.1.1 cannot open"
             )
         });
     }
@@ -425,7 +432,7 @@ impl Replica {
                     Item::Seen(item) => source.write_seen(*item, changes),
                     Item::Branches => {
                         changes.put_with(&[row::BRANCHES], |w| {
-                            Flat::<2>::write(&legacy.horizons.branches(), w)
+                            Flat::<2>::write(&legacy.horizons.branches(), w);
                         });
                     }
                 }
@@ -477,7 +484,10 @@ impl Replica {
             if let Err(damaged) = restored {
                 let row = String::from_utf8_lossy(key);
                 cx.notice(Level::Warn, "kv_row_damaged", || {
-                    format!("skipped the damaged row {row:?} of the persisted store: {damaged}; other members may still have it")
+                    format!(
+                        "skipped the damaged row {row:?} of the persisted store: {damaged}; \
+                             other members may still have it"
+                    )
                 });
             }
         }
@@ -592,8 +602,8 @@ impl Replica {
                 Ok(())
             }
             (found, write) => {
-                // Forget the write's dot. Otherwise this replica would report the write as deleted, and its peers would
-                // delete it too.
+                // Forget the write's dot. Otherwise this replica would report the write as deleted,
+                // and its peers would delete it too.
                 if let Some((_, dot)) = found {
                     self.seen.forget(dot.writer, dot.number..dot.number + 1);
                     self.legacy.awaited.insert(dot);
@@ -684,7 +694,8 @@ mod tests {
         );
     }
 
-    /// Restores a counter's row that ends with these bytes, and checks that it is written back unchanged.
+    /// Restores a counter's row that ends with these bytes, and checks that it is written back
+    /// unchanged.
     fn restore_row(ending: &[u8]) -> (Legacy, Write) {
         let dot = Dot {
             writer: 1,

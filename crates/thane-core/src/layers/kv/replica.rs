@@ -1,7 +1,7 @@
 //! A replica of the store: its version vector, the merging of changes, and gossip.
 //!
-//! A write is applied unless the version vector contains its dot. A write that was seen but is no longer present was
-//! replaced or deleted, and is never applied again.
+//! A write is applied unless the version vector contains its dot. A write that was seen but is no
+//! longer present was replaced or deleted, and is never applied again.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ use crate::layers::stop::{PushOffer, Turn};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 use crate::util::time::{Time, milliseconds};
 
-/// Maximum size of a change that is gossiped in full. Larger changes are announced, and then fetched.
+/// Maximum size of a change that is gossiped in full. Larger changes are announced, and then
+/// fetched.
 const WHOLE_MAX: usize = 1024;
 /// A packet's overhead in addition to the change, in bytes.
 const PACKET_OVERHEAD: usize = 24 + crate::config::NAME_BYTES_MAX;
@@ -117,14 +118,16 @@ impl Replica {
             .saturating_add(AHEAD_MAX)
     }
 
-    /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is far ahead.
+    /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is
+    /// far ahead.
     pub(super) fn witness(&mut self, now: Time, write: &Write) {
         if write.written_at() < self.time_max(now) {
             self.latest = self.latest.max(write.written_at());
         }
     }
 
-    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than any plausible one so far.
+    /// Returns the timestamp for a new write: a hybrid of wall clock and logical clock, later than
+    /// any plausible one so far.
     pub(super) fn next_time(&mut self, now: Time) -> u64 {
         // This member's own clock may have been ahead, and corrected since.
         let after = if self.latest < self.time_max(now) {
@@ -138,11 +141,12 @@ impl Replica {
         self.latest
     }
 
-    /// The duration of a lease, from its write's timestamp to its expiry. Both come from the writer's clock, so that
-    /// clock does not need to be correct.
+    /// The duration of a lease, from its write's timestamp to its expiry. Both come from the
+    /// writer's clock, so that clock does not need to be correct.
     pub(super) fn lasts(&self, now: Time, write: &Write) -> Duration {
         let whole = write.until.saturating_sub(write.time / 1000);
-        // Earlier releases derive the expiry from the wall clock, but the timestamp from the logical clock.
+        // Earlier releases derive the expiry from the wall clock, but the timestamp from the
+        // logical clock.
         Duration::from_millis(if whole > 0 {
             whole
         } else {
@@ -158,7 +162,8 @@ impl Replica {
         }
     }
 
-    /// Removes expired leases. Each replica does this independently, since time passes at the same rate for all.
+    /// Removes expired leases. Each replica does this independently, since time passes at the same
+    /// rate for all.
     pub(super) fn end(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         let ended = contents.ended(cx.now(), ENDED_MAX);
         if !ended.is_empty() {
@@ -177,13 +182,15 @@ impl Replica {
         self.seen.has(dot) || contents.has(key, dot)
     }
 
-    /// Removes a write that was replaced or deleted. Returns true if this replica did not know that yet.
+    /// Removes a write that was replaced or deleted. Returns true if this replica did not know that
+    /// yet.
     pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
         self.discard(contents, key, dot).is_some()
             || !self.seen.is_exhausted() && self.mark_seen(dot)
     }
 
-    /// Like [`Self::remove`], but does nothing if the write is not present. Otherwise, returns the write.
+    /// Like [`Self::remove`], but does nothing if the write is not present. Otherwise, returns the
+    /// write.
     pub(super) fn discard(
         &mut self,
         contents: &mut Contents,
@@ -218,8 +225,9 @@ impl Replica {
         }
     }
 
-    /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means that a version
-    /// vector containing its dot is merged later. `left` is the remaining time of a lease, if the sender provided it.
+    /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means
+    /// that a version vector containing its dot is merged later. `left` is the remaining time of a
+    /// lease, if the sender provided it.
     pub(super) fn add(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -297,15 +305,16 @@ impl Replica {
         if !std::mem::replace(&mut self.leaves_out, true) {
             cx.notice(Level::Error, "kv_full", || {
                 format!(
-                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB, {WRITERS_MAX} writers), so writes from other \
-                    members are dropped here; delete some keys",
+                    "{name} has reached twice its capacity ({keys_max} keys, {} MiB, {WRITERS_MAX} \
+                     writers), so writes from other members are dropped here; delete some keys",
                     bytes_max >> 20
                 )
             });
         }
     }
 
-    /// Restores a persisted write. `ends` is the expiry time of a lease on this member's clock, if the row has it.
+    /// Restores a persisted write. `ends` is the expiry time of a lease on this member's clock, if
+    /// the row has it.
     pub(super) fn restore_write(
         &mut self,
         now: Time,
@@ -319,8 +328,8 @@ impl Replica {
             return;
         }
         if write.until > 0 {
-            // Only the wall clock shows how much time has passed. Even if it is wrong, the lease lasts no longer than
-            // its full duration.
+            // Only the wall clock shows how much time has passed. Even if it is wrong, the lease
+            // lasts no longer than its full duration.
             let left =
                 Duration::from_millis(ends.unwrap_or(write.until).saturating_sub(self.clock(now)));
             let left = left.max(self.scope.restored_lease_min(key));
@@ -339,8 +348,9 @@ impl Replica {
         contents.restore(key, write);
     }
 
-    /// Handles a lease that, by this member's clock, expired while the member was down. If the clock is wrong, other
-    /// replicas still have the lease, so it must not be reported to them as deleted.
+    /// Handles a lease that, by this member's clock, expired while the member was down. If the
+    /// clock is wrong, other replicas still have the lease, so it must not be reported to them as
+    /// deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
         self.persistence.is_over(key, dot);
         self.legacy.awaited.insert(dot);
@@ -354,7 +364,8 @@ impl Replica {
         }
     }
 
-    /// Applies a change, and gossips it if it is new. `by` is the sender and the number of hops traveled.
+    /// Applies a change, and gossips it if it is new. `by` is the sender and the number of hops
+    /// traveled.
     pub(super) fn apply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -372,7 +383,8 @@ impl Replica {
             // The dot was seen with another write, or the write was deleted before it arrived.
             let Dot { writer, number } = write.dot;
             if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
-                // The author has reused a dot. Once the author learns of the reuse, it repeats the change.
+                // The author has reused a dot. Once the author learns of the reuse, it repeats the
+                // change.
                 Message::of(
                     cx,
                     &Part::Known {
@@ -420,8 +432,8 @@ impl Replica {
 
     // ---- gossip ----
 
-    /// Counts a change, and returns whether it is part of a burst that is left to anti-entropy. Gossip would deliver only a
-    /// fraction of such a burst, at many times the cost.
+    /// Counts a change, and returns whether it is part of a burst that is left to anti-entropy.
+    /// Gossip would deliver only a fraction of such a burst, at many times the cost.
     fn is_burst(&mut self, cx: &mut LayerContext<'_>) -> bool {
         if self.rumors.len() == HOT_MAX {
             self.rumors.abandon();
@@ -478,7 +490,8 @@ impl Replica {
         by: Option<&str>,
         hops: u32,
     ) {
-        // Each cell's hourly summary causes traffic on every member of the fleet, even when the fleet is idle.
+        // Each cell's hourly summary causes traffic on every member of the fleet, even when the
+        // fleet is idle.
         let is_summary = self.scope == Scope::Fleet
             && matches!(&rumor.body, News::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
         let rule = if is_summary {

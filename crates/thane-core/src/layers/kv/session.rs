@@ -1,16 +1,19 @@
 //! Anti-entropy sessions, in which two replicas descend a hash tree to the key ranges that differ.
 //!
-//! One rule applies to each write that only one side has: **if the other side has seen it, it was deleted; otherwise
-//! the other side receives it.**
+//! One rule applies to each write that only one side has: **if the other side has seen it, it was
+//! deleted; otherwise the other side receives it.**
 //!
-//! A key's new writes are added before its old writes are removed, so a session can break off at any point.
+//! A key's new writes are added before its old writes are removed, so a session can break off at
+//! any point.
 //!
-//! Only the side that opened the session keeps state. When the session ends, that side has every write that its peer
-//! had at the start, so it can safely merge the peer's version vector from that time.
+//! Only the side that opened the session keeps state. When the session ends, that side has every
+//! write that its peer had at the start, so it can safely merge the peer's version vector from that
+//! time.
 //!
-//! If that side has only a fraction of its peer's keys, the session starts with a *bulk copy* of the peer's keys in the
-//! order of their names. In the order of their hashes, each key would land on a random page of memory and of the disk.
-//! The bulk copy is only a shortcut: the descent follows it, and finds whatever still differs.
+//! If that side has only a fraction of its peer's keys, the session starts with a *bulk copy* of
+//! the peer's keys in the order of their names. In the order of their hashes, each key would land
+//! on a random page of memory and of the disk. The bulk copy is only a shortcut: the descent
+//! follows it, and finds whatever still differs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -36,7 +39,8 @@ use crate::layer::{LayerContext, Talk};
 use crate::layers::replication::{Incoming, PeerState, respond};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 
-/// If a range has more keys than this and the peer has few of them, both sides descend further in the hash tree first.
+/// If a range has more keys than this and the peer has few of them, both sides descend further in
+/// the hash tree first.
 const GIVEN_MAX: usize = 4 * LISTED_MAX;
 /// Maximum number of version vector entries in one reply.
 const WRITERS_PER_REPLY: usize = 1 << 14;
@@ -46,7 +50,8 @@ const FRUITLESS_MAX: u32 = 4;
 const SLICE_ROUNDS_MAX: u32 = 1 << 14;
 /// A version vector with more gapless entries than this is compared in slices.
 const UNSLICED_ENTRIES_MAX: usize = 512;
-/// A replica needs a bulk copy if its peer has [`BULK_FACTOR`] times as many keys, and this many more.
+/// A replica needs a bulk copy if its peer has [`BULK_FACTOR`] times as many keys, and this many
+/// more.
 const BULK_KEYS_MIN: u64 = 4096;
 const BULK_FACTOR: u64 = 4;
 /// Leases from another cell are gossiped up to this age.
@@ -73,13 +78,16 @@ pub(super) struct Session {
     wanted: BTreeSet<WriteRef>,
     /// The peer's version vector at the start of the session, if it was requested.
     seen: Option<BTreeMap<u64, IntervalSet>>,
-    /// The rest of that vector, if it is large. The contents are compared only after all of it has arrived.
+    /// The rest of that vector, if it is large. The contents are compared only after all of it has
+    /// arrived.
     fetched: FetchedEntries,
     slicing: Slicing,
     slice_rounds: u32,
-    /// Writes that the peer has deleted. They stay until the other writes of their keys have arrived.
+    /// Writes that the peer has deleted. They stay until the other writes of their keys have
+    /// arrived.
     to_remove: BTreeSet<WriteRef>,
-    /// Writes that this replica has deleted. They are reported once the peer has the other writes of their keys.
+    /// Writes that this replica has deleted. They are reported once the peer has the other writes
+    /// of their keys.
     to_report: Vec<WriteRef>,
     /// The number of ranges that `seen` has received from the peer's overflow.
     overflow: usize,
@@ -271,7 +279,7 @@ impl Replica {
                     session.to_come = keys;
                 }
                 Part::Bulk { after, keys } => {
-                    (session.bulk_after, session.to_come) = (Some(after), keys)
+                    (session.bulk_after, session.to_come) = (Some(after), keys);
                 }
                 Part::Hashes { span, sums } if !span.is_smallest() => {
                     descend(contents, span, &sums, &mut session.todo);
@@ -301,9 +309,9 @@ impl Replica {
                         }
                     }
                 }
-                // The peer has nothing in this range, and can later request any writes that are not sent now. A replica
-                // that is catching up must send everything now, because only the peer's reply shows whether a write was
-                // deleted.
+                // The peer has nothing in this range, and can later request any writes that are not
+                // sent now. A replica that is catching up must send everything now, because only
+                // the peer's reply shows whether a write was deleted.
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() {
                         GIVEN_MAX
@@ -368,7 +376,8 @@ impl Replica {
         }
     }
 
-    /// Merges the peer's version vector from the start of the session, since this replica now has all of those writes.
+    /// Merges the peer's version vector from the start of the session, since this replica now has
+    /// all of those writes.
     fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, session: Session) {
         if session.about != Purpose::All {
             return;
@@ -458,8 +467,8 @@ impl Replica {
                     has_copied = true;
                     copy_in_bulk(contents, &after, keys, &mut message);
                 }
-                // The version vector is read before the contents, so that the contents sent later are at least as new
-                // as the vector.
+                // The version vector is read before the contents, so that the contents sent later
+                // are at least as new as the vector.
                 Part::VersionVectorHashes(sums) => {
                     slices_vector = self.report_vector(&sums, slicing, &mut message);
                 }
@@ -484,7 +493,7 @@ impl Replica {
                     descend(contents, span, &sums, &mut steps);
                 }
                 Part::Copy { from, until } => {
-                    copy(contents, from, until, slicing, &mut message, &mut steps)
+                    copy(contents, from, until, slicing, &mut message, &mut steps);
                 }
                 Part::Writes { key, writes, left } => {
                     for (write, left) in with_left(writes, left) {
@@ -503,14 +512,14 @@ impl Replica {
         }
         offer_successors(contents, &mut steps);
         write_steps(contents, &mut steps, &mut message, slicing, |_| ());
-        // List the writes that did not fit, so that the peer can request them. Deletions are never left out, because
-        // the peer would end the session without them.
+        // List the writes that did not fit, so that the peer can request them. Deletions are never
+        // left out, because the peer would end the session without them.
         let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
         for step in steps {
             match step {
                 Step::Look(span) => message.push(&Part::Later(span)),
                 Step::LookAtSlice(slice) | Step::SendSlice(slice) => {
-                    message.push(&Part::LaterSlice(slice))
+                    message.push(&Part::LaterSlice(slice));
                 }
                 Step::Give(it) | Step::Offer(it) => offered.push(it),
                 Step::Want(it) => wanted.push(it),
@@ -531,8 +540,8 @@ impl Replica {
         Some(message.into_bytes())
     }
 
-    /// Adds the entries of the version vector that differ from the peer's, and the first page of each overflow.
-    /// Returns true if the peer has to fetch the gapless entries in slices.
+    /// Adds the entries of the version vector that differ from the peer's, and the first page of
+    /// each overflow. Returns true if the peer has to fetch the gapless entries in slices.
     fn report_vector(&self, theirs: &[u64], slicing: Slicing, message: &mut Message) -> bool {
         let is_sliced = slicing == Slicing::Supported
             && self.seen.gapless().len() > UNSLICED_ENTRIES_MAX
@@ -611,7 +620,8 @@ impl Replica {
                 steps.extend(new.filter_map(|write| self.want(*write)));
             }
             Part::Want(refs) => {
-                // A write that was offered before this machine was rolled back may be neither present nor deleted.
+                // A write that was offered before this machine was rolled back may be neither
+                // present nor deleted.
                 let is_gone = |write: &WriteRef| {
                     self.seen.has(write.dot) && !self.identity.is_reused(write.dot)
                 };
@@ -641,8 +651,8 @@ impl Replica {
         );
     }
 
-    /// Decides how to handle a write that only the peer has: request it, or report that it was deleted. Returns `None`
-    /// if the write's dot was reused and is still ambiguous.
+    /// Decides how to handle a write that only the peer has: request it, or report that it was
+    /// deleted. Returns `None` if the write's dot was reused and is still ambiguous.
     fn want(&self, it: WriteRef) -> Option<Step> {
         if self.identity.is_reused(it.dot) {
             return None;
@@ -766,21 +776,24 @@ impl Session {
         is_slicing && self.slice_rounds < SLICE_ROUNDS_MAX
     }
 
-    /// Takes the reports of deletions out of the steps from `first` on, and offers the successors instead.
+    /// Takes the reports of deletions out of the steps from `first` on, and offers the successors
+    /// instead.
     fn withhold_deletions(&mut self, contents: &Contents, first: usize) {
         let mut steps = self.todo.split_off(first);
         offer_successors(contents, &mut steps);
         for step in steps {
             match step {
                 Step::Dead(it) => self.to_report.push(it),
-                // If each side has deleted a write of the other, they would keep offering those to each other.
+                // If each side has deleted a write of the other, they would keep offering those to
+                // each other.
                 Step::Offer(it) if self.to_remove.contains(&it) => {}
                 other => self.todo.push_back(other),
             }
         }
     }
 
-    /// Releases the deletions of the keys that have no writes left to transfer. Returns those that apply to this replica.
+    /// Releases the deletions of the keys that have no writes left to transfer. Returns those that
+    /// apply to this replica.
     fn release_deletions(&mut self) -> BTreeSet<WriteRef> {
         if self.to_report.is_empty() && self.to_remove.is_empty() {
             return BTreeSet::new();
@@ -802,13 +815,14 @@ impl Session {
         released
     }
 
-    /// Adds a page of the peer's overflow to its version vector. A later page may cover writes that the peer received
-    /// during the session, so the last page starts the comparison again.
+    /// Adds a page of the peer's overflow to its version vector. A later page may cover writes that
+    /// the peer received during the session, so the last page starts the comparison again.
     fn add_overflow(&mut self, writer: u64, page: &IntervalSet) {
         let Some(seen) = self.seen.as_mut().and_then(|seen| seen.get_mut(&writer)) else {
             return;
         };
-        // Pages ascend, and precede only the entry's own ranges. In any other order, insertion would take quadratic time.
+        // Pages ascend, and precede only the entry's own ranges. In any other order, insertion
+        // would take quadratic time.
         let floor = seen
             .ranges()
             .iter()
@@ -848,7 +862,7 @@ impl Session {
         }
         let wanted = &mut self.wanted;
         write_steps(contents, &mut self.todo, message, self.slicing, |write| {
-            _ = wanted.insert(write)
+            _ = wanted.insert(write);
         });
     }
 }

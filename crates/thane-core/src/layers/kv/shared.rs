@@ -1,7 +1,9 @@
-//! The shared store: a second instance of the store, whose replicas span all [cells](crate::cells) of a fleet.
+//! The shared store: a second instance of the store, whose replicas span all [cells](crate::cells)
+//! of a fleet.
 //!
-//! Within a cell, it replicates like the ordinary store. Between cells, the cells layer opens a stream and hands it
-//! over for an anti-entropy session. Changes from such a session are new to the whole cell, so they are gossiped.
+//! Within a cell, it replicates like the ordinary store. Between cells, the cells layer opens a
+//! stream and hands it over for an anti-entropy session. Changes from such a session are new to the
+//! whole cell, so they are gossiped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,10 +25,12 @@ use crate::layers::replication::PeerState;
 
 /// Shared keys with this prefix form the directory of cells. Applications may read and delete them.
 pub const DIRECTORY_PREFIX: &str = "cells/";
-/// Maximum number of keys to gossip from one message from another cell. Anti-entropy is cheaper for the rest.
+/// Maximum number of keys to gossip from one message from another cell. Anti-entropy is cheaper for
+/// the rest.
 const IMPORTS_MAX: usize = 256;
 
-/// Minimum remaining lease of a restored summary. Every live cell renews its summary within this time.
+/// Minimum remaining lease of a restored summary. Every live cell renews its summary within this
+/// time.
 const RESTORED_SUMMARY_MIN: Duration = Duration::from_secs(86_400);
 
 /// The members that replicate a store.
@@ -50,7 +54,8 @@ pub(super) struct Terms {
 }
 
 impl Scope {
-    /// The minimum time that a lease has left after a restart. A clock that has jumped must not empty the directory.
+    /// The minimum time that a lease has left after a restart. A clock that has jumped must not
+    /// empty the directory.
     pub(super) fn restored_lease_min(self, key: &str) -> Duration {
         let is_summary = self == Self::Fleet && key.starts_with(DIRECTORY_PREFIX);
         if is_summary {
@@ -123,7 +128,8 @@ impl Imports {
 }
 
 impl Replica {
-    /// A write travels with the writes that it replaces, so that no member sees the key vanish in between.
+    /// A write travels with the writes that it replaces, so that no member sees the key vanish in
+    /// between.
     pub(super) fn gossip_imports(&mut self, cx: &mut LayerContext<'_>) {
         let imports = self.imports.changes.take().into_iter().flatten();
         for (
@@ -170,7 +176,7 @@ impl Kv {
     pub(crate) fn caught_up(&mut self, cx: &mut LayerContext<'_>, cell: &str) {
         self.replica.anti_entropy.complete();
         self.with(cx, |replica, _, _| {
-            replica.judge.compared(cell, PeerState::Current)
+            replica.judge.compared(cell, PeerState::Current);
         });
     }
 
@@ -199,14 +205,14 @@ impl Kv {
     pub(crate) fn open_session(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, cell: &str) {
         self.accept_session(cx, stream);
         self.with(cx, |replica, cx, contents| {
-            replica.begin_on(cx, contents, stream, cell)
+            replica.begin_on(cx, contents, stream, cell);
         });
     }
 
     /// Deletes a directory key.
     pub(crate) fn delete(&mut self, cx: &mut LayerContext<'_>, key: &str) {
         self.with(cx, |replica, cx, contents| {
-            replica.perform(cx, contents, key, Action::Delete, None)
+            replica.perform(cx, contents, key, Action::Delete, None);
         });
     }
 

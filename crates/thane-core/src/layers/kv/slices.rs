@@ -1,7 +1,8 @@
 //! Comparisons of tables that have a row for every writer in the cluster's history.
 //!
-//! The version vector and large counters are sorted by writer. Two replicas repeatedly divide the ranges of writers whose
-//! hashes differ. Writer IDs begin with the day, so recent changes are close together, and cost a few kilobytes to find.
+//! The version vector and large counters are sorted by writer. Two replicas repeatedly divide the
+//! ranges of writers whose hashes differ. Writer IDs begin with the day, so recent changes are
+//! close together, and cost a few kilobytes to find.
 
 use std::ops::RangeInclusive;
 
@@ -25,7 +26,8 @@ pub(crate) struct Writers {
     last: u64,
 }
 
-/// The writes of some writers to the keys in a range of hashes. The range is so small that it has only one key.
+/// The writes of some writers to the keys in a range of hashes. The range is so small that it has
+/// only one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slice {
     pub(super) span: HashRange,

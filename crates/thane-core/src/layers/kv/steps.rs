@@ -13,7 +13,8 @@ use super::write::{Dot, Kind, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
 const OFFERED_FROM: usize = 16 << 10;
-/// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow a message.
+/// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow
+/// a message.
 pub(super) const DOTS_MAX: usize = 4096;
 /// Maximum size of a write in bytes, excluding its value.
 const WRITE_BYTES: usize = 192;
@@ -77,8 +78,9 @@ impl Step {
     }
 }
 
-/// Offers the writes that may have replaced those that these steps report as deleted. A peer waits for them before it
-/// removes anything, so that a comparison that breaks off leaves no key without a value.
+/// Offers the writes that may have replaced those that these steps report as deleted. A peer waits
+/// for them before it removes anything, so that a comparison that breaks off leaves no key without
+/// a value.
 pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) {
     let mut successors = BTreeSet::new();
     for step in &*steps {
@@ -262,7 +264,8 @@ fn look_at_slice(contents: &Contents, slice: Slice) -> Part {
     })
 }
 
-/// Writes about `count` packed writes of a slice into a message, and adds steps for the rest. Returns how many it wrote.
+/// Writes about `count` packed writes of a slice into a message, and adds steps for the rest.
+/// Returns how many it wrote.
 fn send_slice(
     contents: &Contents,
     slice: Slice,
@@ -306,7 +309,8 @@ fn send_slice(
     written
 }
 
-/// Writes the keys between two hashes into a message. If not all of them fit, records where to continue.
+/// Writes the keys between two hashes into a message. If not all of them fit, records where to
+/// continue.
 pub(super) fn copy(
     contents: &Contents,
     from: u64,
@@ -359,8 +363,8 @@ pub(super) fn copy(
     }
 }
 
-/// Writes the keys that follow `after` into a message. `keys` is the number of keys that remained for the previous message.
-/// Large keys are left to the comparison that follows the copy.
+/// Writes the keys that follow `after` into a message. `keys` is the number of keys that remained
+/// for the previous message. Large keys are left to the comparison that follows the copy.
 pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message: &mut Message) {
     let mut last = after;
     for (count, key) in contents.from(Bound::Excluded(after)).enumerate() {

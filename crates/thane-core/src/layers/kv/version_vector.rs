@@ -1,7 +1,7 @@
 //! The version vector of a replica: the dots (writer, number) that it has seen.
 //!
-//! It makes tombstones unnecessary: if a peer has a write whose dot was seen here but which is no longer present, the
-//! write was deleted.
+//! It makes tombstones unnecessary: if a peer has a write whose dot was seen here but which is no
+//! longer present, the write was deleted.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,7 +64,8 @@ pub(crate) struct VersionVector {
     pub(super) changed_blocks: BTreeSet<u64>,
     /// A hash of each part.
     sums: [u64; PARTS],
-    /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because earlier releases drop them.
+    /// The lowest ranges of entries with too many gaps. They are not part of the hashes, because
+    /// earlier releases drop them.
     pub(super) overflow: Overflow,
 }
 
@@ -80,8 +81,8 @@ impl Default for VersionVector {
     }
 }
 
-/// Hashes a range of one writer's numbers. Hashes of adjacent ranges add up to the hash of their union, so adding a dot
-/// changes the sum by that dot's hash.
+/// Hashes a range of one writer's numbers. Hashes of adjacent ranges add up to the hash of their
+/// union, so adding a dot changes the sum by that dot's hash.
 fn digest(writer: u64, range: &Range<u64>) -> u64 {
     let bound = |number: u64| mix(mix(writer) ^ number);
     bound(range.end).wrapping_sub(bound(range.start))
@@ -132,8 +133,8 @@ impl VersionVector {
             .unwrap_or_default()
     }
 
-    /// Stores an entry whose hash has changed by `by`. Returns false if the hashes are the same as before, for example
-    /// because the whole change went to the overflow.
+    /// Stores an entry whose hash has changed by `by`. Returns false if the hashes are the same as
+    /// before, for example because the whole change went to the overflow.
     fn store(&mut self, writer: u64, mut seen: IntervalSet, mut by: u64) -> bool {
         if seen.ranges().len() > GAPS_MAX {
             for range in seen.keep_last(GAPS_MAX) {
@@ -180,7 +181,7 @@ impl VersionVector {
                 .ranges()
                 .iter()
                 .cloned()
-                .for_each(|range| seen.add(range))
+                .for_each(|range| seen.add(range));
         });
         if self.overflow.len() > 0 {
             for range in self.of(writer).unwrap_or_default().into_owned().ranges() {
@@ -208,7 +209,7 @@ impl VersionVector {
         self.overflow.remove(writer, &numbers);
         let numbers = std::iter::once(numbers).collect();
         self.change(writer, |seen| {
-            *seen = seen.without(&numbers).into_iter().collect()
+            *seen = seen.without(&numbers).into_iter().collect();
         });
     }
 
@@ -224,8 +225,8 @@ impl VersionVector {
         self.gapless.len() + self.with_gaps.len()
     }
 
-    /// Whether the vector has reached twice its limits. It then accepts no more dots from other replicas, because
-    /// forgetting any would revive deleted writes.
+    /// Whether the vector has reached twice its limits. It then accepts no more dots from other
+    /// replicas, because forgetting any would revive deleted writes.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.writers() >= 2 * WRITERS_MAX || self.overflow.len() >= 2 * OVERFLOW_MAX
     }
@@ -281,7 +282,8 @@ impl VersionVector {
         self.sums.iter().copied().fold(0, u64::wrapping_add)
     }
 
-    /// Returns the entries of the parts whose hashes differ, adding whole parts until there are `many` entries.
+    /// Returns the entries of the parts whose hashes differ, adding whole parts until there are
+    /// `many` entries.
     pub(crate) fn others(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
         self.differing(sums, many, &self.gapless)
     }

@@ -21,7 +21,8 @@ const BATCH_MAX: usize = 256;
 
 /// Read access to one member's replica. Clones are cheap.
 ///
-/// Only [`super::Kv`] writes to it. Readers briefly block the writer, so no method holds the lock for long.
+/// Only [`super::Kv`] writes to it. Readers briefly block the writer, so no method holds the lock
+/// for long.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     contents: Arc<RwLock<Contents>>,
@@ -46,8 +47,9 @@ impl View {
         self.freshness.at(now)
     }
 
-    /// Returns the number of times that this replica has finished loading. Every [`Watch`] is woken when the
-    /// number increases, so a reader with its own copy can tell when that copy is complete.
+    /// Returns the number of times that this replica has finished loading. Every [`Watch`] is woken
+    /// when the number increases, so a reader with its own copy can tell when that copy is
+    /// complete.
     pub fn loads(&self) -> u64 {
         self.freshness.loads()
     }
@@ -95,7 +97,8 @@ impl View {
         contents.len() - contents.visible_len()
     }
 
-    /// Returns up to `most` entries with this prefix, ordered by key, starting after the key `after`.
+    /// Returns up to `most` entries with this prefix, ordered by key, starting after the key
+    /// `after`.
     pub fn list(&self, prefix: &str, after: Option<&str>, most: usize) -> Vec<Entry> {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
@@ -109,8 +112,8 @@ impl View {
         entries.map(|key| contents.shown(key)).collect()
     }
 
-    /// Returns all entries with this prefix, ordered by key. They are read in batches, so concurrent changes may or may
-    /// not be included.
+    /// Returns all entries with this prefix, ordered by key. They are read in batches, so
+    /// concurrent changes may or may not be included.
     pub fn all(&self, prefix: &str) -> impl Iterator<Item = Entry> + use<> {
         let view = self.clone();
         let prefix = prefix.to_owned();
@@ -152,14 +155,14 @@ impl View {
         Duration::from_millis(ends.saturating_sub(contents.epoch)).saturating_sub(now.since_start())
     }
 
-    /// Watches the current entries with this prefix, and then each change. Returns `None` if there are too many
-    /// watches.
+    /// Watches the current entries with this prefix, and then each change. Returns `None` if there
+    /// are too many watches.
     pub fn watch(&self, prefix: &str) -> Option<Watch> {
         self.begin_watch(prefix, Wanted::All)
     }
 
-    /// Watches only the changes to keys with this prefix, omitting the current entries and the entries that this member
-    /// copies when it joins. Returns `None` if there are too many watches.
+    /// Watches only the changes to keys with this prefix, omitting the current entries and the
+    /// entries that this member copies when it joins. Returns `None` if there are too many watches.
     pub fn watch_changes(&self, prefix: &str) -> Option<Watch> {
         self.begin_watch(prefix, Wanted::News)
     }
@@ -197,8 +200,8 @@ pub enum Update {
     Gone(Arc<str>),
     /// All current entries have been sent. Changes follow.
     Complete,
-    /// The watch was too slow, and missed changes. All current entries follow again, up to [`Update::Complete`]; any
-    /// key that is not among them was deleted.
+    /// The watch was too slow, and missed changes. All current entries follow again, up to
+    /// [`Update::Complete`]; any key that is not among them was deleted.
     Again,
 }
 
@@ -227,7 +230,8 @@ enum Completion {
 }
 
 impl Watch {
-    /// Holds back [`Update::Complete`] until the replica has loaded, and all its entries have been sent.
+    /// Holds back [`Update::Complete`] until the replica has loaded, and all its entries have been
+    /// sent.
     #[must_use]
     pub fn complete_when_loaded(mut self) -> Self {
         self.completion = Completion::IfLoaded;
@@ -238,8 +242,8 @@ impl Watch {
         self.view.freshness(Time::ZERO).is_loaded()
     }
 
-    /// Polls for the next update, which is `None` once the node has stopped. If no update is ready, the task is woken
-    /// later.
+    /// Polls for the next update, which is `None` once the node has stopped. If no update is ready,
+    /// the task is woken later.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Update>> {
         loop {
             if let Some(update) = self.read.pop_front() {

@@ -72,8 +72,8 @@ impl Watches {
         self.wake(key, !self.is_first_copy);
     }
 
-    /// Handles the removal of a write that a newer write was hiding. The key's value is unchanged; only the conflict
-    /// ends.
+    /// Handles the removal of a write that a newer write was hiding. The key's value is unchanged;
+    /// only the conflict ends.
     pub(crate) fn conflict_ended(&mut self, key: &str) {
         self.wake(key, false);
     }

@@ -137,8 +137,8 @@ impl Payload {
         }
     }
 
-    /// The slot within the key that the write targets. Writes to one slot replace each other, except in counters, where
-    /// each writer keeps a separate subtotal.
+    /// The slot within the key that the write targets. Writes to one slot replace each other,
+    /// except in counters, where each writer keeps a separate subtotal.
     pub(crate) fn place(&self) -> &[u8] {
         match self.0.first() {
             Some(&ELEMENT) => &self.0,
@@ -211,13 +211,14 @@ impl Wire for Payload {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Write {
     pub(crate) dot: Dot,
-    /// The timestamp, in microseconds since 1970. It orders concurrent writes, and identifies a counter's
-    /// [part](super::counters).
+    /// The timestamp, in microseconds since 1970. It orders concurrent writes, and identifies a
+    /// counter's [part](super::counters).
     pub(crate) time: u64,
     /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
     pub(crate) what: Payload,
-    /// This field and the next two are encoded separately, because earlier releases reject additional fields.
+    /// This field and the next two are encoded separately, because earlier releases reject
+    /// additional fields.
     pub(crate) lineage: Lineage,
     pub(crate) stamp: Stamp,
     pub(crate) period: Period,

@@ -1,4 +1,5 @@
-//! Commands from the application to the operator records, their results, and the layer's notifications.
+//! Commands from the application to the operator records, their results, and the layer's
+//! notifications.
 //!
 //! Reads need no command: see [`super::View`].
 
@@ -42,7 +43,8 @@ pub enum OperatorCommand {
     },
     /// Reports that the work for a [`Notification::Reconcile`] is over, whatever its result.
     Reconciled,
-    /// Reports that a session with another cell has [met an earlier release](super::Session::is_peer_older).
+    /// Reports that a session with another cell has [met an earlier
+    /// release](super::Session::is_peer_older).
     MetOlderPeer,
 }
 
@@ -55,7 +57,8 @@ pub enum OperatorAnswer {
     Merged {
         /// What happened to the records.
         tally: Tally,
-        /// The records are durable once [`OnDisk::number`] reaches this value. `None` if there is no disk.
+        /// The records are durable once [`OnDisk::number`] reaches this value. `None` if there is
+        /// no disk.
         number: Option<u64>,
     },
     /// The response to [`OperatorCommand::Serve`].
@@ -102,8 +105,8 @@ pub enum Notification {
     Changed,
     /// A write to the disk has ended.
     Disk(OnDisk),
-    /// It is this member's turn to run a [`Session`](super::Session) with another cell, and then to send
-    /// [`OperatorCommand::Reconciled`].
+    /// It is this member's turn to run a [`Session`](super::Session) with another cell, and then to
+    /// send [`OperatorCommand::Reconciled`].
     Reconcile {
         /// A random number that selects the cell.
         lot: u32,

@@ -52,7 +52,8 @@ impl Usage {
 pub struct Status {
     /// The records that trusted keys have signed, except for checkpoints.
     pub all: Usage,
-    /// The subset of `all` that excludes revocations and deleted policies. Only these records are limited.
+    /// The subset of `all` that excludes revocations and deleted policies. Only these records are
+    /// limited.
     pub grants: Usage,
     /// The subset of `all` that revokes members or closes join tokens.
     pub bans: Usage,
@@ -114,18 +115,22 @@ pub(super) enum Rejection {
 #[derive(Debug, Clone)]
 pub(super) struct Contents {
     keys: BTreeSet<PublicKey>,
-    /// Every record, by [slot](Record::slot). A record whose key was removed stays, in case the key returns.
+    /// Every record, by [slot](Record::slot). A record whose key was removed stays, in case the key
+    /// returns.
     slots: BTreeMap<Bytes, Record>,
-    /// The records of trusted keys. Only these are compared and passed on, because no other member would accept the rest.
+    /// The records of trusted keys. Only these are compared and passed on, because no other member
+    /// would accept the rest.
     shared: BTreeMap<Fingerprint, Record>,
     /// The sum of the shared fingerprints in each bucket.
     sums: Vec<u128>,
     /// The stored records that are checkpoints.
     checkpoints: Vec<Checkpoint>,
-    /// The records as an earlier release holds them, without applying checkpoints. None of them take effect. Without this
-    /// copy, such a peer would deliver every forgotten record again in each comparison.
+    /// The records as an earlier release holds them, without applying checkpoints. None of them
+    /// take effect. Without this copy, such a peer would deliver every forgotten record again in
+    /// each comparison.
     pub(super) history: Option<Box<Contents>>,
-    /// The records that were dropped during the current input, each with the horizon of its checkpoint.
+    /// The records that were dropped during the current input, each with the horizon of its
+    /// checkpoint.
     pub(super) dropped: Vec<(Record, u64)>,
     /// Increases whenever the records or the keys change.
     pub(super) generation: u64,
@@ -376,10 +381,10 @@ impl Contents {
         self.keys.contains(record.signer())
     }
 
-    /// A policy or token keeps its rank when its signing key is no longer trusted, so that an older version cannot
-    /// return. The exception is an implausible serial, with which a stolen key could block the slot forever. A
-    /// revocation or checkpoint by an untrusted key loses to one by a trusted key, because other members accept only
-    /// the latter.
+    /// A policy or token keeps its rank when its signing key is no longer trusted, so that an older
+    /// version cannot return. The exception is an implausible serial, with which a stolen key could
+    /// block the slot forever. A revocation or checkpoint by an untrusted key loses to one by a
+    /// trusted key, because other members accept only the latter.
     fn rank<'a>(&self, record: &'a Record) -> (bool, bool, u64, &'a Bytes) {
         let is_final = record.is_revocation() && !self.lets_tokens_return;
         let keeps_rank = !record.is_revocation() && record.kind() != kind::CHECKPOINT;

@@ -15,7 +15,8 @@ const NAMED_MAX: usize = 20;
 #[derive(Debug, Default)]
 pub(super) struct Forgotten {
     obsolete: usize,
-    /// The number of policies and tokens that this member still considered valid, and the names of the first few.
+    /// The number of policies and tokens that this member still considered valid, and the names of
+    /// the first few.
     overruled: usize,
     named: Vec<String>,
 }
@@ -50,8 +51,9 @@ impl Forgotten {
         if overruled > 0 {
             cx.notice(Level::Warn, "operator_overruled", || {
                 format!(
-                    "dropped {overruled} policies and tokens that the operator's checkpoint does not list: {}; they \
-                     were revoked, changed or deleted while this member was away, or never reached the other members",
+                    "dropped {overruled} policies and tokens that the operator's checkpoint does \
+                     not list: {}; they were revoked, changed or deleted while this member was \
+                     away, or never reached the other members",
                     named.join(", ")
                 )
             });

@@ -18,7 +18,8 @@ pub(super) enum Message {
     Record(Record),
     /// Asks for the receiver's [`Message::Summary`].
     Compare(Summary),
-    /// The response to [`Message::Compare`], or the announcement of a change that is too large for gossip.
+    /// The response to [`Message::Compare`], or the announcement of a change that is too large for
+    /// gossip.
     Summary(Summary),
 }
 
@@ -28,7 +29,8 @@ pub(super) struct Summary {
     pub(super) member: Arc<str>,
     /// The digest that an earlier release compares, which includes the replica's history.
     pub(super) digest: Fingerprint,
-    /// Present while the replica is not current: whether it may have records that no other replica has.
+    /// Present while the replica is not current: whether it may have records that no other replica
+    /// has.
     pub(super) behind: Option<bool>,
     /// The digest without the history, if the replica has a history.
     pub(super) current: Option<Fingerprint>,
@@ -94,14 +96,16 @@ pub(super) enum Response {
         is_current: bool,
         forgets: Forgetting,
     },
-    /// All of the responder's fingerprints in the buckets that differ, up to and including the bucket `last`.
+    /// All of the responder's fingerprints in the buckets that differ, up to and including the
+    /// bucket `last`.
     Offer {
         last: u8,
         buckets: Vec<u8>,
         fingerprints: Vec<Fingerprint>,
     },
-    /// The responder has handled the first `handled` requested records. `records` contains them, except for any that
-    /// were replaced since the offer. `rejected` counts the delivered records that the responder did not accept.
+    /// The responder has handled the first `handled` requested records. `records` contains them,
+    /// except for any that were replaced since the offer. `rejected` counts the delivered records
+    /// that the responder did not accept.
     Traded {
         handled: u32,
         records: Vec<Record>,

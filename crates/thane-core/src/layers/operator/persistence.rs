@@ -15,31 +15,36 @@ const NOTICES: Notices = Notices {
     failed: "operator_disk",
     recovered: "operator_disk_again",
 };
-/// The prefix of a record's row key, which is followed by its slot. The value is the encoded record.
+/// The prefix of a record's row key, which is followed by its slot. The value is the encoded
+/// record.
 const RECORD: u8 = b'r';
 
 #[derive(Debug, Default)]
 pub(super) struct Persistence {
-    /// The slots that have changed. A checkpoint sorts before the records that it forgets, so it is written first.
+    /// The slots that have changed. A checkpoint sorts before the records that it forgets, so it is
+    /// written first.
     pub(super) journal: Journal<Bytes>,
     has_restored: bool,
 }
 
 impl Persistence {
-    /// Records from peers are numbered too, because a command that submits one of them again must wait for its write.
+    /// Records from peers are numbered too, because a command that submits one of them again must
+    /// wait for its write.
     pub(super) fn record_changed(&mut self, record: &Record) {
         self.journal.changed(|| record.slot());
         self.journal.commit(true);
     }
 
-    /// Removes a forgotten record's row. A restored row can be one, if a crash or an earlier release left it behind.
+    /// Removes a forgotten record's row. A restored row can be one, if a crash or an earlier
+    /// release left it behind.
     pub(super) fn record_forgotten(&mut self, record: &Record) {
         if self.journal.is_on() || self.has_restored {
             self.journal.restored_outdated(record.slot());
         }
     }
 
-    /// Returns the number to wait for until all records so far are durable, or `None` without a disk.
+    /// Returns the number to wait for until all records so far are durable, or `None` without a
+    /// disk.
     pub(super) fn number(&mut self) -> Option<u64> {
         self.journal.is_on().then(|| self.journal.commit(false))
     }
@@ -79,8 +84,8 @@ impl Persistence {
             if let Err(damaged) = restored {
                 cx.notice(Level::Warn, "operator_row_damaged", || {
                     format!(
-                        "skipped the damaged row \"{}\" of the persisted operator records: {damaged}; it will be \
-                         copied from another member",
+                        "skipped the damaged row \"{}\" of the persisted operator records: \
+                         {damaged}; it will be copied from another member",
                         key.escape_ascii()
                     )
                 });

@@ -26,18 +26,21 @@ use crate::trust::signature::PublicKey;
 const GOSSIPED_MAX: usize = 4;
 /// Changes within this time share one announcement.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
-/// Maximum duration of a session, so that a slow peer cannot keep this replica from reaching the others.
+/// Maximum duration of a session, so that a slow peer cannot keep this replica from reaching the
+/// others.
 const SESSION_MAX: Duration = Duration::from_secs(30);
 /// The average number of members that compare with a member that has joined or returned.
 const GREETERS: usize = 3;
-/// The delay before those comparisons, which gives the new member time to learn the other members' names.
+/// The delay before those comparisons, which gives the new member time to learn the other members'
+/// names.
 const GREET_DELAY: Duration = Duration::from_millis(200);
 /// In each such period, about [`RECONCILERS`] members of a cell reconcile with another cell.
 const RECONCILE_PERIOD: Duration = Duration::from_secs(4);
 const RECONCILERS: usize = 2;
 /// How often a member of a cell checks whether it has loaded, and can begin to reconcile.
 const LOADED_CHECK: Duration = Duration::from_millis(100);
-/// How long a replica keeps the history of an earlier release. If that peer is still there, the replica copies it again.
+/// How long a replica keeps the history of an earlier release. If that peer is still there, the
+/// replica copies it again.
 const HISTORY_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The checkpoints of all parts that arrive within this time share one log line.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -70,7 +73,8 @@ pub(super) struct Replica {
     pub(super) persistence: Persistence,
     judge: Judge,
     schedule: AntiEntropySchedule,
-    /// The session that this member has started. There is at most one, so a newcomer copies each record only once.
+    /// The session that this member has started. There is at most one, so a newcomer copies each
+    /// record only once.
     running: Option<Running>,
     /// The latest peer with a different digest that was seen during that session.
     next_peer: Option<Arc<str>>,
@@ -95,8 +99,8 @@ enum Fleet {
     /// This replica is still loading from its own cell, or has no cell.
     #[default]
     NotStarted,
-    /// The local cell has no records. That proves nothing in a new cell, so the replica stays loading until it has
-    /// tried another cell.
+    /// The local cell has no records. That proves nothing in a new cell, so the replica stays
+    /// loading until it has tried another cell.
     FirstAttempt,
     Busy,
     Idle,
@@ -151,12 +155,14 @@ impl Replica {
         _ = cx.set_timer(timer::REPORT, REPORT_DELAY);
     }
 
-    /// Starts to keep the records that this peer has not forgotten, so that the two digests can match.
+    /// Starts to keep the records that this peer has not forgotten, so that the two digests can
+    /// match.
     pub(super) fn met_older_peer(&mut self, cx: &mut LayerContext<'_>) {
         if self.view.write().begin_history() {
             _ = cx.set_timer(timer::HISTORY, HISTORY_TIME);
             cx.notice(Level::Warn, "operator_older_peer", || {
-                "another member runs a release that ignores checkpoints, so its operator records keep growing; upgrade it"
+                "another member runs a release that ignores checkpoints, so its operator records \
+                 keep growing; upgrade it"
                     .to_owned()
             });
         }
@@ -192,7 +198,8 @@ impl Replica {
         tally
     }
 
-    /// Merges records from a session. Most members may have them already, so they are announced instead of gossiped.
+    /// Merges records from a session. Most members may have them already, so they are announced
+    /// instead of gossiped.
     fn receive(&mut self, cx: &mut LayerContext<'_>, records: &[Record]) -> Tally {
         let mut tally = Tally::default();
         for record in records {
@@ -386,8 +393,8 @@ impl Replica {
         is_same
     }
 
-    /// If two replicas differ, the replica that is behind starts the session. Otherwise the replica that requested the
-    /// comparison starts it.
+    /// If two replicas differ, the replica that is behind starts the session. Otherwise the replica
+    /// that requested the comparison starts it.
     fn on_compare(&mut self, cx: &mut LayerContext<'_>, summary: &Summary) {
         if !self.matches(summary) && self.judge.report().is_some() && summary.behind.is_none() {
             self.begin_session(cx, &summary.member);
@@ -408,8 +415,9 @@ impl Replica {
         }
     }
 
-    /// Every member that gains records repeats the announcement. With this fan-out, the chance that any member is
-    /// missed is below 1 %, and the comparisons that follow a change reach any missed member.
+    /// Every member that gains records repeats the announcement. With this fan-out, the chance that
+    /// any member is missed is below 1 %, and the comparisons that follow a change reach any missed
+    /// member.
     fn announce(&mut self, cx: &mut LayerContext<'_>) {
         if self.running.is_some() {
             // Peers should not copy from a replica that is itself in the middle of a copy.
@@ -481,9 +489,9 @@ impl Replica {
         if let Err(error) = handled {
             drop_malformed(cx, &error);
             if is_own {
-                self.end_session(cx)
+                self.end_session(cx);
             } else {
-                cx.close(stream)
+                cx.close(stream);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Reconciliation of two replicas, in both directions.
 //!
-//! The initiator compares the digest, then the sum of each bucket, then the fingerprints in the buckets that differ. It
-//! then delivers and fetches the differing records, a page at a time.
+//! The initiator compares the digest, then the sum of each bucket, then the fingerprints in the
+//! buckets that differ. It then delivers and fetches the differing records, a page at a time.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,12 @@ use super::messages::{Forgetting, Request, Response};
 use super::view::View;
 use crate::trust::record::{Fingerprint, Record, page_len};
 
-/// Buckets are added to an offer until it has at least this many fingerprints, which take about 150 KB.
+/// Buckets are added to an offer until it has at least this many fingerprints, which take about 150
+/// KB.
 const OFFER_FINGERPRINTS: usize = 8192;
 
-/// The initiator's side of a reconciliation. It does no I/O: the caller carries each request to the other replica, and
-/// merges the records of each [`Step`].
+/// The initiator's side of a reconciliation. It does no I/O: the caller carries each request to the
+/// other replica, and merges the records of each [`Step`].
 #[derive(Debug)]
 pub struct Session {
     awaiting: Awaiting,
@@ -28,7 +29,8 @@ pub struct Session {
     wanted: Vec<Fingerprint>,
     to_deliver: Vec<Record>,
     is_peer_current: bool,
-    /// The checkpoints that the other replica must apply, and after its first response those that it does apply.
+    /// The checkpoints that the other replica must apply, and after its first response those that
+    /// it does apply.
     forgets: Forgetting,
     is_peer_older: bool,
     has_gaps: bool,
@@ -82,7 +84,8 @@ impl Session {
         .into()
     }
 
-    /// Decodes the response to a [`Session::delivery`], and returns the number of records that were rejected.
+    /// Decodes the response to a [`Session::delivery`], and returns the number of records that were
+    /// rejected.
     ///
     /// # Errors
     /// If the response is malformed.
@@ -151,8 +154,8 @@ impl Session {
         })
     }
 
-    /// Returns whether the session has fetched everything that the other replica had. The result is false if a record
-    /// was replaced after it was offered but before it was requested.
+    /// Returns whether the session has fetched everything that the other replica had. The result is
+    /// false if a record was replaced after it was offered but before it was requested.
     pub fn is_complete(&self) -> bool {
         !self.has_gaps
     }
@@ -162,8 +165,9 @@ impl Session {
         self.is_peer_current
     }
 
-    /// Returns whether the other replica runs a release that ignores this replica's checkpoints. The caller must then
-    /// send [`MetOlderPeer`](super::command::OperatorCommand::MetOlderPeer) before it merges records.
+    /// Returns whether the other replica runs a release that ignores this replica's checkpoints.
+    /// The caller must then send [`MetOlderPeer`](super::command::OperatorCommand::MetOlderPeer)
+    /// before it merges records.
     pub fn is_peer_older(&self) -> bool {
         self.is_peer_older
     }

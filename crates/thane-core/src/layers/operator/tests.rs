@@ -204,7 +204,8 @@ fn respond(view: &View, request: &Bytes) -> Bytes {
     wire::encode(&response).into()
 }
 
-/// Runs a session to its end, and calls `between` with the number of each request before it is sent.
+/// Runs a session to its end, and calls `between` with the number of each request before it is
+/// sent.
 fn reconcile(initiator: &View, responder: &View, mut between: impl FnMut(usize)) -> Session {
     let (mut session, mut request) = Session::begin(initiator);
     for number in 0.. {

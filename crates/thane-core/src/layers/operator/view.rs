@@ -22,19 +22,21 @@ struct Shared {
 }
 
 impl View {
-    /// Returns a number that increases whenever the records or the trusted keys change. It takes no lock.
+    /// Returns a number that increases whenever the records or the trusted keys change. It takes no
+    /// lock.
     pub fn generation(&self) -> u64 {
         self.0.generation.load(Ordering::Acquire)
     }
 
-    /// Returns the trusted keys and every stored record. A record is in effect if its signer is among the keys, or if
-    /// it is a [revocation](Record::is_revocation).
+    /// Returns the trusted keys and every stored record. A record is in effect if its signer is
+    /// among the keys, or if it is a [revocation](Record::is_revocation).
     pub fn keys_and_records(&self) -> (Vec<PublicKey>, Vec<Record>) {
         let (keys, records, _removals) = self.listing();
         (keys, records)
     }
 
-    /// Like [`View::keys_and_records`], followed by a number that increases whenever records are removed.
+    /// Like [`View::keys_and_records`], followed by a number that increases whenever records are
+    /// removed.
     pub fn listing(&self) -> (Vec<PublicKey>, Vec<Record>, u64) {
         let contents = self.read();
         (
@@ -68,7 +70,8 @@ impl View {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes the generation first, so that a reader that sees a loaded replica also sees its records.
+    /// Publishes the generation first, so that a reader that sees a loaded replica also sees its
+    /// records.
     pub(super) fn publish(&self, generation: u64, verdict: Verdict) {
         self.0.generation.store(generation, Ordering::Release);
         self.0.verdict.set(verdict);

@@ -32,7 +32,8 @@ impl<Session> Default for Comparisons<Session> {
 }
 
 impl<Session> Comparisons<Session> {
-    /// Opens a session. If the member is gone or has too many sessions, a different member is tried later.
+    /// Opens a session. If the member is gone or has too many sessions, a different member is tried
+    /// later.
     pub(crate) fn open(
         &mut self,
         cx: &mut LayerContext<'_>,

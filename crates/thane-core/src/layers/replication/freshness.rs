@@ -1,14 +1,17 @@
 //! The freshness of a replica: whether it is loading, current or stale.
 //!
-//! A replica has caught up once it has completed a comparison with a replica that is current. A comparison with a
-//! replica that is behind proves nothing, because two new members are equally empty. When a whole cluster starts, every
-//! replica is behind, so a replica also counts as caught up once it has compared with all of them.
+//! A replica has caught up once it has completed a comparison with a replica that is current. A
+//! comparison with a replica that is behind proves nothing, because two new members are equally
+//! empty. When a whole cluster starts, every replica is behind, so a replica also counts as caught
+//! up once it has compared with all of them.
 //!
-//! A replica cannot tell whether failed members were switched off or are on the other side of a partition. If the cluster
-//! has voters, the side with a quorum of them is current, however small it is. Otherwise, the larger side is current.
+//! A replica cannot tell whether failed members were switched off or are on the other side of a
+//! partition. If the cluster has voters, the side with a quorum of them is current, however small
+//! it is. Otherwise, the larger side is current.
 //!
-//! Topics, the store, the service catalog and the operator records each have a [`Judge`], which decides their freshness.
-//! Each layer reports its comparisons to its judge, and contacts the peers that the judge selects.
+//! Topics, the store, the service catalog and the operator records each have a [`Judge`], which
+//! decides their freshness. Each layer reports its comparisons to its judge, and contacts the peers
+//! that the judge selects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +34,8 @@ use crate::util::time::{Time, milliseconds};
 
 /// Maximum number of peers to compare with if all of them are behind.
 const PEERS_MAX: usize = 64;
-/// The number of peers that are queried concurrently. Some may have failed without being detected yet.
+/// The number of peers that are queried concurrently. Some may have failed without being detected
+/// yet.
 const PEERS_PER_ROUND: usize = 3;
 /// The interval between rounds of comparisons while this replica is behind.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,14 +43,15 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 const NEXT_PEER_DELAY: Duration = Duration::from_millis(10);
 /// Live peers count as unreachable if no copy has begun after this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Members that failed within this time of each other were probably lost to the same partition. If older
-/// failures counted, a cluster whose machines are routinely replaced without leaving would look partitioned.
+/// Members that failed within this time of each other were probably lost to the same partition. If
+/// older failures counted, a cluster whose machines are routinely replaced without leaving would
+/// look partitioned.
 const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
 /// How often a replica that is cut off checks whether the set of voters has changed.
 const VOTERS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Driver commands that every layer with a [`Judge`] accepts. Their tags do not overlap with the layer's own
-/// commands.
+/// Driver commands that every layer with a [`Judge`] accepts. Their tags do not overlap with the
+/// layer's own commands.
 #[derive(Debug)]
 enum DriverCommand {
     ExpectJoin { timeout_ms: u64 },
@@ -56,9 +61,9 @@ wire! {
     enum DriverCommand { 64 ExpectJoin { timeout_ms } }
 }
 
-/// Encodes a command that announces that the application is about to join a cluster. Topics, the store and the
-/// service catalog are loading until that join has ended or `timeout` has passed, as if the node had seeds.
-/// Send it to any one of these layers.
+/// Encodes a command that announces that the application is about to join a cluster. Topics, the
+/// store and the service catalog are loading until that join has ended or `timeout` has passed, as
+/// if the node had seeds. Send it to any one of these layers.
 pub fn expect_join(timeout: Duration) -> Bytes {
     wire::encode(&DriverCommand::ExpectJoin {
         timeout_ms: milliseconds(timeout),
@@ -231,9 +236,11 @@ pub(crate) struct Judge {
     has_matched: bool,
     /// Such a comparison has completed at least once since the process started.
     pub(crate) has_ever_matched: bool,
-    /// This replica misses members of its previous run, so no peer may conclude from it that nothing is missing.
+    /// This replica misses members of its previous run, so no peer may conclude from it that
+    /// nothing is missing.
     pub(crate) is_incomplete: bool,
-    /// This replica is stale only because of members that are known to be gone, so a restarted peer may rely on it.
+    /// This replica is stale only because of members that are known to be gone, so a restarted peer
+    /// may rely on it.
     pub(crate) has_settled_losses: bool,
     /// The peers that were behind, and had nothing that this replica is missing.
     exhausted: BTreeSet<Arc<str>>,
@@ -272,7 +279,8 @@ impl Judge {
         };
     }
 
-    /// Records that a peer is sending its data. From then on the contents are partial, however long the copy takes.
+    /// Records that a peer is sending its data. From then on the contents are partial, however long
+    /// the copy takes.
     pub(crate) fn copy_began(&mut self) {
         self.is_copying = true;
     }
@@ -335,7 +343,8 @@ fn lost_together(failures: &[Time]) -> usize {
         .count()
 }
 
-/// Whether this node would not be cut off by the loss of `failed` peers, even if these live members failed too.
+/// Whether this node would not be cut off by the loss of `failed` peers, even if these live members
+/// failed too.
 pub(crate) fn has_majority(
     cx: &mut LayerContext<'_>,
     failed: usize,
@@ -375,8 +384,8 @@ impl Judge {
             return PeerState::Current;
         };
         if !has_own_data {
-            // The peer has no data that other replicas lack. A seed must not wait for a newcomer to finish
-            // its copy.
+            // The peer has no data that other replicas lack. A seed must not wait for a newcomer to
+            // finish its copy.
             self.compared(peer, PeerState::Behind);
         }
         PeerState::Behind
@@ -439,8 +448,8 @@ impl Judge {
         }
     }
 
-    /// Handles the timer, and returns the peers to compare with: none if no round is due, or if the replica
-    /// `is_comparing` already. Call [`Judge::review`] afterwards.
+    /// Handles the timer, and returns the peers to compare with: none if no round is due, or if the
+    /// replica `is_comparing` already. Call [`Judge::review`] afterwards.
     pub(crate) fn begin_round(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -485,7 +494,8 @@ impl Judge {
         if lost == 0 && (self.has_loaded || !found_no_member) {
             return Reach::Alone;
         }
-        // A node that misses only the members in its snapshot has kept its disk. One that misses its seeds may be empty.
+        // A node that misses only the members in its snapshot has kept its disk. One that misses
+        // its seeds may be empty.
         let has_restarted = cx.cx.search.rejoin != Attempt::NotConfigured && !cx.cx.misses_seeds();
         let has_data = self.has_loaded || lost == 0 && has_restarted;
         if has_data && Quorum::find(cx) == Quorum::Alive {
@@ -500,7 +510,10 @@ impl Judge {
         match (before, self.verdict) {
             (Verdict::Loading | Verdict::Current, Verdict::StaleSince(_)) => {
                 cx.notice(Level::Info, judged.stale_notice, || {
-                    format!("{name} is stale: the other replicas are unreachable; serving the local copy")
+                    format!(
+                        "{name} is stale: the other replicas are unreachable; serving the \
+                             local copy"
+                    )
                 });
             }
             (Verdict::StaleSince(_), Verdict::Current) => {

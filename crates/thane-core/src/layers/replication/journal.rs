@@ -1,8 +1,8 @@
 //! A write-behind journal with group commit.
 //!
-//! One record is written at a time, and changes that arrive in the meantime share the next record. A slow disk
-//! therefore gets larger records, not more of them. A record contains each row's value at the time of writing, however
-//! often the row has changed.
+//! One record is written at a time, and changes that arrive in the meantime share the next record.
+//! A slow disk therefore gets larger records, not more of them. A record contains each row's value
+//! at the time of writing, however often the row has changed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,8 +54,8 @@ impl OnDisk {
     }
 }
 
-/// Writes changes to disk. An `Item` is a unit of state that can change independently. Items are written in sort order,
-/// so an item that depends on others must sort after them.
+/// Writes changes to disk. An `Item` is a unit of state that can change independently. Items are
+/// written in sort order, so an item that depends on others must sort after them.
 #[derive(Debug)]
 pub(crate) struct Journal<Item> {
     /// Whether the application has a disk.
@@ -138,14 +138,15 @@ impl<Item: Ord + Clone> Journal<Item> {
         matches!(self.disk, Disk::Healthy)
     }
 
-    /// Returns the number at which a command is durable, or 0 without a disk. A command without changes does not advance
-    /// the number, since no record would follow.
+    /// Returns the number at which a command is durable, or 0 without a disk. A command without
+    /// changes does not advance the number, since no record would follow.
     pub(crate) fn commit(&mut self, has_changed: bool) -> u64 {
         self.commits.last += u64::from(self.is_on && has_changed);
         self.commits.last
     }
 
-    /// Like [`Self::commit`], but also reports a failing disk, so that the caller does not wait for the retry.
+    /// Like [`Self::commit`], but also reports a failing disk, so that the caller does not wait for
+    /// the retry.
     pub(crate) fn commit_and_report(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -165,8 +166,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         }
     }
 
-    /// Returns the progress to report. While the disk is failing, commands fail instead of waiting for the next
-    /// attempt.
+    /// Returns the progress to report. While the disk is failing, commands fail instead of waiting
+    /// for the next attempt.
     pub(crate) fn progress(&self) -> OnDisk {
         let Commits {
             last,
@@ -193,7 +194,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         }
     }
 
-    /// Marks an item whose restored row is outdated as dirty, even though the journal is not on yet.
+    /// Marks an item whose restored row is outdated as dirty, even though the journal is not on
+    /// yet.
     pub(crate) fn restored_outdated(&mut self, item: Item) {
         self.dirty.insert(item);
     }
@@ -203,9 +205,9 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.dirty.len()
     }
 
-    /// Writes the next record, unless one is already in flight, and returns whether it contains all changes. `write`
-    /// adds an item's current rows, or removes them if the item is gone, and returns false if the record filled up
-    /// before the item's last row.
+    /// Writes the next record, unless one is already in flight, and returns whether it contains all
+    /// changes. `write` adds an item's current rows, or removes them if the item is gone, and
+    /// returns false if the record filled up before the item's last row.
     pub(crate) fn flush(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -214,7 +216,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.flush_in_groups(cx, |_, _| false, write)
     }
 
-    /// Like [`Self::flush`], but never ends a record between two adjacent items that `belong_together`.
+    /// Like [`Self::flush`], but never ends a record between two adjacent items that
+    /// `belong_together`.
     pub(crate) fn flush_in_groups(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -253,8 +256,8 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.dirty.is_empty()
     }
 
-    /// Handles [`Layer::on_persisted`](crate::layer::Layer::on_persisted). Returns the items that are now on disk, or `None` if the
-    /// write failed and will be retried later.
+    /// Handles [`Layer::on_persisted`](crate::layer::Layer::on_persisted). Returns the items that
+    /// are now on disk, or `None` if the write failed and will be retried later.
     pub(crate) fn written(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -278,8 +281,10 @@ impl<Item: Ord + Clone> Journal<Item> {
         self.dirty.extend(items);
         if was_healthy {
             cx.notice(Level::Error, notices.failed, || {
-                format!("{what} cannot be written to disk: {reason}; changes stay in memory, and the write is retried \
-                    every {RETRY:?}")
+                format!(
+                    "{what} cannot be written to disk: {reason}; changes stay in memory, and \
+                         the write is retried every {RETRY:?}"
+                )
             });
         }
         self.disk = Disk::Failed(reason);
@@ -319,8 +324,8 @@ impl<Item: Ord + Clone> Journal<Item> {
                 Ok(Ok(()))
             }
             Ok(later) => Err(Error::internal(format!(
-                "a later version of thane wrote {what} (format version {later}; this version reads {latest}); run \
-                 that version, or give this member a different data directory"
+                "a later version of thane wrote {what} (format version {later}; this version reads \
+                 {latest}); run that version, or give this member a different data directory"
             ))),
             Err(damaged) => Ok(Err(damaged)),
         }
@@ -341,7 +346,8 @@ mod tests {
         recovered: "recovered",
     };
 
-    /// Persists numbers. Each number except 0 has a row keyed by itself. A command lists the numbers that changed.
+    /// Persists numbers. Each number except 0 has a row keyed by itself. A command lists the
+    /// numbers that changed.
     #[derive(Debug)]
     struct Numbers {
         journal: Journal<u8>,

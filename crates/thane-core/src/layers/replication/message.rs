@@ -1,5 +1,5 @@
-//! The framing of messages between replicas: the sender's name, followed by a list of parts. Unknown parts are
-//! skipped, so later releases can add new kinds.
+//! The framing of messages between replicas: the sender's name, followed by a list of parts.
+//! Unknown parts are skipped, so later releases can add new kinds.
 
 use std::marker::PhantomData;
 
@@ -86,8 +86,8 @@ impl<Part: MessagePart> Message<Part> {
         self.bytes
     }
 
-    /// Sends the message in a packet. The member may be gone, or this input's packet limit may be reached. A later
-    /// request or comparison repairs the loss.
+    /// Sends the message in a packet. The member may be gone, or this input's packet limit may be
+    /// reached. A later request or comparison repairs the loss.
     pub(crate) fn send(self, cx: &mut LayerContext<'_>, to: &str) {
         _ = cx.send(to, &self.bytes);
     }

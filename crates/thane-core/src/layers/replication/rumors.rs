@@ -1,7 +1,9 @@
-//! Rumor mongering with push and pull (Demers et al., 1987). Each round sends an update to a few random members, until
-//! a [rule](crate::stop) stops it. A large update is only announced, and members that do not have it request it.
+//! Rumor mongering with push and pull (Demers et al., 1987). Each round sends an update to a few
+//! random members, until a [rule](crate::stop) stops it. A large update is only announced, and
+//! members that do not have it request it.
 //!
-//! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up by anti-entropy.
+//! A round packs all rumors into as few packets as possible. Members that a rumor misses catch up
+//! by anti-entropy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,13 +14,15 @@ use crate::layer::LayerContext;
 use crate::layers::stop::{Progress, Rule, Turn};
 use crate::util::time::Time;
 
-/// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to anti-entropy.
+/// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to
+/// anti-entropy.
 pub(crate) const HOT_MAX: usize = 4096;
 /// Fan-out: the number of members that one round reaches.
 const TARGETS: usize = 3;
 /// Time between rounds, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
-/// Minimum time before an [expedited](Rumors::hurry) round, as a fraction of the usual time between rounds.
+/// Minimum time before an [expedited](Rumors::hurry) round, as a fraction of the usual time between
+/// rounds.
 const HURRY: f64 = 0.1;
 /// Maximum number of rumors in an expedited round.
 const HURRIED_MAX: usize = 4;
@@ -48,11 +52,13 @@ pub(crate) struct Rumors<Id, Body> {
     next: u64,
     /// The count and total bytes of the rumors that originated at this member.
     ours: (usize, usize),
-    /// Members that have the newest rumor, because they sent it to this member or received it from this member.
+    /// Members that have the newest rumor, because they sent it to this member or received it from
+    /// this member.
     aware: Vec<Arc<str>>,
     last_round: Option<Time>,
     round_is_set: bool,
-    /// Announced rumors that this member has requested, with the time of the request and the hop count.
+    /// Announced rumors that this member has requested, with the time of the request and the hop
+    /// count.
     requests: BTreeMap<Id, (Time, u32)>,
 }
 
@@ -107,8 +113,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         Some((&rumor.body, progress.hops))
     }
 
-    /// Starts spreading a rumor that took `hops` hops to get here, the last one from `by`. Zero hops means that it
-    /// originated here.
+    /// Starts spreading a rumor that took `hops` hops to get here, the last one from `by`. Zero
+    /// hops means that it originated here.
     pub(crate) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -193,8 +199,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     // ---- requests ----
 
-    /// Handles the announcement of a missing rumor. Returns true if the rumor should be requested, and false
-    /// if it was already requested within `timeout`.
+    /// Handles the announcement of a missing rumor. Returns true if the rumor should be requested,
+    /// and false if it was already requested within `timeout`.
     pub(crate) fn request(&mut self, id: Id, hops: u32, now: Time, timeout: Duration) -> bool {
         let is_requested = self
             .requests
@@ -213,7 +219,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         self.requests.contains_key(id)
     }
 
-    /// Notes that a rumor has arrived. If it was requested, returns the hop count of its announcement.
+    /// Notes that a rumor has arrived. If it was requested, returns the hop count of its
+    /// announcement.
     pub(crate) fn arrived(&mut self, id: &Id) -> Option<u32> {
         self.requests.remove(id).map(|(_, hops)| hops)
     }
@@ -227,12 +234,13 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
             return;
         }
         let due = self.last_round.map_or(cx.now(), |last| last + gap);
-        // A zero timer fires at the end of this input, so one round carries everything the input produced.
+        // A zero timer fires at the end of this input, so one round carries everything the input
+        // produced.
         self.round_is_set = cx.set_timer(timer::ROUND, due.since(cx.now())).is_ok();
     }
 
-    /// Starts a round early if there is little to spread, so that a single change does not wait for the previous
-    /// change's rounds.
+    /// Starts a round early if there is little to spread, so that a single change does not wait for
+    /// the previous change's rounds.
     pub(crate) fn hurry(&mut self, cx: &mut LayerContext<'_>) {
         let least = cx.config().gossip_interval.mul_f64(GAP * HURRY);
         let is_rested = self
@@ -255,14 +263,15 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         let (mut targets, others): (Vec<_>, Vec<_>) = drawn
             .into_iter()
             .partition(|member| !aware.contains(member));
-        // Informed members come last instead of being excluded, since a packet to them may have been lost.
+        // Informed members come last instead of being excluded, since a packet to them may have
+        // been lost.
         targets.extend(others);
         targets.truncate(TARGETS);
         targets
     }
 
-    /// Runs a round, giving each rumor a turn, oldest first, until the packets are full. `encode` receives a rumor, its
-    /// turn and its hop count. Returns the number of full copies sent.
+    /// Runs a round, giving each rumor a turn, oldest first, until the packets are full. `encode`
+    /// receives a rumor, its turn and its hop count. Returns the number of full copies sent.
     pub(crate) fn round<'a>(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -331,8 +340,8 @@ impl Packets {
         Self { to, header, room }
     }
 
-    /// Adds a part for up to `most` targets. Returns the number of targets that will have the part, or `None` if a
-    /// target's packets are full.
+    /// Adds a part for up to `most` targets. Returns the number of targets that will have the part,
+    /// or `None` if a target's packets are full.
     fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
         let count = self.to.len().min(most as usize);
         for (target, packets) in &mut self.to[..count] {

@@ -1,7 +1,7 @@
 //! The anti-entropy schedule: when a replica compares its digest with a random member's.
 //!
-//! After a change, a replica compares once a second until three members have reported a matching digest. Regular state
-//! exchanges do the rest.
+//! After a change, a replica compares once a second until three members have reported a matching
+//! digest. Regular state exchanges do the rest.
 
 use std::time::Duration;
 
@@ -15,14 +15,15 @@ const PERIOD: Duration = Duration::from_secs(1);
 const CALM: Duration = Duration::from_millis(400);
 /// Maximum number of times a comparison is deferred, since some replicas change constantly.
 const PUT_OFF_MAX: u32 = 2;
-/// Number of matching digests that ends the comparisons. If one match were enough, a member that missed the update
-/// would too often not be contacted.
+/// Number of matching digests that ends the comparisons. If one match were enough, a member that
+/// missed the update would too often not be contacted.
 const SAME_MIN: u32 = 3;
 /// Maximum number of comparisons after the last change.
 const ASKED_MAX: u32 = 32;
 /// Time between comparisons after a burst of changes that gossip could not carry.
 const QUICK_PERIOD: Duration = Duration::from_millis(50);
-/// This many changes that gossip missed earn one quick comparison, so the cost follows the rate of changes.
+/// This many changes that gossip missed earn one quick comparison, so the cost follows the rate of
+/// changes.
 const MISSED_PER_QUICK: u32 = 1024;
 /// Maximum number of quick comparisons after a burst has ended.
 const QUICK_MAX: u32 = 16;
@@ -93,7 +94,7 @@ impl AntiEntropySchedule {
             if !is_over && now.since(self.last_quick) < PERIOD {
                 return false;
             }
-            self.missed = self.missed - MISSED_PER_QUICK;
+            self.missed -= MISSED_PER_QUICK;
             self.last_quick = now;
             return true;
         }
@@ -104,7 +105,8 @@ impl AntiEntropySchedule {
         }
         self.put_off = 0;
         self.asked += 1;
-        // Some differences are permanent: peers may hold messages whose signature this member does not trust.
+        // Some differences are permanent: peers may hold messages whose signature this member does
+        // not trust.
         if self.asked >= ASKED_MAX {
             self.wanted = 0;
         }
@@ -124,7 +126,8 @@ impl AntiEntropySchedule {
 
     /// Records that another replica had the same digest.
     pub(crate) fn matched(&mut self) {
-        // Gossip has not announced a burst, so a member that no comparison reaches would wait for a state exchange.
+        // Gossip has not announced a burst, so a member that no comparison reaches would wait for a
+        // state exchange.
         let minimum = u32::from(self.missed >= MISSED_PER_QUICK);
         self.wanted = self.wanted.saturating_sub(1).max(minimum);
         if self.wanted == 0 {

@@ -1,9 +1,11 @@
-//! Anti-entropy: pairs of replicas find the owners whose records differ, and copy the missing records.
+//! Anti-entropy: pairs of replicas find the owners whose records differ, and copy the missing
+//! records.
 //!
-//! After a change, each member sends its digest to random members. If the digests differ, the receiver opens a session: it
-//! sends a hash for each group of owners, gets a summary of each owner in the groups that differ, and requests the records
-//! that it is missing. Records flow only to the side that opened the session. If the digests still differ afterward, the
-//! other side opens a session too.
+//! After a change, each member sends its digest to random members. If the digests differ, the
+//! receiver opens a session: it sends a hash for each group of owners, gets a summary of each owner
+//! in the groups that differ, and requests the records that it is missing. Records flow only to the
+//! side that opened the session. If the digests still differ afterward, the other side opens a
+//! session too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +23,8 @@ use crate::layers::replication::{Incoming, PeerState, respond};
 
 /// Maximum number of concurrent sessions that fetch a single change.
 const FETCHES_MAX: usize = 16;
-/// Maximum number of messages that this side sends in one session. Remaining work is left for the next session.
+/// Maximum number of messages that this side sends in one session. Remaining work is left for the
+/// next session.
 const TURNS_MAX: u32 = 4096;
 /// Maximum number of dots in one request.
 const WANTED_MAX: usize = 8192;
@@ -31,9 +34,9 @@ const SOON: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of new members to notify in one round.
 const GREETED_MAX: usize = 3;
-/// Maximum number of times that a comparison is repeated because the peer had records of unknown members. The
-/// member list usually follows within moments, but a member that failed before this one joined may never
-/// become known.
+/// Maximum number of times that a comparison is repeated because the peer had records of unknown
+/// members. The member list usually follows within moments, but a member that failed before this
+/// one joined may never become known.
 const RETRIES_FOR_MEMBERS_MAX: u32 = 4;
 
 /// An owner whose records are being copied.
@@ -50,7 +53,8 @@ pub(super) struct Session {
     with: Arc<str>,
     /// The change that the session fetches, or `None` if it compares all owners.
     about: Option<ChangeId>,
-    /// The peer's digest. If the digests still differ after the session, the peer should compare again.
+    /// The peer's digest. If the digests still differ after the session, the peer should compare
+    /// again.
     theirs: Option<u64>,
     copying: BTreeMap<Arc<str>, Copying>,
     /// Owners that sort after this name have yet to be compared.
@@ -144,7 +148,8 @@ impl Replica {
         contents.compared();
     }
 
-    /// Handles newly joined members. If most members are new to this member, then this member is itself the newcomer.
+    /// Handles newly joined members. If most members are new to this member, then this member is
+    /// itself the newcomer.
     pub(super) fn meet_newcomers(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         let joined = std::mem::take(&mut self.anti_entropy.joined);
         let others = cx.live().saturating_sub(1);
@@ -167,8 +172,8 @@ impl Replica {
         }
     }
 
-    /// Announces this member's records when the timer fires, and repeats the announcement for peers that did not know
-    /// this member yet.
+    /// Announces this member's records when the timer fires, and repeats the announcement for peers
+    /// that did not know this member yet.
     pub(super) fn announce_again(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         self.anti_entropy.announcements = self.anti_entropy.announcements.saturating_sub(1);
         self.announce(cx, contents);
@@ -214,8 +219,9 @@ impl Replica {
         }
     }
 
-    /// This layer's part of a state exchange: a digest, and the reply to it. A member without records sends nothing
-    /// once it has caught up, that is, once it has received its peers' records or learned that they have none.
+    /// This layer's part of a state exchange: a digest, and the reply to it. A member without
+    /// records sends nothing once it has caught up, that is, once it has received its peers'
+    /// records or learned that they have none.
     pub(super) fn exchange(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -253,8 +259,8 @@ impl Replica {
 
     // ---- the side that opens a session ----
 
-    /// Opens a session that compares all owners, unless one is open. `notifies` is whether the peer should compare afterward
-    /// too.
+    /// Opens a session that compares all owners, unless one is open. `notifies` is whether the peer
+    /// should compare afterward too.
     pub(super) fn begin(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -370,7 +376,7 @@ impl Replica {
                     );
                 }
                 Part::Summary { owner, .. } => {
-                    session.has_unknown_owner |= !contents.is_member(&owner)
+                    session.has_unknown_owner |= !contents.is_member(&owner);
                 }
                 Part::Record { owner, change } => {
                     let Some(copying) = session.copying.get_mut(&owner) else {
@@ -414,8 +420,8 @@ impl Replica {
         if digest == theirs.digest && seen >= theirs.seen {
             return;
         }
-        // An owner was rolled back if this replica has later changes of its records, or the same changes with
-        // different contents.
+        // An owner was rolled back if this replica has later changes of its records, or the same
+        // changes with different contents.
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
         let mut lacking = match known {
             Some(known) => known.lacks(&theirs),
@@ -499,7 +505,7 @@ impl Replica {
         }
         match session.theirs {
             Some(theirs) if theirs == contents.digest() => {
-                self.is_same(contents, &session.with, state)
+                self.is_same(contents, &session.with, state);
             }
             Some(_) => {
                 self.judge.review_comparisons(cx, CATALOG);
@@ -530,7 +536,8 @@ impl Replica {
         for part in parts {
             answer_part(contents, part, &mut reply);
         }
-        // A peer that is behind needs even an empty reply: it cannot tell a closed stream from a failure.
+        // A peer that is behind needs even an empty reply: it cannot tell a closed stream from a
+        // failure.
         if reply.is_empty() && state == PeerState::Current {
             return None;
         }
@@ -564,8 +571,8 @@ impl Session {
     }
 }
 
-/// Forgets the records of members that have restarted with services disabled, because nothing checks those services any
-/// more.
+/// Forgets the records of members that have restarted with services disabled, because nothing
+/// checks those services any more.
 fn forget_lost(cx: &LayerContext<'_>, contents: &mut Contents) {
     let lost: Vec<_> = contents
         .owners()

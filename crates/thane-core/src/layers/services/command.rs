@@ -12,12 +12,14 @@ pub use crate::layers::replication::OnDisk;
 /// A command from the application to the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServicesCommand {
-    /// The first command: the wall-clock time of [`Time::ZERO`](crate::Time::ZERO), in milliseconds since 1970.
+    /// The first command: the wall-clock time of [`Time::ZERO`](crate::Time::ZERO), in milliseconds
+    /// since 1970.
     Begin {
         /// Milliseconds since 1970.
         epoch: u64,
     },
-    /// Restore rows that a previous run persisted, ordered by key. This follows [`ServicesCommand::Begin`].
+    /// Restore rows that a previous run persisted, ordered by key. This follows
+    /// [`ServicesCommand::Begin`].
     Restore {
         /// One batch of rows.
         rows: Vec<(Bytes, Bytes)>,
@@ -51,7 +53,8 @@ pub enum ServicesAnswer {
     Done,
     /// The result of [`ServicesCommand::Write`].
     Written {
-        /// The records are durable once [`OnDisk::number`] reaches this value. It is 0 if there is no disk.
+        /// The records are durable once [`OnDisk::number`] reaches this value. It is 0 if there is
+        /// no disk.
         number: u64,
     },
     /// The result of [`ServicesCommand::Status`].

@@ -15,7 +15,8 @@ use crate::util::digest::mix;
 /// The number of groups into which replicas divide owners for comparison.
 pub(crate) const GROUPS: usize = 64;
 
-/// A record of this member, as its application wrote it. Other members may still have an earlier version.
+/// A record of this member, as its application wrote it. Other members may still have an earlier
+/// version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OwnEntry {
     pub(crate) record: Bytes,
@@ -122,8 +123,8 @@ impl Contents {
         self.bytes
     }
 
-    /// Returns a digest of the records of live members, or 0 if there are none. Replicas with the same records have the
-    /// same digest.
+    /// Returns a digest of the records of live members, or 0 if there are none. Replicas with the
+    /// same records have the same digest.
     pub(super) fn digest(&self) -> u64 {
         self.sums.iter().copied().fold(0, u64::wrapping_add)
     }
@@ -132,8 +133,8 @@ impl Contents {
         &self.sums
     }
 
-    /// Returns the owners after this name whose group hashes differ, sorted by name. This member is always included,
-    /// because peers may still have records that it has removed.
+    /// Returns the owners after this name whose group hashes differ, sorted by name. This member is
+    /// always included, because peers may still have records that it has removed.
     pub(super) fn differing(
         &self,
         sums: &[u64],

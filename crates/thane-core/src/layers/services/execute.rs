@@ -125,8 +125,8 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
         .count();
     if added > 0 && contents.own.len() + added > RECORDS_MAX {
         return Err(Error::overloaded(format!(
-            "this member has {} services and check outputs, and the limit is {RECORDS_MAX}; deregister some, or \
-             register them on other members",
+            "this member has {} services and check outputs, and the limit is {RECORDS_MAX}; \
+             deregister some, or register them on other members",
             contents.own.len()
         )));
     }
@@ -143,7 +143,8 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
     if present + added > OWNER_BYTES_MAX && added > replaced.map(|(_, own)| own.record.len()).sum()
     {
         return Err(Error::overloaded(format!(
-            "this member's services use {} MiB, and the limit is {} MiB; deregister some, or register them on other members",
+            "this member's services use {} MiB, and the limit is {} MiB; deregister some, or \
+             register them on other members",
             present >> 20,
             OWNER_BYTES_MAX >> 20
         )));

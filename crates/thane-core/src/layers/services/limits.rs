@@ -2,7 +2,8 @@
 
 /// Maximum number of records per member.
 pub const RECORDS_MAX: usize = 1 << 16;
-/// Maximum size of a record. Gossip carries short records in full, and only announces longer records.
+/// Maximum size of a record. Gossip carries short records in full, and only announces longer
+/// records.
 pub const RECORD_BYTES_MAX: usize = 64 << 10;
 /// Maximum total size of one member's records.
 pub const OWNER_BYTES_MAX: usize = 64 << 20;

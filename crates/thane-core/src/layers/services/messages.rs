@@ -1,4 +1,5 @@
-//! The wire format of the catalog: messages in packets, in state exchanges, and in anti-entropy sessions.
+//! The wire format of the catalog: messages in packets, in state exchanges, and in anti-entropy
+//! sessions.
 
 use std::sync::Arc;
 
@@ -27,8 +28,8 @@ pub(crate) enum Part {
     },
     /// Requests a change that was offered.
     Ask { owner: Arc<str>, dot: Dot },
-    /// The sender has seen a change that does not fit in a packet, or a new life of the owner. The receiver fetches it in a
-    /// session.
+    /// The sender has seen a change that does not fit in a packet, or a new life of the owner. The
+    /// receiver fetches it in a session.
     Notice {
         hops: u32,
         owner: Arc<str>,
@@ -40,16 +41,17 @@ pub(crate) enum Part {
     Same,
     /// The digests differ, and this is the sender's.
     Differ(u64),
-    /// The sender's copy of the receiver's records: the last change that it has seen, and the records' digest.
+    /// The sender's copy of the receiver's records: the last change that it has seen, and the
+    /// records' digest.
     Known { seen: Dot, digest: u64 },
     // ---- in sessions ----
-    /// The hashes of all owner groups. The reply summarizes each owner that sorts after this name in a group
-    /// that differs.
+    /// The hashes of all owner groups. The reply summarizes each owner that sorts after this name
+    /// in a group that differs.
     Groups { after: Arc<str>, sums: Vec<u64> },
     /// Requests the summary of one owner.
     Show(Arc<str>),
-    /// The sender's state for an owner: the change up to which it has seen every change, the digest, and the dots of
-    /// all records.
+    /// The sender's state for an owner: the change up to which it has seen every change, the
+    /// digest, and the dots of all records.
     Summary {
         owner: Arc<str>,
         seen: Dot,
@@ -63,8 +65,8 @@ pub(crate) enum Part {
     /// A record.
     Record { owner: Arc<str>, change: Change },
     // ---- in comparisons of any kind ----
-    /// The sender is loading or stale, so a matching digest proves nothing. Earlier releases neither send nor read
-    /// this.
+    /// The sender is loading or stale, so a matching digest proves nothing. Earlier releases
+    /// neither send nor read this.
     Behind { has_own_data: bool },
 }
 

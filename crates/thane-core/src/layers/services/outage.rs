@@ -1,8 +1,9 @@
-//! Decides whether a member that failed by silence is really gone, or this node is the one that is cut off.
+//! Decides whether a member that failed by silence is really gone, or this node is the one that is
+//! cut off.
 //!
-//! The member list reveals a partition only slowly, because members fail one at a time. A silent failure therefore counts only
-//! once this node has evidence that it still reaches the majority. Until then, the member is *lost*, and lookups may fall back on its
-//! last known services.
+//! The member list reveals a partition only slowly, because members fail one at a time. A silent
+//! failure therefore counts only once this node has evidence that it still reaches the majority.
+//! Until then, the member is *lost*, and lookups may fall back on its last known services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::util::time::Time;
 
 /// Probe intervals that lost members get to return after a sign that the partition is healing.
 const HEALING_INTERVALS: u32 = 10;
-/// Probe intervals within which two failures count as simultaneous. The `eager` detector fails the first members of a
-/// partition before there is any other sign of it.
+/// Probe intervals within which two failures count as simultaneous. The `eager` detector fails the
+/// first members of a partition before there is any other sign of it.
 const SIMULTANEOUS_INTERVALS: u32 = 2;
 
 /// Maximum number of missing members that an error message names.
@@ -37,8 +38,9 @@ enum Contact {
 }
 
 impl Contact {
-    /// Assesses the responses to this node's probes since this time. `failed` counts the members that may be on the other
-    /// side. Those that crashed, or that were given up with a majority, are not among them.
+    /// Assesses the responses to this node's probes since this time. `failed` counts the members
+    /// that may be on the other side. Those that crashed, or that were given up with a majority,
+    /// are not among them.
     fn since(cx: &mut LayerContext<'_>, since: Time, failed: usize) -> Self {
         let mut responsive = BTreeSet::from([cx.own_name()]);
         let mut silent = BTreeSet::new();
@@ -57,9 +59,11 @@ impl Contact {
 
         let reaches_voters =
             Quorum::assuming(cx, |name| !responsive.contains(name)) == Quorum::Alive;
-        // Most members of a large cluster have not been probed recently, so those that have serve as a sample.
+        // Most members of a large cluster have not been probed recently, so those that have serve
+        // as a sample.
         let is_sample_healthy = responsive.len() - 1 > silent.len();
-        // Packets still arrive if only the outgoing ones are lost, but then every peer becomes suspect.
+        // Packets still arrive if only the outgoing ones are lost, but then every peer becomes
+        // suspect.
         let has_contact = cx.last_packet() > since && silent.len() + 1 < cx.live();
         if reaches_voters || is_sample_healthy && has_majority(cx, failed, &silent) {
             Self::Majority
@@ -97,8 +101,8 @@ impl Outage {
         self.lost.is_empty() && !cx.cx.table.failed().is_empty()
     }
 
-    /// Whether this node misses most of its former members, or has found them so recently that their services may still
-    /// be on their way.
+    /// Whether this node misses most of its former members, or has found them so recently that
+    /// their services may still be on their way.
     pub(super) fn lacks_former_services(&mut self, cx: &mut LayerContext<'_>) -> bool {
         if misses_former_members(cx) {
             self.complete_at = Time::NEVER;
@@ -140,7 +144,8 @@ impl Outage {
 
     /// Gives up the lost members if this node reaches the majority. Returns whether any are left.
     pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        // No suspicion is shorter, so a response within this time was sent after the latest failure began.
+        // No suspicion is shorter, so a response within this time was sent after the latest failure
+        // began.
         let window = cx.config().suspicion_mult * cx.config().probe_interval;
         let since = Time::from_start(self.due.min(cx.now()).since_start().saturating_sub(window));
         let failed = self.lost.len() + self.dropped.len();
@@ -167,7 +172,8 @@ impl Outage {
         }
     }
 
-    /// Contacts a lost member while the partition heals. Serf's reconnection would often come after the member was given up.
+    /// Contacts a lost member while the partition heals. Serf's reconnection would often come after
+    /// the member was given up.
     pub(super) fn seek(&self, cx: &mut LayerContext<'_>) {
         if self.lost.is_empty() || cx.now() >= self.due {
             return;
@@ -193,7 +199,8 @@ fn is_silence(cause: &Cause) -> bool {
     )
 }
 
-/// Whether this node has restarted while cut off, so that it does not know the services of most of its former members.
+/// Whether this node has restarted while cut off, so that it does not know the services of most of
+/// its former members.
 fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
     let missing = cx
         .cx

@@ -1,8 +1,8 @@
 //! The records of one owner, as a replica knows them.
 //!
-//! Only the owner creates dots, and it creates them in order. A replica's history is therefore one dot, plus a few later
-//! dots that gossip delivered out of order. Deletions need no tombstones: if a replica has seen a record's dot but does not
-//! have the record, the record was removed.
+//! Only the owner creates dots, and it creates them in order. A replica's history is therefore one
+//! dot, plus a few later dots that gossip delivered out of order. Deletions need no tombstones: if
+//! a replica has seen a record's dot but does not have the record, the record was removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,15 +14,18 @@ use thane_wire::wire::wire;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
 
-/// Maximum number of dots remembered beyond a gap. Forgetting the rest only makes anti-entropy copy a record twice.
+/// Maximum number of dots remembered beyond a gap. Forgetting the rest only makes anti-entropy copy
+/// a record twice.
 const AHEAD_MAX: usize = 1024;
 
 /// Identifies a change that an owner has made. Later changes have greater dots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Dot {
-    /// The start time of the owner's process, in milliseconds since 1970. It increases with each run.
+    /// The start time of the owner's process, in milliseconds since 1970. It increases with each
+    /// run.
     pub(crate) life: u64,
-    /// The sequence number of the change within this life. In a life that began without records, the first change is 1.
+    /// The sequence number of the change within this life. In a life that began without records,
+    /// the first change is 1.
     pub(crate) number: u64,
 }
 
@@ -53,7 +56,8 @@ wire! {
 
 impl Dot {
     fn is_possible(&self) -> bool {
-        // The default dot is valid: a replica that has received only a later change has no gap-free prefix yet.
+        // The default dot is valid: a replica that has received only a later change has no gap-free
+        // prefix yet.
         *self == Self::default() || (1..NUMBER_MAX).contains(&self.life) && self.number < NUMBER_MAX
     }
 
@@ -159,7 +163,8 @@ impl Owner {
         dot <= self.seen || self.ahead.contains_key(&dot)
     }
 
-    /// Whether the owner has reused a dot: this replica has already seen it with a different change.
+    /// Whether the owner has reused a dot: this replica has already seen it with a different
+    /// change.
     pub(crate) fn contradicts(&self, change: &Change) -> bool {
         match self.records.get(&change.id) {
             Some(here) if here.dot == change.dot => Some(&here.bytes) != change.record.as_ref(),
@@ -241,14 +246,16 @@ impl Owner {
     pub(crate) fn lacks(&self, theirs: &Summary) -> BTreeSet<Dot> {
         let ours: BTreeSet<_> = self.records.values().map(|record| record.dot).collect();
         let is_wanted = |dot: &&Dot| {
-            // A replica that has seen more may still have an older record, if the owner was rolled back.
+            // A replica that has seen more may still have an older record, if the owner was rolled
+            // back.
             let is_news = **dot > self.seen || theirs.seen > self.seen;
             is_news && !ours.contains(dot) && !self.ahead.contains_key(dot)
         };
         theirs.dots.iter().filter(is_wanted).copied().collect()
     }
 
-    /// Merges the state of another replica. `changes` are the records that this replica [was missing](Self::lacks).
+    /// Merges the state of another replica. `changes` are the records that this replica [was
+    /// missing](Self::lacks).
     pub(crate) fn merge(&mut self, theirs: &Summary, changes: Vec<Change>) {
         let has_seen_more = theirs.seen >= self.seen;
         if has_seen_more {
@@ -287,7 +294,8 @@ impl Owner {
             .map(|record| record.dot)
             .fold(self.seen, Dot::max);
         let life = now.max(latest.life + 1);
-        // A peer may have claimed the highest possible life. In that case, continue that life's sequence numbers.
+        // A peer may have claimed the highest possible life. In that case, continue that life's
+        // sequence numbers.
         self.seen = if life < NUMBER_MAX {
             Dot {
                 life,
@@ -316,8 +324,8 @@ impl Owner {
         self.insert(id, dot, bytes);
     }
 
-    /// Gives all records new dots in a life that is higher than `heard`, so that they replace the copies on
-    /// other members.
+    /// Gives all records new dots in a life that is higher than `heard`, so that they replace the
+    /// copies on other members.
     pub(crate) fn renew(&mut self, now: u64, heard: Dot) {
         self.seen = self.seen.max(heard);
         self.begin_life(now);
@@ -376,7 +384,8 @@ mod tests {
     }
 
     proptest! {
-        /// Replicas converge regardless of lost or reordered gossip, and of the order of comparisons.
+        /// Replicas converge regardless of lost or reordered gossip, and of the order of
+        /// comparisons.
         #[test]
         fn replicas_converge_to_the_records_of_the_owner(
             deeds in prop::collection::vec(deed(), 1..40),

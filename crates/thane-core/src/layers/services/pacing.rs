@@ -1,4 +1,5 @@
-//! Limits how often changes of one record are published, so that a flapping check cannot flood the cluster.
+//! Limits how often changes of one record are published, so that a flapping check cannot flood the
+//! cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// Whether a change of this record may be published now. If not, it is held until the timer fires.
+    /// Whether a change of this record may be published now. If not, it is held until the timer
+    /// fires.
     pub(super) fn admits(&mut self, cx: &mut LayerContext<'_>, id: &Arc<str>) -> bool {
         let now = cx.now();
         if self.full_at.is_empty() {
@@ -46,8 +48,8 @@ impl Pacing {
         _ = cx.set_timer(timer::PUBLISH, GAP);
     }
 
-    /// Handles the timer. Returns the records that may be published now, and forgets records that have not
-    /// changed for a while.
+    /// Handles the timer. Returns the records that may be published now, and forgets records that
+    /// have not changed for a while.
     pub(super) fn take_held(&mut self, cx: &mut LayerContext<'_>) -> BTreeSet<Arc<str>> {
         let now = cx.now();
         self.full_at.retain(|_, full_at| *full_at > now);

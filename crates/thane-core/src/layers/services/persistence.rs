@@ -35,8 +35,8 @@ wire! {
     struct Row { dot, record, private }
 }
 
-/// Removes the records that this member holds for machines without an agent. Records about the member itself stay;
-/// their names start with a zero byte.
+/// Removes the records that this member holds for machines without an agent. Records about the
+/// member itself stay; their names start with a zero byte.
 pub(crate) fn remove_external_records() -> Changes {
     let mut changes = Changes::default();
     changes.remove(&[RECORD, 1], &[RECORD + 1]);
@@ -92,7 +92,10 @@ impl Replica {
             if let Err(damaged) = restored {
                 let row = String::from_utf8_lossy(key);
                 cx.notice(Level::Warn, "services_row_damaged", || {
-                    format!("skipped the damaged row {row:?} of this member's persisted services: {damaged}; register the service again")
+                    format!(
+                        "skipped the damaged row {row:?} of this member's persisted services: \
+                             {damaged}; register the service again"
+                    )
                 });
             }
         }

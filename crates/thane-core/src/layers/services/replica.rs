@@ -20,11 +20,13 @@ use crate::layers::replication::{
 use crate::layers::stop::{PushOffer, Turn};
 use crate::util::time::{Time, milliseconds};
 
-/// Maximum size of a change that is gossiped in full. Larger changes are announced and then fetched.
+/// Maximum size of a change that is gossiped in full. Larger changes are announced and then
+/// fetched.
 const WHOLE_MAX: usize = 1200;
 /// The overhead of a packet in addition to its change: the sender's name.
 const PACKET_OVERHEAD: usize = 8 + crate::config::NAME_BYTES_MAX;
-/// Minimum time between refutations, so that two processes with the same name cannot flood the cluster.
+/// Minimum time between refutations, so that two processes with the same name cannot flood the
+/// cluster.
 const REFUTE_GAP: Duration = Duration::from_secs(1);
 /// Maximum number of remembered owners that gossip mentioned before they were known as members.
 const EXPECTED_MAX: usize = 1024;
@@ -74,7 +76,8 @@ impl Replica {
             .max(1)
     }
 
-    /// Starts a life for this process and publishes its records, once the previous run's records are restored.
+    /// Starts a life for this process and publishes its records, once the previous run's records
+    /// are restored.
     pub(super) fn begin_life(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
         if std::mem::replace(&mut self.is_alive, true) {
             return;
@@ -92,7 +95,8 @@ impl Replica {
         }
     }
 
-    /// Publishes the current version of one of this member's records, unless it has changed too often recently.
+    /// Publishes the current version of one of this member's records, unless it has changed too
+    /// often recently.
     pub(super) fn publish(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -155,8 +159,8 @@ impl Replica {
         }
     }
 
-    /// Refutes a change to this member's records that it did not make. Either this member was rolled back, a copy of it is
-    /// running elsewhere, or a peer is faulty.
+    /// Refutes a change to this member's records that it did not make. Either this member was
+    /// rolled back, a copy of it is running elsewhere, or a peer is faulty.
     fn refute(&mut self, cx: &mut LayerContext<'_>, heard: Dot) {
         if self.is_credulous {
             return;
@@ -183,8 +187,10 @@ impl Replica {
         }
         cx.counters().services_refutations += 1;
         cx.notice(Level::Warn, "services_refuted", || {
-            "other members list services for this member that it does not have: its memory or disk was rolled back, \
-             or a copy of it is running elsewhere; announcing all its services again".to_owned()
+            "other members list services for this member that it does not have: its memory or disk \
+             was rolled back, or a copy of it is running elsewhere; announcing all its services \
+             again"
+                .to_owned()
         });
         self.announce(cx, contents);
     }
@@ -401,8 +407,8 @@ impl Replica {
         if let Some(known) = known.filter(|known| known.has_seen(change.dot)) {
             self.rumors.heard_again(&id, Some(by));
             if hops == 1 && **owner == *by && known.contradicts(change) {
-                // The owner was rolled back and has reused a dot. Once the owner learns of the reuse, it rewrites its
-                // records.
+                // The owner was rolled back and has reused a dot. Once the owner learns of the
+                // reuse, it rewrites its records.
                 Message::of(
                     cx,
                     &Part::Known {
@@ -431,7 +437,11 @@ impl Replica {
         if !has_room {
             cx.counters().services_refused += 1;
             cx.notice(Level::Error, "services_full", || {
-                format!("the catalog exceeds {} MiB, so changes from other members are dropped here; deregister some services", BYTES_MAX >> 20)
+                format!(
+                    "the catalog exceeds {} MiB, so changes from other members are dropped \
+                         here; deregister some services",
+                    BYTES_MAX >> 20
+                )
             });
         }
         has_room

@@ -50,11 +50,11 @@ pub enum Change {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Doubts {
-    /// The members that are unreachable, or that have failed while this node may be cut off. A member that enters or leaves this set is
-    /// reported with [`Change::Member`].
+    /// The members that are unreachable, or that have failed while this node may be cut off. A
+    /// member that enters or leaves this set is reported with [`Change::Member`].
     pub silent: Arc<BTreeSet<Arc<str>>>,
-    /// Empty, unless this node has restarted and misses most of its former members, along with their records. It then
-    /// names up to ten of them.
+    /// Empty, unless this node has restarted and misses most of its former members, along with
+    /// their records. It then names up to ten of them.
     pub missing: Vec<Arc<str>>,
 }
 
@@ -63,8 +63,8 @@ impl View {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes the freshness. Holding the lock on `contents` keeps the reader from taking changes that the
-    /// new value does not cover.
+    /// Publishes the freshness. Holding the lock on `contents` keeps the reader from taking changes
+    /// that the new value does not cover.
     pub(super) fn publish(&self, contents: &mut Contents, verdict: Verdict) {
         if self.freshness.set(verdict) {
             contents.notify_reader();
@@ -76,8 +76,9 @@ impl View {
         self.freshness.at(now)
     }
 
-    /// Returns the number of times that this replica has finished loading. After the number increases, a
-    /// reader with its own copy must apply one more [`View::take_changes`] to be up to date.
+    /// Returns the number of times that this replica has finished loading. After the number
+    /// increases, a reader with its own copy must apply one more [`View::take_changes`] to be up to
+    /// date.
     pub fn loads(&self) -> u64 {
         self.freshness.loads()
     }
@@ -106,7 +107,8 @@ impl View {
             .collect()
     }
 
-    /// Returns this replica's records of a member, by name. For the local member, these are the published records.
+    /// Returns this replica's records of a member, by name. For the local member, these are the
+    /// published records.
     pub fn of(&self, owner: &str) -> Vec<(Arc<str>, Bytes)> {
         let contents = self.change();
         let Some(owner) = contents.owner(owner) else {
@@ -118,12 +120,14 @@ impl View {
             .collect()
     }
 
-    /// Whether this member has caught up with a peer since it started. The reader is woken when this becomes true.
+    /// Whether this member has caught up with a peer since it started. The reader is woken when
+    /// this becomes true.
     pub fn is_compared(&self) -> bool {
         self.change().is_compared()
     }
 
-    /// Returns all changes since the last call. The first call returns everything. Intended for a single reader.
+    /// Returns all changes since the last call. The first call returns everything. Intended for a
+    /// single reader.
     pub fn take_changes(&self) -> Vec<Change> {
         self.change().take_news()
     }

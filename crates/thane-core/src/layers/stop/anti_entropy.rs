@@ -1,4 +1,5 @@
-//! `anti-entropy`: messages are not gossiped at all, and spread only when members compare their state.
+//! `anti-entropy`: messages are not gossiped at all, and spread only when members compare their
+//! state.
 
 use super::{Progress, Rule, Turn};
 

@@ -2,7 +2,8 @@
 
 use super::{Progress, Rule, TARGETS, Turn};
 
-/// Probability that a member continues after its first round. It is squared after the second round, and so on.
+/// Probability that a member continues after its first round. It is squared after the second round,
+/// and so on.
 const GOES_ON: f64 = 0.9;
 /// Maximum exponent. By then, the probability of continuing is negligible.
 const ROUNDS_MAX: u32 = 100;
@@ -17,7 +18,8 @@ impl Rule for Decay {
     }
 
     fn turn(&self, progress: Progress, _members: usize, chance: f64) -> Turn {
-        // Repeated multiplication gives the same bits on every machine, which `powi` does not guarantee.
+        // Repeated multiplication gives the same bits on every machine, which `powi` does not
+        // guarantee.
         let rounds = progress.rounds.min(ROUNDS_MAX);
         let goes_on = (0..rounds).fold(1.0, |share, _round| share * GOES_ON);
         if chance < goes_on {

@@ -1,5 +1,5 @@
-//! `push-offer`: a member sends the message in the first rounds, when few members can have it yet, and later only
-//! offers it.
+//! `push-offer`: a member sends the message in the first rounds, when few members can have it yet,
+//! and later only offers it.
 
 use super::{Progress, Rule, TARGETS, Turn};
 
@@ -9,14 +9,15 @@ const GROWTH: usize = 1 + TARGETS as usize;
 /// Sends first, and offers later.
 #[derive(Debug)]
 pub(crate) struct PushOffer {
-    /// Number of copies and offers after which a member stops. An update misses a member with a probability of about
-    /// `exp(-sent_max)`.
+    /// Number of copies and offers after which a member stops. An update misses a member with a
+    /// probability of about `exp(-sent_max)`.
     sent_max: u32,
 }
 
 impl PushOffer {
     pub(crate) const THOROUGH: Self = Self { sent_max: 12 };
-    /// For routine updates, where it is cheaper to let anti-entropy reach the last few members a second later.
+    /// For routine updates, where it is cheaper to let anti-entropy reach the last few members a
+    /// second later.
     pub(crate) const BRIEF: Self = Self { sent_max: 6 };
 }
 

@@ -4,7 +4,8 @@ use super::{Progress, Rule, TARGETS, Turn};
 
 /// Number of duplicates after which the message is considered widely known.
 const HEARD_AGAIN_MAX: u32 = 8;
-/// Number of copies after which a member stops regardless, since the last members to be reached receive few duplicates.
+/// Number of copies after which a member stops regardless, since the last members to be reached
+/// receive few duplicates.
 const SENT_MAX: u32 = 16;
 
 /// Sends until the message has been received or sent often enough.

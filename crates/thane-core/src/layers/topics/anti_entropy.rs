@@ -1,9 +1,9 @@
 //! Anti-entropy: members compare digests, and repair what gossip missed.
 //!
-//! After a change, each member compares with random peers until three of them have reported matching digests, at the
-//! cost of one small packet each way. If the digests differ, the two members open a stream. They work out which topics
-//! differ, then which messages, and then each sends what the other is missing. The core's push/pull exchanges start the
-//! same comparison.
+//! After a change, each member compares with random peers until three of them have reported
+//! matching digests, at the cost of one small packet each way. If the digests differ, the two
+//! members open a stream. They work out which topics differ, then which messages, and then each
+//! sends what the other is missing. The core's push/pull exchanges start the same comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,7 +39,8 @@ pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange)
     _ = cx.open(from, &turn.encode());
 }
 
-/// Returns false for a node that replays the recording of an older release, and must behave like that release.
+/// Returns false for a node that replays the recording of an older release, and must behave like
+/// that release.
 fn forgets(cx: &LayerContext<'_>) -> bool {
     let abilities = cx.config().abilities;
     abilities.has(Capabilities::KEEPS_WRITERS) || abilities.has(Capabilities::FORGETS)
@@ -135,7 +136,8 @@ impl Topics {
         ]
     }
 
-    /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no difference.
+    /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no
+    /// difference.
     fn compared_state(&self, cx: &LayerContext<'_>) -> Compared {
         let is_moot =
             self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
@@ -223,8 +225,8 @@ impl Topics {
         comes_first: bool,
     ) -> SyncMessage {
         if self.registry.has_drafts() && !comes_first {
-            // Drafts must not shadow the cluster's topics, so the peer sends its definitions first. If it has drafts
-            // too, `has_more` tells it not to wait.
+            // Drafts must not shadow the cluster's topics, so the peer sends its definitions first.
+            // If it has drafts too, `has_more` tells it not to wait.
             return SyncMessage {
                 digests: Some(self.digests(cx)),
                 has_more: true,
@@ -294,8 +296,8 @@ impl Topics {
         }
         // If the definitions differ, topic digests arrive together with all definitions.
         let has_drafts = self.registry.has_drafts() && received.topics.is_some();
-        // Any other list of definitions is partial. Responding to it with the rest, as older releases do, repeats without
-        // end if the peer does the same.
+        // Any other list of definitions is partial. Responding to it with the rest, as older
+        // releases do, repeats without end if the peer does the same.
         let is_complete = received.topics.is_some() || !forgets(cx);
         if has_drafts || is_complete && !received.definitions.is_empty() {
             answer.definitions = self.registry.later_than(&received.definitions);
@@ -347,7 +349,8 @@ impl Topics {
         (!answer.is_empty()).then_some(answer)
     }
 
-    /// Accepts the batches in an anti-entropy message. Returns whether this member now lacks fewer messages.
+    /// Accepts the batches in an anti-entropy message. Returns whether this member now lacks fewer
+    /// messages.
     fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage) -> bool {
         let taken = cx.counters().topic_posts_taken;
         // Copy the bytes, since a slice would keep the whole message in memory.
@@ -422,7 +425,8 @@ impl Topics {
                 .collect::<Vec<_>>()
         };
         if is_older_release && theirs.len() >= MEMBERS_MAX {
-            // The peer evicts another key for each that it receives, so send only those that it cannot do without.
+            // The peer evicts another key for each that it receives, so send only those that it
+            // cannot do without.
             return missing(
                 &|member| is_group_name(member) || cx.is_live(member),
                 TURN_CLAIMS_MAX,
@@ -441,8 +445,8 @@ impl Topics {
         claims
     }
 
-    /// Lists the publishers of the topics whose digests differ or that the peer does not have, and records when each topic
-    /// started to differ.
+    /// Lists the publishers of the topics whose digests differ or that the peer does not have, and
+    /// records when each topic started to differ.
     fn list_differing_topics(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -469,8 +473,8 @@ impl Topics {
         }
     }
 
-    /// Compares the topic at this index of the peer's lists. Returns the batches that the peer is missing, and adds
-    /// everything else to `answer`.
+    /// Compares the topic at this index of the peer's lists. Returns the batches that the peer is
+    /// missing, and adds everything else to `answer`.
     fn compare_topic(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -504,8 +508,8 @@ impl Topics {
         topic.log.lacking(theirs, slice)
     }
 
-    /// Merges a peer's list of a topic's publishers, and adds the missing ranges to `wanted`. Returns whether the peer's
-    /// era or stamps are behind.
+    /// Merges a peer's list of a topic's publishers, and adds the missing ranges to `wanted`.
+    /// Returns whether the peer's era or stamps are behind.
     fn merge_known(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -524,8 +528,12 @@ impl Topics {
         if merged.was_away {
             cx.counters().topic_restarts += 1;
             cx.notice(Level::Warn, "topic_started_over", || {
-                format!("starting over from other members' copies of topic {:?}: this member was away for so long that \
-                    they have forgotten publishers it may have missed; subscribers see a gap", topic.name)
+                format!(
+                    "starting over from other members' copies of topic {:?}: this member was \
+                         away for so long that they have forgotten publishers it may have missed; \
+                         subscribers see a gap",
+                    topic.name
+                )
             });
         }
         let missing = topic.log.compare(&merged.current, now);

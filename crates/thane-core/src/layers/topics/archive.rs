@@ -1,4 +1,5 @@
-//! Archived topics, which lost their name to another member's topic and can be read locally under a new name.
+//! Archived topics, which lost their name to another member's topic and can be read locally under a
+//! new name.
 
 use std::collections::BTreeMap;
 

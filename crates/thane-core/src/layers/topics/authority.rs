@@ -1,8 +1,9 @@
 //! The authority: a sequencer that gives the messages of some topics a total order.
 //!
-//! The authority runs outside the core as one or more Raft groups, and communicates with it through commands. In topics
-//! with `order=total`, a group is the publisher of every batch it sequences, and the batch names the authors of its
-//! messages. From there on, gossip, signatures and anti-entropy work as for any other batch.
+//! The authority runs outside the core as one or more Raft groups, and communicates with it through
+//! commands. In topics with `order=total`, a group is the publisher of every batch it sequences,
+//! and the batch names the authors of its messages. From there on, gossip, signatures and
+//! anti-entropy work as for any other batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +28,14 @@ pub use crate::layer::VOTERS_MAX;
 use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
-/// The first group's name as a publisher and key owner, and the name of the [`Card`] among the topic definitions. Other
-/// groups include their number in the name.
+/// The first group's name as a publisher and key owner, and the name of the [`Card`] among the
+/// topic definitions. Other groups include their number in the name.
 pub const NAME: &str = "(order)";
 /// The prefix of the other groups' names.
 const OTHERS: &str = "(order ";
-/// The reserved topic for [consistent keys](crate::consistent), whose messages are commands that only the voters apply.
-/// It keeps no history, and it cannot be created or deleted because its name contains a space.
+/// The reserved topic for [consistent keys](crate::consistent), whose messages are commands that
+/// only the voters apply. It keeps no history, and it cannot be created or deleted because its name
+/// contains a space.
 pub const KEYS: &str = "(order) keys";
 /// The ID of the reserved topic. Its messages are ordered by the first group.
 pub const KEYS_TOPIC: u64 = 0;
@@ -118,7 +120,8 @@ pub struct Origin {
     pub sender: Sender,
     /// The number of messages.
     pub count: u32,
-    /// The author's sequence number for the first message if it was sent [early](Request::Ahead), otherwise 0.
+    /// The author's sequence number for the first message if it was sent [early](Request::Ahead),
+    /// otherwise 0.
     pub ahead: u64,
 }
 
@@ -131,7 +134,8 @@ pub struct Batch {
     pub topic: u64,
     /// The sequence number of the first message. The rest are numbered consecutively.
     pub first: u64,
-    /// When the messages were sequenced, in milliseconds since the Unix epoch. It never decreases from batch to batch.
+    /// When the messages were sequenced, in milliseconds since the Unix epoch. It never decreases
+    /// from batch to batch.
     pub time: u64,
     /// The authors.
     pub origins: Vec<Origin>,
@@ -177,7 +181,8 @@ pub struct Past {
     pub has_begun: bool,
     /// The highest known sequence number, or 0 if there is none.
     pub highest: u64,
-    /// Whether the group has a new key that is not trusted here, so that its messages would be dropped.
+    /// Whether the group has a new key that is not trusted here, so that its messages would be
+    /// dropped.
     pub is_doubted: bool,
 }
 
@@ -202,7 +207,8 @@ pub enum Request {
     },
     /// Announces the authority to all members.
     Announce(Card),
-    /// Announces the identity of the authority's log, which keeps other clusters from merging with this one.
+    /// Announces the identity of the authority's log, which keeps other clusters from merging with
+    /// this one.
     Identify(u64),
     /// Sets a group's keys, oldest first, each with its creation time. Each key signs the next.
     Keys {
@@ -213,15 +219,17 @@ pub enum Request {
     },
     /// Reports the progress for each pair of group and topic.
     Progress(Vec<(u32, u64)>),
-    /// Reports what peers know about a group's history from before this voter lost its disk. Also queries any
-    /// members that have not been consulted yet.
+    /// Reports what peers know about a group's history from before this voter lost its disk. Also
+    /// queries any members that have not been consulted yet.
     Past(u32),
-    /// Switches to a new publisher identity, if the current identity is still `before`. This is needed when the
-    /// member's memory was rolled back, so its next sequence numbers are already taken.
+    /// Switches to a new publisher identity, if the current identity is still `before`. This is
+    /// needed when the member's memory was rolled back, so its next sequence numbers are already
+    /// taken.
     Renew {
         /// The old [`Sender::life`].
         before: u32,
-        /// The new value. It is generated outside the core, whose random number generator was rolled back too.
+        /// The new value. It is generated outside the core, whose random number generator was
+        /// rolled back too.
         life: u32,
     },
     /// Lists the live members that run topics but cannot prove their identity.
@@ -255,8 +263,8 @@ pub enum Reply {
     },
     /// The response to [`Request::Progress`], in the order requested.
     Progress(Vec<Progress>),
-    /// The response to [`Request::Ahead`]: the first message's sequence number, or 0 if the messages were not sent
-    /// early.
+    /// The response to [`Request::Ahead`]: the first message's sequence number, or 0 if the
+    /// messages were not sent early.
     Ahead(u64),
     /// The response to [`Request::Past`].
     Past(Past),
@@ -285,13 +293,15 @@ const CALLER: &str = "thane caller 1";
 const ASKED_MAX: usize = 32;
 /// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
 const ASKED_TIME: Duration = Duration::from_secs(5);
-/// How long a member that is alone looks for peers first. The two values apply without and with seed addresses.
+/// How long a member that is alone looks for peers first. The two values apply without and with
+/// seed addresses.
 const ALONE_TIME: Duration = Duration::from_secs(1);
 const SEEKING_TIME: Duration = Duration::from_secs(5);
 
 /// Maximum number of callers that a voter compares its keys with.
 const CALLERS_MAX: usize = 256;
-/// Time limit for that comparison. Keys are exchanged at its start, even if messages keep differing.
+/// Time limit for that comparison. Keys are exchanged at its start, even if messages keep
+/// differing.
 const CALLER_TIME: Duration = Duration::from_secs(2);
 
 /// The state of the comparison with a member that has called this node.
@@ -302,8 +312,8 @@ enum Comparison {
     Done,
 }
 
-/// The state of a voter that started with an empty disk, and is asking its peers whether an authority already
-/// exists.
+/// The state of a voter that started with an empty disk, and is asking its peers whether an
+/// authority already exists.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
     /// When the first member was queried.
@@ -427,8 +437,8 @@ impl Topics {
             ),
             None => (self.has_asked(cx), self.members.knows(&sender.member)),
         };
-        // If identities are required, any member can still announce a key, but no member uses a key without an
-        // endorsement.
+        // If identities are required, any member can still announce a key, but no member uses a key
+        // without an endorsement.
         let is_doubted = !cx.requires_identities() && self.members.is_doubted(&sender.member);
         Past {
             is_certain,
@@ -438,8 +448,8 @@ impl Topics {
         }
     }
 
-    /// Returns whether this member has compared with every member that has called it, and queries the remaining
-    /// callers.
+    /// Returns whether this member has compared with every member that has called it, and queries
+    /// the remaining callers.
     fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
         for member in unconfirmed.iter().take(ASKED_MAX) {
@@ -448,7 +458,8 @@ impl Topics {
         unconfirmed.is_empty()
     }
 
-    /// Returns whether enough members have the same digests, and queries those that have not responded.
+    /// Returns whether enough members have the same digests, and queries those that have not
+    /// responded.
     fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let now = cx.now();
         let own = cx.own_name();
@@ -484,7 +495,8 @@ impl Topics {
 
     // ---- caller identity ----
 
-    /// Creates a proof of identity. It signs both names, so that the callee cannot replay it to another member.
+    /// Creates a proof of identity. It signs both names, so that the callee cannot replay it to
+    /// another member.
     fn proof_for(&mut self, cx: &mut LayerContext<'_>, to: &str) -> Bytes {
         if self.own_key.is_none() {
             // If the application has set no key, a temporary key for this process is enough.
@@ -508,7 +520,8 @@ impl Topics {
         out.into()
     }
 
-    /// Verifies a proof of identity. The proof includes the key, since this member may not know the caller's key yet.
+    /// Verifies a proof of identity. The proof includes the key, since this member may not know the
+    /// caller's key yet.
     fn check_caller(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -588,7 +601,8 @@ impl Topics {
             origins,
             payloads,
         } = batch;
-        // A voter's log may contain such names from older releases. No other member could decode the batch.
+        // A voter's log may contain such names from older releases. No other member could decode
+        // the batch.
         if !origins.iter().all(|origin| origin.sender.has_a_name()) {
             return Err(Error::invalid("a publisher's name is empty or too long"));
         }
@@ -602,12 +616,14 @@ impl Topics {
                 .is_some_and(|card| card.voters == [&*cx.own_name()])
             && let Some(draft) = self.by_id.get_mut(&topic)
         {
-            // After many deletions, a new topic's numbers may not begin at 1. The only voter has no peer to confirm that.
+            // After many deletions, a new topic's numbers may not begin at 1. The only voter has no
+            // peer to confirm that.
             draft.log.numbers_begin_at(&sender, first);
         }
         let (token, previous_digest) = match self.by_id.get(&topic) {
             Some(it) => (it.settings.token, it.log.digest_before(&sender, first)),
-            // The topic's definition may still be in flight. Until it arrives, no other member requests the batch.
+            // The topic's definition may still be in flight. Until it arrives, no other member
+            // requests the batch.
             None => (Token::Ed25519, Bytes::new()),
         };
         let own_key = self.authority.get(&group);
@@ -703,8 +719,8 @@ impl Topics {
             if is_first {
                 self.inquiry.first_keys.insert(group, claim.key);
             }
-            // Gossip delivers the claim to most members before the first message. If it does not fit in a packet,
-            // anti-entropy delivers it.
+            // Gossip delivers the claim to most members before the first message. If it does not
+            // fit in a packet, anti-entropy delivers it.
             _ = cx.spread(&self.claim_packet(cx, &claim));
         }
         Ok(Reply::Done)

@@ -72,14 +72,17 @@ pub(crate) struct BatchId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MessageBatch {
     pub(crate) id: BatchId,
-    /// When the batch was published, in milliseconds since the Unix epoch on the publishing application's clock.
+    /// When the batch was published, in milliseconds since the Unix epoch on the publishing
+    /// application's clock.
     pub(crate) time: u64,
-    /// Direct causal dependencies. Transitive dependencies and the publisher's own earlier messages are implied.
+    /// Direct causal dependencies. Transitive dependencies and the publisher's own earlier messages
+    /// are implied.
     pub(crate) causal_deps: Vec<ShortId>,
-    /// The messages, as slices of `whole`. An empty batch only carries dependencies, for a message that has too many.
+    /// The messages, as slices of `whole`. An empty batch only carries dependencies, for a message
+    /// that has too many.
     pub(crate) payloads: Vec<Bytes>,
-    /// The [digest](MessageBatch::digest) of the publisher's previous batch, in signed topics. This hash chain lets one signature prove all
-    /// batches before it.
+    /// The [digest](MessageBatch::digest) of the publisher's previous batch, in signed topics. This
+    /// hash chain lets one signature prove all batches before it.
     pub(crate) previous_digest: Bytes,
     /// The authors of the messages, if the authority is the publisher.
     pub(crate) origins: Vec<Origin>,
@@ -189,7 +192,8 @@ impl MessageBatch {
         &self.id.sender
     }
 
-    /// Encodes a batch with the token that its topic requires. Returns `None` if the necessary key is missing.
+    /// Encodes a batch with the token that its topic requires. Returns `None` if the necessary key
+    /// is missing.
     pub(crate) fn write(
         id: BatchId,
         time: u64,
@@ -363,8 +367,8 @@ impl MessageBatch {
         })
     }
 
-    /// Recomputes an HMAC token with the cluster's primary key, since members that join after a key rotation do not
-    /// have the old key.
+    /// Recomputes an HMAC token with the cluster's primary key, since members that join after a key
+    /// rotation do not have the old key.
     pub(crate) fn vouched(self: Arc<Self>, token: Token, keyring: &Keyring) -> Arc<Self> {
         if token != Token::Hmac || keyring.primary().is_none_or(|key| self.has_key(key)) {
             return self;
@@ -438,8 +442,8 @@ impl MessageBatch {
     }
 }
 
-/// Verifies the tokens of several batches. Once a batch is verified, the hash chain also verifies the earlier batch
-/// that it refers to, which saves a signature check.
+/// Verifies the tokens of several batches. Once a batch is verified, the hash chain also verifies
+/// the earlier batch that it refers to, which saves a signature check.
 pub(crate) fn proofs(
     batches: &[Arc<MessageBatch>],
     mut proof: impl FnMut(&MessageBatch) -> Signed,
@@ -461,7 +465,8 @@ pub(crate) fn proofs(
     proofs
 }
 
-/// Returns the bytes to sign. The authority's batches are large, so it signs their hash, which is faster.
+/// Returns the bytes to sign. The authority's batches are large, so it signs their hash, which is
+/// faster.
 fn signed<'a>(sender: &Sender, body: &'a [u8]) -> Cow<'a, [u8]> {
     match sender.group() {
         None => Cow::Borrowed(body),

@@ -134,29 +134,33 @@ pub enum TopicCommand {
     Commit,
 }
 
-/// The prefix of a notification about the disk. A notification about new messages is the topic's name, which has no spaces.
+/// The prefix of a notification about the disk. A notification about new messages is the topic's
+/// name, which has no spaces.
 pub(super) const ON_DISK: &[u8] = b" ";
 /// The notification that a topic was created, changed or deleted, or that the voters have changed.
 #[doc(hidden)]
 pub const REDEFINED: &[u8] = b"";
 
-/// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages instead.
+/// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages
+/// instead.
 pub fn on_disk(encoded: &[u8]) -> Option<OnDisk> {
     OnDisk::decode(encoded.strip_prefix(ON_DISK)?).ok()
 }
 
-/// The reason a cursor is not exact on this member. Unless a variant notes otherwise, every unread message is
-/// delivered, and some messages are delivered again.
+/// The reason a cursor is not exact on this member. Unless a variant notes otherwise, every unread
+/// message is delivered, and some messages are delivered again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moved {
-    /// The cursor comes from another member, so it is resolved by time. Messages within [`OVERLAP`] before it are
-    /// delivered again, and older messages that the other member did not have yet are skipped.
+    /// The cursor comes from another member, so it is resolved by time. Messages within [`OVERLAP`]
+    /// before it are delivered again, and older messages that the other member did not have yet are
+    /// skipped.
     OtherMember,
-    /// The cursor belongs to a different topic, or the topic was deleted and re-created. The whole history is
-    /// delivered.
+    /// The cursor belongs to a different topic, or the topic was deleted and re-created. The whole
+    /// history is delivered.
     OtherTopic,
-    /// This member was restored from a backup. Everything it has received since the backup is delivered.
+    /// This member was restored from a backup. Everything it has received since the backup is
+    /// delivered.
     Restored,
 }
 
@@ -168,7 +172,8 @@ pub enum StartAt {
     Now,
     /// At the oldest message in the history.
     Oldest,
-    /// At the oldest message that arrived while this member was running, skipping history fetched from other members.
+    /// At the oldest message that arrived while this member was running, skipping history fetched
+    /// from other members.
     Fresh,
     /// After the messages that this cursor has read.
     Cursor(Cursor),
@@ -181,8 +186,9 @@ pub struct Cursor {
     pub log: u32,
     /// The position in that log. The high bits identify the topic for other members.
     pub position: u64,
-    /// When the newest message before the cursor was written, in milliseconds since the Unix epoch. Other members
-    /// resume from this time, unless the cursor has a [version vector](super::PortableCursor).
+    /// When the newest message before the cursor was written, in milliseconds since the Unix epoch.
+    /// Other members resume from this time, unless the cursor has a [version
+    /// vector](super::PortableCursor).
     pub time: u64,
 }
 
@@ -204,7 +210,8 @@ pub struct Summary {
     pub bytes: u64,
     /// The number of batches waiting for a dependency.
     pub waiting: u64,
-    /// How long the topic has differed from other members without receiving anything new, in seconds.
+    /// How long the topic has differed from other members without receiving anything new, in
+    /// seconds.
     pub differs: u64,
 }
 
@@ -226,7 +233,8 @@ pub enum TopicAnswer {
         /// The sequence number of the first message. The rest are numbered consecutively.
         first: u64,
     },
-    /// Backpressure on [`TopicCommand::Publish`]: nothing was published, because gossip is falling behind.
+    /// Backpressure on [`TopicCommand::Publish`]: nothing was published, because gossip is falling
+    /// behind.
     Busy,
     /// The result of [`TopicCommand::Read`].
     Read {
@@ -252,7 +260,8 @@ pub enum TopicAnswer {
         members: Vec<String>,
         /// Whether the list includes every other member that runs topics.
         are_all: bool,
-        /// Whether some members have yet to give their verdict on a new key. If so, retry in a moment.
+        /// Whether some members have yet to give their verdict on a new key. If so, retry in a
+        /// moment.
         awaits_more: bool,
     },
     /// The result of [`TopicCommand::Resume`].
@@ -266,7 +275,8 @@ pub enum TopicAnswer {
         /// The cursor for the next read.
         next: Cursor,
     },
-    /// The result of [`TopicCommand::Commit`]: the [`OnDisk::number`] to wait for, which is 0 without a disk.
+    /// The result of [`TopicCommand::Commit`]: the [`OnDisk::number`] to wait for, which is 0
+    /// without a disk.
     Committing(u64),
 }
 
@@ -446,6 +456,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "a table of samples")]
     fn commands_and_answers_are_read_as_they_are_written() {
         let settings: Words = [("order".to_owned(), "causal".to_owned())].into();
         let cursor = Cursor {

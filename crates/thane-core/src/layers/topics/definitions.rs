@@ -12,8 +12,8 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 
 impl Topics {
-    /// Merges a definition into the registry. `is_used` means that its topic has messages elsewhere. Returns whether
-    /// the definition should be spread.
+    /// Merges a definition into the registry. `is_used` means that its topic has messages
+    /// elsewhere. Returns whether the definition should be spread.
     pub(super) fn define(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -30,7 +30,8 @@ impl Topics {
             .as_ref()
             .filter(|known| is_draft && definition.is_deleted && !known.is_deleted)
         {
-            // The draft was created without knowledge of the deleted topic, so give it the next version.
+            // The draft was created without knowledge of the deleted topic, so give it the next
+            // version.
             let version = draft.version.max(definition.version + 1);
             let recreated = Definition {
                 version,
@@ -59,7 +60,10 @@ impl Topics {
             if !definition.is_deleted && self.registry.find(name).is_none() {
                 cx.counters().topic_posts_undelivered += 1;
                 cx.notice(Level::Warn, "topic_undelivered", || {
-                    format!("cannot deliver topic {name:?}: this member has the maximum number of topics")
+                    format!(
+                        "cannot deliver topic {name:?}: this member has the maximum number of \
+                             topics"
+                    )
                 });
             }
             return false;
@@ -68,7 +72,8 @@ impl Topics {
         cx.tell(REDEFINED);
         self.has_news(cx);
         if name == authority::NAME {
-            // This definition names the authority. If there are two, the authority itself resolves the conflict.
+            // This definition names the authority. If there are two, the authority itself resolves
+            // the conflict.
             return true;
         }
         let Some(counts) = self.registry.find(name).cloned() else {
@@ -78,16 +83,20 @@ impl Topics {
             cx.notice(Level::Warn, "topic_defined_twice", || {
                 let by = &counts.by;
                 let others = &definition.by;
-                format!("topic {name:?} was also defined by {others}, with different settings; keeping the settings \
-                    from {by} because the topic has messages")
+                format!(
+                    "topic {name:?} was also defined by {others}, with different settings; \
+                         keeping the settings from {by} because the topic has messages"
+                )
             });
         } else {
             if let Change::Instead(other) = &change {
                 cx.notice(Level::Warn, "topic_defined_twice", || {
                     let by = &counts.by;
                     let others = &other.by;
-                    format!("topic {name:?} was defined concurrently by {by} and {others}, with different settings; \
-                        using the settings from {by}")
+                    format!(
+                        "topic {name:?} was defined concurrently by {by} and {others}, with \
+                             different settings; using the settings from {by}"
+                    )
                 });
             }
             let archives = is_draft || matches!(change, Change::Instead(_));
@@ -97,13 +106,14 @@ impl Topics {
         if counts == *definition {
             return true;
         }
-        // The winner's version was raised to beat another definition, which other members have or will
-        // receive.
+        // The winner's version was raised to beat another definition, which other members have or
+        // will receive.
         _ = cx.spread(&Packet::definition(&counts));
         false
     }
 
-    /// Applies a new definition. `archives` means that the old topic was not deleted, so its messages are archived.
+    /// Applies a new definition. `archives` means that the old topic was not deleted, so its
+    /// messages are archived.
     fn apply(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -175,8 +185,8 @@ impl Topics {
         }
     }
 
-    /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name until it
-    /// is deleted.
+    /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name
+    /// until it is deleted.
     fn archive_topic(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -195,17 +205,23 @@ impl Topics {
         else {
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Error, "topic_messages_lost", || {
-                format!("{messages} messages of a conflicting topic {name:?} were lost: too many topics are already \
-                    archived after name conflicts; read the archived topics, then delete them")
+                format!(
+                    "{messages} messages of a conflicting topic {name:?} were lost: too many \
+                         topics are already archived after name conflicts; read the archived \
+                         topics, then delete them"
+                )
             });
             return;
         };
         let id = aside.id();
         let under = aside.name.clone();
         cx.notice(Level::Warn, "topic_set_aside", || {
-            format!("{messages} messages of a conflicting topic {name:?} were archived here as {under:?}, because \
-                another member's topic has that name; read them with 'thane subscribe {under} -from=oldest', and \
-                delete them with 'thane topics delete {under}'")
+            format!(
+                "{messages} messages of a conflicting topic {name:?} were archived here as \
+                     {under:?}, because another member's topic has that name; read them with \
+                     'thane subscribe {under} -from=oldest', and delete them with 'thane topics \
+                     delete {under}'"
+            )
         });
         if self.persistence.is_on() {
             topic.log.rewrite();
@@ -222,8 +238,8 @@ impl Topics {
         self.persistence.definition_changed(&under);
     }
 
-    /// Publishes the drafts: topics that were created before this member knew the cluster's topics. A peer
-    /// has now sent all its definitions, so a draft can no longer shadow an existing topic.
+    /// Publishes the drafts: topics that were created before this member knew the cluster's topics.
+    /// A peer has now sent all its definitions, so a draft can no longer shadow an existing topic.
     pub(super) fn release_drafts(&mut self, cx: &mut LayerContext<'_>) {
         self.knows_others = true;
         for name in self.registry.release_drafts() {

@@ -1,5 +1,5 @@
-//! Feedback for publishers whose key other members do not trust. Without it, an application would not notice that its
-//! messages are being dropped.
+//! Feedback for publishers whose key other members do not trust. Without it, an application would
+//! not notice that its messages are being dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,8 +37,8 @@ pub(super) struct Doubts {
     first_verdicts: Option<FirstVerdicts>,
 }
 
-/// Other members' verdicts on a key that this member has just started to use. Without them, the first message after a
-/// restart with a new key would appear to reach every member.
+/// Other members' verdicts on a key that this member has just started to use. Without them, the
+/// first message after a restart with a new key would appear to reach every member.
 #[derive(Debug)]
 struct FirstVerdicts {
     since: Time,
@@ -121,14 +121,18 @@ impl Topics {
         }
         if !self.doubts.by.contains_key(&by) {
             cx.notice(Level::Warn, "topic_key_doubted_by", || {
-                format!("{by} does not trust this member's key, and drops its messages to topics with token=ed25519; \
-                    if this member was reinstalled, run 'thane topics trust' with this member's name on {by}")
+                format!(
+                    "{by} does not trust this member's key, and drops its messages to topics \
+                         with token=ed25519; if this member was reinstalled, run 'thane topics \
+                         trust' with this member's name on {by}"
+                )
             });
         }
         note(&mut self.doubts.by, &by, cx.now());
     }
 
-    /// Queries a few members for their verdict on this member's key. Returns whether responses are still outstanding.
+    /// Queries a few members for their verdict on this member's key. Returns whether responses are
+    /// still outstanding.
     fn awaits_verdicts(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let Some(own) = self.own_key.as_ref().map(|own_key| own_key.claim.clone()) else {
             return false;
@@ -167,7 +171,8 @@ impl Topics {
         !first.awaited.is_empty()
     }
 
-    /// Lists the members that do not trust this member's key, and queries them for an updated verdict.
+    /// Lists the members that do not trust this member's key, and queries them for an updated
+    /// verdict.
     pub(super) fn doubters(
         &mut self,
         cx: &mut LayerContext<'_>,

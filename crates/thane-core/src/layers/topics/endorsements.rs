@@ -1,11 +1,12 @@
 //! Ties signing keys to [member identities](crate::identity), which replaces trust on first use.
 //!
-//! A member signs its topic key with its identity, and a voter does the same for the keys of the authority. If
-//! identities are required, a message counts only if its key has such an endorsement from a member that is still valid,
-//! or that the operator listed as a former publisher when its token was closed.
+//! A member signs its topic key with its identity, and a voter does the same for the keys of the
+//! authority. If identities are required, a message counts only if its key has such an endorsement
+//! from a member that is still valid, or that the operator listed as a former publisher when its
+//! token was closed.
 //!
-//! On the wire, endorsements are appended after the claims and messages that need them, so earlier releases ignore
-//! them.
+//! On the wire, endorsements are appended after the claims and messages that need them, so earlier
+//! releases ignore them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -119,8 +120,8 @@ impl Topics {
             .collect()
     }
 
-    /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its way, so the
-    /// result is never a definite no.
+    /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its
+    /// way, so the result is never a definite no.
     pub(super) fn is_signed_by_endorsed(
         &self,
         cx: &LayerContext<'_>,
@@ -152,8 +153,8 @@ impl Topics {
         {
             return false;
         }
-        // Other members may not have learned yet that the signer is revoked, so an invalid endorsement does not
-        // indicate an attack.
+        // Other members may not have learned yet that the signer is revoked, so an invalid
+        // endorsement does not indicate an attack.
         if !endorsement.is_valid(cx) {
             return false;
         }
@@ -185,8 +186,8 @@ impl Topics {
         is_stored
     }
 
-    /// Endorses the keys that this member holds, unless they have a valid endorsement. An endorsement by another voter
-    /// becomes invalid if that voter is revoked.
+    /// Endorses the keys that this member holds, unless they have a valid endorsement. An
+    /// endorsement by another voter becomes invalid if that voter is revoked.
     pub(super) fn endorse_own_keys(&mut self, cx: &LayerContext<'_>) {
         let Some(identity) = cx.own_identity() else {
             return;
@@ -220,8 +221,8 @@ impl Topics {
         }
     }
 
-    /// Gossips the endorsements of this member's keys once. Peers that already know a key would otherwise get the
-    /// endorsement only after they have missed a message.
+    /// Gossips the endorsements of this member's keys once. Peers that already know a key would
+    /// otherwise get the endorsement only after they have missed a message.
     pub(super) fn spread_endorsements(&mut self, cx: &mut LayerContext<'_>) {
         if cx.own_identity().is_none() || cx.live() < 2 {
             return;
@@ -236,12 +237,14 @@ impl Topics {
         };
         for claim in claims.filter(is_due).cloned().collect::<Vec<_>>() {
             self.spread_keys.insert(claim.key);
-            // If the endorsement does not fit in a packet, it travels with the first message that is fetched.
+            // If the endorsement does not fit in a packet, it travels with the first message that
+            // is fetched.
             _ = cx.spread(&self.claim_packet(cx, &claim));
         }
     }
 
-    /// Lists all keys. If identities are required, a key without an endorsement is not trusted, however it arrived.
+    /// Lists all keys. If identities are required, a key without an endorsement is not trusted,
+    /// however it arrived.
     pub(super) fn list_keys(&mut self, cx: &LayerContext<'_>) -> Vec<MemberKey> {
         self.endorse_own_keys(cx);
         let mut keys = self.members.all();
@@ -273,7 +276,8 @@ impl Topics {
         .concat()
     }
 
-    /// Returns the endorsements with which a peer can verify these publishers, as many as fit in one message.
+    /// Returns the endorsements with which a peer can verify these publishers, as many as fit in
+    /// one message.
     pub(super) fn endorsements_for(
         &mut self,
         cx: &LayerContext<'_>,

@@ -115,12 +115,14 @@ impl Topics {
         let settings = Settings::from_words(words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
             return Err(Error::invalid(
-                "token=hmac requires an encrypted cluster; use token=hash, or start the members with a gossip key",
+                "token=hmac requires an encrypted cluster; use token=hash, or start the members \
+                 with a gossip key",
             ));
         }
         if self.archive.find(&name).is_some() {
             return Err(Error::conflict(format!(
-                "topic {name:?} already exists: it holds messages that were archived after a name conflict"
+                "topic {name:?} already exists: it holds messages that were archived after a name \
+                 conflict"
             )));
         }
         let known = self.registry.find(&name);
@@ -141,7 +143,8 @@ impl Topics {
             }
             let differing = differing.join(", ");
             return Err(Error::conflict(format!(
-                "topic {name:?} already exists, with {differing}; to change its settings, delete it first"
+                "topic {name:?} already exists, with {differing}; to change its settings, delete \
+                 it first"
             )));
         }
         if known.is_none() && self.registry.is_full() {
@@ -189,7 +192,8 @@ impl Topics {
         let is_numbered =
             |topic: &Topic| topic.settings.order == Order::Total && topic.log.is_used();
         if self.registry.is_draft(name) && self.topic(name).is_some_and(is_numbered) {
-            // The voters have numbered messages under this topic's ID, so a re-created topic needs a different one.
+            // The voters have numbered messages under this topic's ID, so a re-created topic needs
+            // a different one.
             self.define_draft(cx, &tombstone);
             return Ok(TopicAnswer::Done);
         }
@@ -230,8 +234,8 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         if cx.requires_identities() && !key.is_some_and(|key| self.is_endorsed(cx, member, &key)) {
             return Err(Error::conflict(format!(
-                "identities are required, so a key of {member:?} is trusted as soon as its identity has signed it, and \
-                 no other key can be; check 'thane identity list'"
+                "identities are required, so a key of {member:?} is trusted as soon as its \
+                 identity has signed it, and no other key can be; check 'thane identity list'"
             )));
         }
         let key = self.members.believe(member, key)?;
@@ -324,7 +328,8 @@ impl Topics {
         let id = self.id_to_use(name)?;
         if self.archive.find(name).is_some() {
             return Err(Error::conflict(format!(
-                "cannot publish to {name:?}: it holds messages that were archived after a name conflict"
+                "cannot publish to {name:?}: it holds messages that were archived after a name \
+                 conflict"
             )));
         }
         if self.is_congested() {
@@ -345,7 +350,8 @@ impl Topics {
             causal_deps = topic.log.causal_frontier(&sender);
         }
         while causal_deps.len() > CAUSAL_DEPS_MAX {
-            // An empty batch carries the first dependencies, and the next message then implies them.
+            // An empty batch carries the first dependencies, and the next message then implies
+            // them.
             let tied = causal_deps.drain(..CAUSAL_DEPS_MAX).collect();
             self.send(cx, &sender, id, time, tied, Vec::new())?;
         }
@@ -406,7 +412,8 @@ impl Topics {
         };
         let batch = MessageBatch::write(id, time, content, proof).ok_or_else(|| {
             Error::disabled(if token == Token::Hmac {
-                "the topic requires token=hmac, but this member has no gossip key; start it with the cluster's key"
+                "the topic requires token=hmac, but this member has no gossip key; start it with \
+                 the cluster's key"
             } else {
                 "the topic requires token=ed25519, but this member has no signing key"
             })
@@ -421,8 +428,8 @@ impl Topics {
                 .filter(|_| !self.own_key_is_announced)
                 .map(|own| own.claim.clone())
             {
-                // Gossip delivers the claim to most members before the message. If it does not fit in a packet,
-                // anti-entropy delivers it.
+                // Gossip delivers the claim to most members before the message. If it does not fit
+                // in a packet, anti-entropy delivers it.
                 _ = cx.spread(&self.claim_packet(cx, &claim));
                 self.own_key_is_announced = true;
             }
@@ -590,8 +597,8 @@ impl Topics {
     }
 }
 
-/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before which the subscriber has
-/// read everything.
+/// Resolves a cursor to a position. If the cursor is not valid here, returns a position before
+/// which the subscriber has read everything.
 fn find_position(
     generations: &Generations,
     topic: u64,
@@ -604,7 +611,8 @@ fn find_position(
     }
     let position = generations::position(cursor);
     if let Some(generation) = generations.generation_of(cursor, topic) {
-        // Restored entries also count as history, so the flag is valid only within the same process.
+        // Restored entries also count as history, so the flag is valid only within the same
+        // process.
         let is_same = generations.ordinal() == Some(generation);
         let history = if is_same {
             position & WITHOUT_HISTORY

@@ -1,9 +1,11 @@
 //! Forgetting the publishers and signing keys of members that are gone.
 //!
-//! Logs forget publishers by [era](super::log). Keys need no such agreement, because learning a key again does no harm.
-//! Members compare only the keys that are *in use*, and each keeps a limited number of the others for itself.
+//! Logs forget publishers by [era](super::log). Keys need no such agreement, because learning a key
+//! again does no harm. Members compare only the keys that are *in use*, and each keeps a limited
+//! number of the others for itself.
 //!
-//! Older releases compare everything they have ever seen. While one of them is a member, the others do the same.
+//! Older releases compare everything they have ever seen. While one of them is a member, the others
+//! do the same.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +41,8 @@ impl Default for Forgetting {
 }
 
 impl Forgetting {
-    /// A member must not inherit more keys than it keeps, or it would keep fetching those that it has forgotten.
+    /// A member must not inherit more keys than it keeps, or it would keep fetching those that it
+    /// has forgotten.
     pub(super) fn inherited_keys_max(&self) -> usize {
         INHERITED_KEYS_MAX.min(self.idle_keys_max)
     }
@@ -73,7 +76,8 @@ impl Compared {
 }
 
 impl Topics {
-    /// Lowers the number of unused keys that this member keeps, so that a short simulation reaches it.
+    /// Lowers the number of unused keys that this member keeps, so that a short simulation reaches
+    /// it.
     #[doc(hidden)]
     pub fn keep_idle_keys(&mut self, count: usize) {
         self.forgetting.idle_keys_max = count;
@@ -95,8 +99,8 @@ impl Topics {
             .collect()
     }
 
-    /// Returns a test for whether a member's keys are in use: they belong to the voters, to a live member, or to a
-    /// publisher whose signed messages may be retained somewhere.
+    /// Returns a test for whether a member's keys are in use: they belong to the voters, to a live
+    /// member, or to a publisher whose signed messages may be retained somewhere.
     pub(super) fn keys_in_use<'a>(
         &'a self,
         cx: &'a LayerContext<'_>,
@@ -110,7 +114,8 @@ impl Topics {
         }
     }
 
-    /// Forgets what is no longer needed. This runs before comparisons, so it needs no timer of its own.
+    /// Forgets what is no longer needed. This runs before comparisons, so it needs no timer of its
+    /// own.
     pub(super) fn sweep(&mut self, cx: &mut LayerContext<'_>) {
         let now = cx.now();
         if now.since(self.forgetting.swept) < SWEEP_GAP
@@ -160,7 +165,8 @@ impl Topics {
         let mut members = std::mem::take(&mut self.members);
         let forgotten = {
             let is_in_use = self.keys_in_use(cx);
-            // A failed member may return at any time, and no other process should be able to take its name meanwhile.
+            // A failed member may return at any time, and no other process should be able to take
+            // its name meanwhile.
             let is_needed = |member: &str| is_in_use(member) || cx.is_failed(member);
             members.forget_idle(cx.now(), self.forgetting.idle_keys_max, is_needed)
         };

@@ -1,6 +1,7 @@
 //! Whether this member knows the cluster's topics.
 //!
-//! Only the definitions are judged. Messages may still be in transit, and subscribers receive them as they arrive.
+//! Only the definitions are judged. Messages may still be in transit, and subscribers receive them
+//! as they arrive.
 
 use super::command::TopicCommand;
 use super::messages::Part;
@@ -10,8 +11,8 @@ use crate::layer::LayerContext;
 use crate::layers::replication::{Judge, Judged, PeerState, Published};
 use crate::util::time::Time;
 
-/// An encoded command that makes the layer track its freshness. A driver sends it once, at the start. It is not the
-/// default, because recordings of earlier releases must replay unchanged.
+/// An encoded command that makes the layer track its freshness. A driver sends it once, at the
+/// start. It is not the default, because recordings of earlier releases must replay unchanged.
 pub const TRACK_FRESHNESS: &[u8] = &[65];
 
 const JUDGED: Judged = Judged {
@@ -34,8 +35,9 @@ impl View {
 }
 
 impl Topics {
-    /// Whether the result of a command could be misleading while the definitions are loading. Known topics stay usable,
-    /// so that a newcomer does not interrupt a member that has been running alone.
+    /// Whether the result of a command could be misleading while the definitions are loading. Known
+    /// topics stay usable, so that a newcomer does not interrupt a member that has been running
+    /// alone.
     pub(crate) fn needs_all_definitions(&self, command: &TopicCommand) -> bool {
         use TopicCommand::{Create, Delete, Keys, List, Locate, Publish, Read, Resume};
         match command {
@@ -58,7 +60,8 @@ impl Topics {
         }
     }
 
-    /// Asks a few more peers to compare, because the exchange after a join may have gone to a dead member.
+    /// Asks a few more peers to compare, because the exchange after a join may have gone to a dead
+    /// member.
     pub(super) fn freshness_round(&mut self, cx: &mut LayerContext<'_>) {
         let Some(judge) = &mut self.judge else { return };
         for peer in judge.begin_round(cx, false) {
@@ -80,8 +83,9 @@ impl Topics {
         });
     }
 
-    /// Like [`Topics::caught_up_with`], but for a stream, which carries neither the peer's name nor its state. Two newcomers
-    /// are equally empty, so a comparison without definitions only brings the next round forward.
+    /// Like [`Topics::caught_up_with`], but for a stream, which carries neither the peer's name nor
+    /// its state. Two newcomers are equally empty, so a comparison without definitions only brings
+    /// the next round forward.
     pub(super) fn caught_up_on_stream(&mut self, cx: &mut LayerContext<'_>) {
         let state = if self.registry.all().next().is_some() {
             PeerState::Current

@@ -1,11 +1,11 @@
 //! Generations of a log's positions, which determine whether a cursor is still valid.
 //!
-//! A position is valid only in one member's log. It becomes invalid when the topic is deleted, or when a backup or
-//! virtual machine snapshot is restored. Each process therefore starts a generation with a random number, and a cursor
-//! identifies both the generation and the topic.
+//! A position is valid only in one member's log. It becomes invalid when the topic is deleted, or
+//! when a backup or virtual machine snapshot is restored. Each process therefore starts a
+//! generation with a random number, and a cursor identifies both the generation and the topic.
 //!
-//! Generations also determine the age of persisted messages. Age is measured in the member's running time,
-//! since its clock may have been changed between runs.
+//! Generations also determine the age of persisted messages. Age is measured in the member's
+//! running time, since its clock may have been changed between runs.
 
 use thane_wire::DecodeError;
 use thane_wire::msgpack::{Reader, Writer};
@@ -14,8 +14,8 @@ use super::command::Cursor;
 use super::log::WITHOUT_HISTORY;
 use crate::util::digest::mix;
 
-/// Maximum number of generations remembered. Cursors from older generations are treated like cursors from another
-/// member.
+/// Maximum number of generations remembered. Cursors from older generations are treated like
+/// cursors from another member.
 const GENERATIONS_MAX: usize = 64;
 /// Number of bits for the position in a cursor. The topic's mark uses the bits above them.
 const POSITION_BITS: u32 = 40;
@@ -29,7 +29,8 @@ struct Generation {
     ordinal: u32,
     /// The random number that cursors refer to.
     number: u32,
-    /// When the generation started and when it last ran, as Unix time in milliseconds on its own clock.
+    /// When the generation started and when it last ran, as Unix time in milliseconds on its own
+    /// clock.
     began: u64,
     last: u64,
 }
@@ -62,7 +63,8 @@ pub(super) fn position(cursor: &Cursor) -> u64 {
 impl Generations {
     /// Starts a generation and returns its ordinal.
     pub(super) fn begin(&mut self, number: u32, clock: u64) -> u32 {
-        // The last generation of an earlier process had a different clock, which may have been days behind.
+        // The last generation of an earlier process had a different clock, which may have been days
+        // behind.
         if std::mem::replace(&mut self.is_running, true) {
             self.runs_at(clock);
         }
@@ -109,7 +111,8 @@ impl Generations {
         }
     }
 
-    /// Returns whether a cursor could belong to this topic. Cursors in the first format do not identify their topic.
+    /// Returns whether a cursor could belong to this topic. Cursors in the first format do not
+    /// identify their topic.
     pub(super) fn is_of(cursor: &Cursor, topic: u64) -> bool {
         let theirs = cursor.position & !(POSITION | WITHOUT_HISTORY);
         theirs == 0 || theirs == mark(topic)
@@ -135,7 +138,8 @@ impl Generations {
 
     // ---- age ----
 
-    /// Returns how long this member ran between a time in one generation and the start of the latest generation.
+    /// Returns how long this member ran between a time in one generation and the start of the
+    /// latest generation.
     pub(super) fn age(&self, ordinal: u32, at: u64) -> u64 {
         let before = self
             .all
@@ -302,7 +306,8 @@ mod tests {
     #[test]
     fn age_is_how_long_the_member_ran() {
         let mut generations = Generations::default();
-        // The second generation's clock was reset to zero, and the third generation's is a year ahead.
+        // The second generation's clock was reset to zero, and the third generation's is a year
+        // ahead.
         for (number, (began, last)) in [
             (100_000, 160_000),
             (0, 5_000),

@@ -1,4 +1,5 @@
-//! Pins the encoding of topic messages and commands by hash, since other releases and recordings depend on it.
+//! Pins the encoding of topic messages and commands by hash, since other releases and recordings
+//! depend on it.
 
 use bytes::Bytes;
 use thane_wire::{Keyring, wire};

@@ -1,4 +1,5 @@
-//! The gossip of batches: accepting them, forwarding them in rounds, and handling offers and requests.
+//! The gossip of batches: accepting them, forwarding them in rounds, and handling offers and
+//! requests.
 
 use std::sync::Arc;
 
@@ -21,15 +22,16 @@ use crate::layers::stop::Turn;
 use crate::util::encoded;
 use crate::util::time::Time;
 
-/// A small batch that was requested but has not arrived is requested from another member after this fraction
-/// (1/n) of the gossip interval. The wait is short, so that other members are still offering the batch.
+/// A small batch that was requested but has not arrived is requested from another member after this
+/// fraction (1/n) of the gossip interval. The wait is short, so that other members are still
+/// offering the batch.
 const SHORT_TIMEOUT_DIVISOR: u32 = 4;
 
 impl Topics {
     // ---- batches ----
 
-    /// Verifies a batch against its topic's token. The result is unknown if the topic or the publisher's key has not
-    /// arrived.
+    /// Verifies a batch against its topic's token. The result is unknown if the topic or the
+    /// publisher's key has not arrived.
     pub(super) fn proof(&self, cx: &LayerContext<'_>, batch: &MessageBatch) -> Signed {
         match self.token_of(&batch.id) {
             Some(Token::Ed25519) if cx.requires_identities() => {
@@ -42,7 +44,8 @@ impl Topics {
         }
     }
 
-    /// Accepts batches, each with its hop count. Returns the result of verifying each, which is unknown for duplicates.
+    /// Accepts batches, each with its hop count. Returns the result of verifying each, which is
+    /// unknown for duplicates.
     pub(super) fn accept_all(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -105,7 +108,8 @@ impl Topics {
             }
             if is_known && cx.requires_identities() {
                 cx.counters().topic_posts_doubted += 1;
-                // If a gossiped batch is genuine, anti-entropy fetches it again along with its endorsement.
+                // If a gossiped batch is genuine, anti-entropy fetches it again along with its
+                // endorsement.
                 if by.is_some() {
                     self.has_news(cx);
                 }
@@ -117,7 +121,8 @@ impl Topics {
             self.send_key_verdict(cx, &id.sender.member);
             return self.cannot_accept(cx, batch, Obstacle::UntrustedKey);
         }
-        // Only this member's own batches have made no hop, and the application expects them to be accepted.
+        // Only this member's own batches have made no hop, and the application expects them to be
+        // accepted.
         if hops > 0 && !topic.log.has_room_for(&id.sender) {
             return self.cannot_accept(cx, batch, Obstacle::TooManyPublishers);
         }
@@ -128,7 +133,10 @@ impl Topics {
             cx.notice(Level::Warn, "topic_token", || {
                 let member = &id.sender.member;
                 let by = by.unwrap_or("somebody");
-                format!("dropped a message to topic {name:?} from {member}, forwarded by {by}: its token ({token}) does not match")
+                format!(
+                    "dropped a message to topic {name:?} from {member}, forwarded by {by}: its \
+                         token ({token}) does not match"
+                )
             });
             return;
         }
@@ -199,8 +207,8 @@ impl Topics {
         }
     }
 
-    /// Fetches a missing dependency from the member that sent the batch. If this request or its response is lost too,
-    /// anti-entropy repairs it.
+    /// Fetches a missing dependency from the member that sent the batch. If this request or its
+    /// response is lost too, anti-entropy repairs it.
     fn ask_for_missing(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -333,7 +341,8 @@ impl Topics {
         }
     }
 
-    /// Sends the batches that a member has requested. A batch that does not fit in a packet is offered instead.
+    /// Sends the batches that a member has requested. A batch that does not fit in a packet is
+    /// offered instead.
     fn asked_for(&mut self, cx: &mut LayerContext<'_>, by: &str, wanted: &MessageRange) {
         let room = cx.room();
         for batch in self.wanted(wanted).into_iter().take(ROUND_PACKETS_MAX) {
@@ -363,7 +372,8 @@ impl Topics {
 
     // ---- rounds ----
 
-    /// Returns whether this member's own batches fill the gossip queue, so that publishing must wait.
+    /// Returns whether this member's own batches fill the gossip queue, so that publishing must
+    /// wait.
     pub(super) fn is_congested(&self) -> bool {
         let (batches, bytes) = self.rumors.ours();
         batches >= OURS_MAX || bytes >= OURS_BYTES_MAX
@@ -418,8 +428,8 @@ fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
     }
 }
 
-/// Returns just the header of a batch whose messages were already sent ahead of their ordering, if it fits in
-/// a packet.
+/// Returns just the header of a batch whose messages were already sent ahead of their ordering, if
+/// it fits in a packet.
 fn header_part(batch: &MessageBatch, hops: u32, room: usize) -> Option<Part> {
     let header = Part::Release {
         hops,

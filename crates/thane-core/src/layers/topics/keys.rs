@@ -1,9 +1,10 @@
 //! Members' signing keys, which let other members verify who published a message.
 //!
-//! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members trust the first key that
-//! they see (trust on first use). They trust a later key only if the previous key signed it or an operator approves it.
-//! A node therefore cannot publish in another member's name by joining later or by holding the gossip keys. If identities
-//! are required, only the keys that an identity has endorsed count.
+//! Each member has an Ed25519 key pair, and announces its public key in a claim. Other members
+//! trust the first key that they see (trust on first use). They trust a later key only if the
+//! previous key signed it or an operator approves it. A node therefore cannot publish in another
+//! member's name by joining later or by holding the gossip keys. If identities are required, only
+//! the keys that an identity has endorsed count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,7 +24,8 @@ use crate::util::time::Time;
 
 /// The domain separation label for signed claims.
 const CLAIM: &str = "thane member key 1";
-/// Minimum time that an unused key is kept. A new member receives keys before the messages that need them.
+/// Minimum time that an unused key is kept. A new member receives keys before the messages that
+/// need them.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 
 /// An Ed25519 public key.
@@ -151,7 +153,8 @@ impl OwnKey {
         self.claim.write(w);
     }
 
-    /// Decodes a key pair. If the member has been renamed, it claims the same key under the new name.
+    /// Decodes a key pair. If the member has been renamed, it claims the same key under the new
+    /// name.
     pub(crate) fn read(r: &mut Reader<'_>, member: &Arc<str>) -> Result<Self, DecodeError> {
         if r.array("own key")?.is_none_or(|fields| fields < 2) {
             return Err(DecodeError::Malformed(
@@ -205,7 +208,8 @@ pub struct MemberKey {
     pub member: String,
     /// The key.
     pub key: PublicKey,
-    /// When the key was created, in milliseconds since the Unix epoch, or 0 if it is known only from an operator.
+    /// When the key was created, in milliseconds since the Unix epoch, or 0 if it is known only
+    /// from an operator.
     pub made: u64,
     /// Whether this node accepts messages signed with the key.
     pub trust: Trust,
@@ -255,8 +259,8 @@ struct Keys {
 type StoredEndorsements = Last<Most<BELIEVED_MAX>>;
 
 impl Keys {
-    /// Extends trust along the chain of signatures. A key and its successor both sign the claim that links them, so
-    /// they belong to the same member.
+    /// Extends trust along the chain of signatures. A key and its successor both sign the claim
+    /// that links them, so they belong to the same member.
     fn follow(&mut self) {
         loop {
             let next = self.claims.iter().find_map(|claim| {
@@ -336,7 +340,8 @@ impl KeyDirectory {
         }
     }
 
-    /// Stores a verified endorsement, and trusts its key unless an operator has revoked it. Returns whether it was kept.
+    /// Stores a verified endorsement, and trusts its key unless an operator has revoked it. Returns
+    /// whether it was kept.
     pub(super) fn endorse(
         &mut self,
         endorsement: Endorsement,
@@ -363,8 +368,9 @@ impl KeyDirectory {
         self.0.get(member).map_or(&[], |keys| &keys.endorsements)
     }
 
-    /// Forgets the members that have been unneeded for longest, until only `most` such members remain, and returns their
-    /// names. A key that an operator has revoked, or trusted in advance, keeps its member from being forgotten.
+    /// Forgets the members that have been unneeded for longest, until only `most` such members
+    /// remain, and returns their names. A key that an operator has revoked, or trusted in advance,
+    /// keeps its member from being forgotten.
     pub(super) fn forget_idle(
         &mut self,
         now: Time,

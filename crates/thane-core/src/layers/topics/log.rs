@@ -1,8 +1,8 @@
-//! One member's log of one topic. It delivers batches in the topic's order, and retains them for subscribers and
-//! anti-entropy.
+//! One member's log of one topic. It delivers batches in the topic's order, and retains them for
+//! subscribers and anti-entropy.
 //!
-//! A batch that arrives before its dependencies waits, as in causal broadcast. Each delivered entry gets a position,
-//! which cursors refer to.
+//! A batch that arrives before its dependencies waits, as in causal broadcast. Each delivered entry
+//! gets a position, which cursors refer to.
 
 mod anti_entropy;
 pub(crate) mod disk;
@@ -28,11 +28,12 @@ use super::settings::{Keep, Order, Settings};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::{Time, milliseconds};
 
-/// A flag in a position, meaning that the subscriber skips history that this member fetches from peers.
+/// A flag in a position, meaning that the subscriber skips history that this member fetches from
+/// peers.
 pub(crate) const WITHOUT_HISTORY: u64 = 1 << 63;
 
-/// How long trimmed messages remain for subscribers and members that are in the middle of fetching them. They use at
-/// most as much memory as the history.
+/// How long trimmed messages remain for subscribers and members that are in the middle of fetching
+/// them. They use at most as much memory as the history.
 const LINGER: Duration = Duration::from_secs(10);
 /// Maximum number of ranges of trimmed positions that are remembered as history.
 const HISTORY_MAX: usize = 64;
@@ -49,7 +50,8 @@ pub(crate) struct Log {
     first: u64,
     /// The position of the next entry.
     next: u64,
-    /// The number of leading entries that are trimmed but still readable. New subscribers start after them.
+    /// The number of leading entries that are trimmed but still readable. New subscribers start
+    /// after them.
     lingering: usize,
     lingering_bytes: u64,
     /// The total bytes and count of the remaining messages.
@@ -72,8 +74,8 @@ pub(crate) struct Log {
     fruitless: u32,
     /// When the last fruitless comparison was counted.
     counted: Option<Time>,
-    /// Whether a comparison has completed since this process started. Messages that peers trimmed before then are not
-    /// reported as a gap.
+    /// Whether a comparison has completed since this process started. Messages that peers trimmed
+    /// before then are not reported as a gap.
     has_compared: bool,
     /// Whether a previous run of this member had the topic.
     is_restored: bool,
@@ -92,10 +94,12 @@ pub(crate) struct Log {
 struct PublisherState {
     /// The sequence numbers that arrived, or that were trimmed elsewhere.
     known: IntervalSet,
-    /// Numbers that were declared lost. Peers are not notified, since they may still have these messages.
+    /// Numbers that were declared lost. Peers are not notified, since they may still have these
+    /// messages.
     lost: IntervalSet,
-    /// Known numbers whose messages could not be verified, for as long as their gap is in the history. Peers are told that
-    /// these messages are retained, or they would take them for expired and report no gap.
+    /// Known numbers whose messages could not be verified, for as long as their gap is in the
+    /// history. Peers are told that these messages are retained, or they would take them for
+    /// expired and report no gap.
     rejected: IntervalSet,
     /// All messages before this number were delivered, unless the topic has no order.
     delivered: u64,
@@ -103,7 +107,8 @@ struct PublisherState {
     batches: BTreeMap<u64, Arc<MessageBatch>>,
     /// When the publisher's newest message was written.
     newest: u64,
-    /// The last [era](eras) in which the publisher was running, or some member retained its messages.
+    /// The last [era](eras) in which the publisher was running, or some member retained its
+    /// messages.
     era: u32,
 }
 
@@ -118,8 +123,8 @@ struct Entry {
     position: u64,
     /// When the entry was added, as Unix time in milliseconds on the clock of its generation.
     at: u64,
-    /// The same time on the current clock, which may have been changed since. Time during which the member was not
-    /// running does not count.
+    /// The same time on the current clock, which may have been changed since. Time during which the
+    /// member was not running does not count.
     arrived: i64,
     /// The generation that added the entry.
     generation: u32,
@@ -131,7 +136,8 @@ struct Entry {
 #[derive(Debug)]
 enum EntryKind {
     Batch(Arc<MessageBatch>),
-    /// A batch that arrived after it was declared lost. It is not delivered, but other members can fetch it.
+    /// A batch that arrived after it was declared lost. It is not delivered, but other members can
+    /// fetch it.
     Late(Arc<MessageBatch>),
     Gap {
         sender: Option<Sender>,
@@ -301,7 +307,8 @@ impl Log {
         self.has_compared = true;
     }
 
-    /// Notes that a publisher's numbers begin at `first`, unless this log already knows the publisher.
+    /// Notes that a publisher's numbers begin at `first`, unless this log already knows the
+    /// publisher.
     pub(crate) fn numbers_begin_at(&mut self, sender: &Sender, first: u64) {
         if first > 1 && !self.senders.contains_key(sender) {
             let publisher = self.sender(sender);
@@ -316,7 +323,8 @@ impl Log {
         self.takes_history = is_history && !self.has_compared;
     }
 
-    /// The number of messages in the history, their size in bytes, and the number of waiting batches.
+    /// The number of messages in the history, their size in bytes, and the number of waiting
+    /// batches.
     pub(crate) fn held(&self) -> (u64, u64, u64) {
         (
             self.held.1.min(self.keep.messages),
@@ -360,7 +368,8 @@ impl Log {
         self.changed(&batch.id.sender);
         let publisher = self.sender(&batch.id.sender);
         if order != Order::None && batch.id.first < publisher.delivered {
-            // The batch was declared lost, and later messages have been delivered. Other members may still want it.
+            // The batch was declared lost, and later messages have been delivered. Other members
+            // may still want it.
             publisher.batches.insert(batch.id.first, Arc::clone(batch));
             self.append(EntryKind::Late(Arc::clone(batch)), now);
             return Insertion::Duplicate;
@@ -477,8 +486,8 @@ impl Log {
         }
     }
 
-    /// Updates the causal frontier. Transitive dependencies are implied, so the next message need not repeat this
-    /// batch's dependencies.
+    /// Updates the causal frontier. Transitive dependencies are implied, so the next message need
+    /// not repeat this batch's dependencies.
     fn advance_frontier(&mut self, batch: &MessageBatch) {
         if self.order != Order::Causal {
             return;
@@ -500,7 +509,8 @@ impl Log {
             .or_insert(last);
     }
 
-    /// Returns the batches that can be delivered now that these messages have been delivered or declared lost.
+    /// Returns the batches that can be delivered now that these messages have been delivered or
+    /// declared lost.
     fn unblock(&mut self, sender: u32, numbers: &Range<u64>, now: Time) -> Vec<Arc<MessageBatch>> {
         if self.blocked.is_empty() || numbers.is_empty() {
             return Vec::new();
@@ -537,7 +547,8 @@ impl Log {
 
     fn append(&mut self, what: EntryKind, now: Time) {
         let at = self.clock(now);
-        // A message written after this member received the topic is not history, even if gossip missed it.
+        // A message written after this member received the topic is not history, even if gossip
+        // missed it.
         let is_old = match &what {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => batch.time < self.since,
             EntryKind::Gap { .. } => true,
@@ -615,8 +626,8 @@ impl Log {
         for sender in &senders {
             while self.give_up_first_gap(sender, now) {}
         }
-        // The remaining batches depend on unknown publishers, or on each other in a cycle, which only a forger can
-        // create.
+        // The remaining batches depend on unknown publishers, or on each other in a cycle, which
+        // only a forger can create.
         while let Some(missing) = self
             .blocked
             .keys()
@@ -653,15 +664,16 @@ impl Log {
             .filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
     }
 
-    /// Counts a finished comparison. Returns true if it was the last attempt and messages were declared lost.
+    /// Counts a finished comparison. Returns true if it was the last attempt and messages were
+    /// declared lost.
     pub(crate) fn compared(&mut self, now: Time) -> bool {
         self.has_compared = true;
         if !self.is_incomplete() {
             self.fruitless = 0;
             return false;
         }
-        // Several comparisons may finish at once while the only member with the messages is briefly away, so count only
-        // comparisons that are far enough apart.
+        // Several comparisons may finish at once while the only member with the messages is briefly
+        // away, so count only comparisons that are far enough apart.
         if self
             .counted
             .is_some_and(|last| now.since(last) < FRUITLESS_GAP)
@@ -681,9 +693,10 @@ impl Log {
 
     // ---- retention ----
 
-    /// Trims messages that exceed the topic's limits, and returns whether anything was removed. Age is measured from
-    /// local arrival, since publishers' clocks may be wrong. If a single batch exceeds the message limit, new
-    /// subscribers get only [its last messages](Log::first_position).
+    /// Trims messages that exceed the topic's limits, and returns whether anything was removed. Age
+    /// is measured from local arrival, since publishers' clocks may be wrong. If a single batch
+    /// exceeds the message limit, new subscribers get only [its last
+    /// messages](Log::first_position).
     pub(crate) fn trim(&mut self, now: Time) -> bool {
         let now = self.clock(now).cast_signed();
         let Keep {
@@ -719,7 +732,8 @@ impl Log {
         self.held.1 -= oldest.length();
     }
 
-    /// Removes the oldest lingering entry. Returns its publisher if that was one of the publisher's retained batches.
+    /// Removes the oldest lingering entry. Returns its publisher if that was one of the publisher's
+    /// retained batches.
     fn remove_oldest(&mut self) -> Option<Sender> {
         let entry = self.entries.pop_front()?;
         self.first += 1;
@@ -740,7 +754,8 @@ impl Log {
                     .filter(|retained| Arc::ptr_eq(retained, batch))?;
                 batches.remove(&batch.id.first);
                 if batches.is_empty() {
-                    // An emptied map keeps its last node, which is larger than the rest of the publisher's state.
+                    // An emptied map keeps its last node, which is larger than the rest of the
+                    // publisher's state.
                     *batches = BTreeMap::new();
                 }
                 Some(batch.id.sender.clone())
@@ -800,8 +815,8 @@ impl Log {
         before.map(|(_, batch)| batch.digest()).unwrap_or_default()
     }
 
-    /// The causal dependencies of the next message: the latest messages that nothing else depends on, excluding those
-    /// from `own`.
+    /// The causal dependencies of the next message: the latest messages that nothing else depends
+    /// on, excluding those from `own`.
     pub(crate) fn causal_frontier(&self, own: &Sender) -> Vec<ShortId> {
         let own = own.short();
         let others = self
@@ -816,7 +831,8 @@ impl Log {
             .collect()
     }
 
-    /// Returns different batches with the same sequence numbers, which only a rolled-back publisher can create.
+    /// Returns different batches with the same sequence numbers, which only a rolled-back publisher
+    /// can create.
     pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
         // Fast path: it is almost always an exact duplicate.
         let retained = self
@@ -831,8 +847,8 @@ impl Log {
         others
     }
 
-    /// Replaces conflicting local batches with the batch that all other members have for the same sequence numbers. The
-    /// replacement is not delivered, since subscribers are already past it.
+    /// Replaces conflicting local batches with the batch that all other members have for the same
+    /// sequence numbers. The replacement is not delivered, since subscribers are already past it.
     pub(crate) fn replace(
         &mut self,
         others: &[Arc<MessageBatch>],

@@ -194,8 +194,8 @@ pub(crate) struct Trailer {
 /// Describes the lists [`SyncMessage::known`] and [`SyncMessage::known_claims`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Lists {
-    /// Whether each list responds to the receiver's. Two lists may differ permanently, so a further round could repeat
-    /// without end.
+    /// Whether each list responds to the receiver's. Two lists may differ permanently, so a further
+    /// round could repeat without end.
     pub(crate) is_second_known: bool,
     pub(crate) is_second_claims: bool,
     /// One element for each topic in [`SyncMessage::known`].
@@ -396,7 +396,8 @@ mod tests {
             },
             ..turn.clone()
         };
-        // The first code that stamped lists wrote these bytes. Older releases read an empty list of endorsements.
+        // The first code that stamped lists wrote these bytes. Older releases read an empty list of
+        // endorsements.
         let trailer = b"\x90\x93\xc3\xc2\x91\x94\x01\x03\xcd\x01\x2c\xc4\x01\x02";
         assert_eq!(stamped.encode(), [&turn.encode()[..], trailer].concat());
         assert_eq!(SyncMessage::decode(&stamped.encode().into()), Ok(stamped));

@@ -1,8 +1,9 @@
-//! Optimistic dissemination for topics with `start=optimistic`. Messages spread while the authority is still ordering
-//! them, and members hold them back. Once they have sequence numbers, only a header has to spread, so even a large
-//! message is delivered as soon as it is ordered.
+//! Optimistic dissemination for topics with `start=optimistic`. Messages spread while the authority
+//! is still ordering them, and members hold them back. Once they have sequence numbers, only a
+//! header has to spread, so even a large message is delivered as soon as it is ordered.
 //!
-//! This is purely an optimization. A member that is missing an early message fetches the whole batch.
+//! This is purely an optimization. A member that is missing an early message fetches the whole
+//! batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +67,8 @@ impl Topics {
         self.early.batches.contains_key(id)
     }
 
-    /// Spreads messages early. Returns the first message's number, or 0 if the topic is not optimistic.
+    /// Spreads messages early. Returns the first message's number, or 0 if the topic is not
+    /// optimistic.
     pub(super) fn send_early(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -1,4 +1,5 @@
-//! Persistence: storing topics, logs and keys as rows in the application's storage, so that they survive a restart.
+//! Persistence: storing topics, logs and keys as rows in the application's storage, so that they
+//! survive a restart.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
 
-/// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are skipped on restore.
+/// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are
+/// skipped on restore.
 const BACKLOG_MAX: usize = 16 * TOPICS_MAX;
 const NOTICES: Notices = Notices {
     what: "topics",
@@ -37,7 +39,8 @@ pub(super) mod row {
     pub(in crate::layers::topics) const PLACES: u8 = b'p';
     /// A topic that has lost its name to another topic.
     pub(in crate::layers::topics) const ARCHIVED: u8 = b'a';
-    /// A topic that other members do not know yet, and the version with which it began. Earlier releases omit that version.
+    /// A topic that other members do not know yet, and the version with which it began. Earlier
+    /// releases omit that version.
     pub(in crate::layers::topics) const DRAFT: u8 = b'f';
     /// See [`super::super::generations`].
     pub(in crate::layers::topics) const LIVES: u8 = b'q';
@@ -49,7 +52,8 @@ pub(super) mod row {
 pub(super) enum Item {
     /// The generations and this member's key pair.
     Own,
-    /// A deleted topic. Another topic may have taken its ID since, so this sorts before [`Item::Log`].
+    /// A deleted topic. Another topic may have taken its ID since, so this sorts before
+    /// [`Item::Log`].
     Gone(u64),
     Definition(String),
     Member(Arc<str>),
@@ -74,7 +78,8 @@ impl Persistence {
         self.journal.is_on()
     }
 
-    /// Returns whether subscribers wait until a message is on disk. They do not wait while the disk is failing.
+    /// Returns whether subscribers wait until a message is on disk. They do not wait while the disk
+    /// is failing.
     pub(super) fn is_awaited(&self) -> bool {
         self.journal.is_on() && self.journal.is_healthy()
     }
@@ -147,7 +152,7 @@ impl Topics {
         self.by_id.values_mut().for_each(|topic| {
             topic
                 .log
-                .ages(now, |generation, at| generations.age(generation, at))
+                .ages(now, |generation, at| generations.age(generation, at));
         });
         self.trim_in(cx, Some(Duration::ZERO));
         self.by_id
@@ -196,7 +201,7 @@ impl Topics {
                     ] {
                         match definition {
                             Some(definition) => {
-                                changes.put_with(&key(kind, name), |w| definition.write(w))
+                                changes.put_with(&key(kind, name), |w| definition.write(w));
                             }
                             None => changes.remove_one(&key(kind, name)),
                         }
@@ -206,7 +211,7 @@ impl Topics {
                             changes.put_with(&key(row::DRAFT, name), |w| {
                                 draft.write(w);
                                 w.uint(first_version);
-                            })
+                            });
                         }
                         None => changes.remove_one(&key(row::DRAFT, name)),
                     }
@@ -257,7 +262,8 @@ impl Topics {
         }
         cx.counters().topic_writes_failed += 1;
         if was_healthy {
-            // Subscribers continue without the disk, and a restart would reuse these positions for other messages.
+            // Subscribers continue without the disk, and a restart would reuse these positions for
+            // other messages.
             self.begin_generation(cx);
         }
         for (id, topic) in &mut self.by_id {
@@ -328,7 +334,8 @@ impl Topics {
                 SENDER => disk::sender_of(name)
                     .ok_or(DecodeError::Truncated)
                     .and_then(|(topic, sender)| {
-                        // This row would mark dropped messages as known. Skip it, so that they are fetched from other members.
+                        // This row would mark dropped messages as known. Skip it, so that they are
+                        // fetched from other members.
                         let it = self
                             .by_id
                             .get_mut(&topic)
@@ -356,15 +363,16 @@ impl Topics {
                             .get_mut(&topic)
                             .map_or(Ok(()), |topic| topic.log.restore_next(value))
                     }),
-                // Ignore unknown rows, since later releases still write every row that this release reads.
+                // Ignore unknown rows, since later releases still write every row that this release
+                // reads.
                 _ => Ok(()),
             };
         let Err(error) = restored else { return Ok(()) };
         let row = String::from_utf8_lossy(key).into_owned();
         if matches!(*kind, VERSION_ROW | row::OWN_KEY) {
             return Err(Error::internal(format!(
-                "the row {row:?} is damaged ({error}); move the data away to start this member with a new key and \
-                 without its history"
+                "the row {row:?} is damaged ({error}); move the data away to start this member \
+                 with a new key and without its history"
             )));
         }
         // This need not prevent startup, since other members have the same data.

@@ -1,9 +1,10 @@
-//! The topic registry, a CRDT that members merge without coordination. When two definitions have the same name, the
-//! later version wins. If the versions are equal, the definition whose topic has messages wins, and otherwise a
-//! deterministic tiebreak decides.
+//! The topic registry, a CRDT that members merge without coordination. When two definitions have
+//! the same name, the later version wins. If the versions are equal, the definition whose topic has
+//! messages wins, and otherwise a deterministic tiebreak decides.
 //!
-//! Older Thane releases compare only the encoded bytes ([`Definition::rank`]). The winner is therefore *raised* above
-//! the loser: it is re-encoded, without changing its meaning, until older releases choose it too.
+//! Older Thane releases compare only the encoded bytes ([`Definition::rank`]). The winner is
+//! therefore *raised* above the loser: it is re-encoded, without changing its meaning, until older
+//! releases choose it too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,12 +18,13 @@ use super::limits::{DEFINITION_BYTES_MAX, TOPICS_MAX};
 use super::settings::{Settings, Token, Words};
 use crate::util::digest::mix;
 
-/// Maximum number of settings in a definition. Later releases may have more settings than this release.
+/// Maximum number of settings in a definition. Later releases may have more settings than this
+/// release.
 const SETTINGS_MAX: usize = 64;
 /// The numeric settings, in which all releases accept leading zeros.
 const NUMBERS: [&str; 3] = ["keep", "keep-bytes", "keep-seconds"];
-/// Limit on leading zeros per setting. This gives a definition 32,768 encodings, one of which almost always outranks
-/// the other definition.
+/// Limit on leading zeros per setting. This gives a definition 32,768 encodings, one of which
+/// almost always outranks the other definition.
 const ZEROS_MAX: usize = 32;
 /// The tombstone setting that holds the time of deletion, in milliseconds since the Unix epoch.
 const DELETED: &str = "deleted";
@@ -63,8 +65,8 @@ impl Definition {
         (self.version, digest(&wire::encode(self)))
     }
 
-    /// The settings in normal form, including all defaults. Settings that this release cannot parse are returned
-    /// unchanged.
+    /// The settings in normal form, including all defaults. Settings that this release cannot parse
+    /// are returned unchanged.
     pub(crate) fn meaning(&self) -> Words {
         Settings::from_words(&self.settings)
             .map_or_else(|_unknown| self.settings.clone(), Settings::to_words)
@@ -74,7 +76,8 @@ impl Definition {
         Settings::from_words(&self.settings).is_ok_and(|settings| settings.token == Token::Ed25519)
     }
 
-    /// Returns whether this definition was raised above another, which implies that its topic has messages.
+    /// Returns whether this definition was raised above another, which implies that its topic has
+    /// messages.
     fn is_raised(&self) -> bool {
         NUMBERS.iter().any(|name| {
             self.settings
@@ -83,8 +86,8 @@ impl Definition {
         })
     }
 
-    /// The tiebreak between two topics that both have messages. A signed topic wins, since any member can create an
-    /// unsigned topic. The hash does not depend on the encoding.
+    /// The tiebreak between two topics that both have messages. A signed topic wins, since any
+    /// member can create an unsigned topic. The hash does not depend on the encoding.
     fn merit(&self) -> (bool, u64) {
         let mut bytes = Vec::new();
         let mut w = Writer::rpc(&mut bytes);
@@ -197,23 +200,27 @@ pub(crate) struct Used {
 /// The result of merging a definition.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Nothing changed, because the definition is older or already known, or there are too many topics.
+    /// Nothing changed, because the definition is older or already known, or there are too many
+    /// topics.
     None,
     /// The definition is new, or is a later version.
     Later,
-    /// The incoming definition replaced the enclosed definition, which had the same version but different settings.
+    /// The incoming definition replaced the enclosed definition, which had the same version but
+    /// different settings.
     Instead(Definition),
-    /// The local definition won, and was raised above the incoming definition. It must be sent to other members.
+    /// The local definition won, and was raised above the incoming definition. It must be sent to
+    /// other members.
     Stays,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     all: BTreeMap<String, Definition>,
-    /// Topics that were created here before other members' topics were known. They are not sent to other members yet.
+    /// Topics that were created here before other members' topics were known. They are not sent to
+    /// other members yet.
     ///
-    /// Each has the version with which it began. A draft that was deleted and re-created since then has a higher version,
-    /// which says nothing about the other members' topic.
+    /// Each has the version with which it began. A draft that was deleted and re-created since then
+    /// has a higher version, which says nothing about the other members' topic.
     drafts: BTreeMap<String, u32>,
 }
 
@@ -265,14 +272,14 @@ impl Registry {
         !self.drafts.is_empty()
     }
 
-    /// Marks a new topic as a draft, which is withheld from other members because they may have a topic with the same
-    /// name.
+    /// Marks a new topic as a draft, which is withheld from other members because they may have a
+    /// topic with the same name.
     pub(crate) fn mark_draft(&mut self, name: &str, first_version: u32) {
         self.drafts.insert(name.to_owned(), first_version);
     }
 
-    /// Deletes a draft, and returns whether there was one. No other member knows it, so it leaves a tombstone only if it had
-    /// replaced one.
+    /// Deletes a draft, and returns whether there was one. No other member knows it, so it leaves a
+    /// tombstone only if it had replaced one.
     pub(crate) fn discard(&mut self, name: &str, tombstone: &Definition) -> bool {
         let Some(first_version) = self.release_draft(name) else {
             return false;

@@ -1,4 +1,5 @@
-//! Changes to the persisted topics of a member that moves to another cell. See [`crate::relocation`].
+//! Changes to the persisted topics of a member that moves to another cell. See
+//! [`crate::relocation`].
 
 use std::collections::BTreeSet;
 
@@ -13,8 +14,8 @@ use super::settings::{Order, Settings};
 use crate::layer::rows::Changes;
 use crate::layers::replication::VERSION_ROW;
 
-/// Removes all topics. The member keeps its signing key, so that a cell that already knows the key still trusts the
-/// member.
+/// Removes all topics. The member keeps its signing key, so that a cell that already knows the key
+/// still trusts the member.
 pub(crate) fn remove_all_but_own_key() -> Changes {
     let mut changes = Changes::default();
     changes.remove(&[VERSION_ROW + 1], &[row::OWN_KEY]);
@@ -35,7 +36,8 @@ pub(crate) fn persisted_members(rows: &[(Bytes, Bytes)]) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Removes the voters' names, their keys and the messages that they ordered. The topics themselves remain.
+/// Removes the voters' names, their keys and the messages that they ordered. The topics themselves
+/// remain.
 pub(crate) fn remove_authority(rows: &[(Bytes, Bytes)]) -> Changes {
     let mut changes = Changes::default();
     for kind in [row::DEFINITION, row::DRAFT] {

@@ -1,9 +1,10 @@
-//! Publisher rollback. A virtual machine that is restored from a memory snapshot reuses sequence numbers that other
-//! members have already seen, so they would drop its new messages as duplicates.
+//! Publisher rollback. A virtual machine that is restored from a memory snapshot reuses sequence
+//! numbers that other members have already seen, so they would drop its new messages as duplicates.
 //!
-//! A member detects its rollback when a peer has a message from it that it does not remember sending. The member then
-//! switches to a new publisher identity, and republishes what it has sent since the rollback. A member that receives
-//! two batches with the same number sends the first back to the publisher.
+//! A member detects its rollback when a peer has a message from it that it does not remember
+//! sending. The member then switches to a new publisher identity, and republishes what it has sent
+//! since the rollback. A member that receives two batches with the same number sends the first back
+//! to the publisher.
 
 use std::sync::Arc;
 
@@ -32,8 +33,8 @@ impl Topics {
             .for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
     }
 
-    /// Detects a rollback, given that a peer has this member's messages up to `end`. Returns the range to fetch and
-    /// compare.
+    /// Detects a rollback, given that a peer has this member's messages up to `end`. Returns the
+    /// range to fetch and compare.
     pub(super) fn detect_rollback(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -46,8 +47,10 @@ impl Topics {
             return None;
         }
         cx.notice(Level::Warn, "topic_reverted", || {
-            "other members have messages from this member that it does not remember: it was rolled back, for example \
-             to a virtual machine snapshot; continuing with new message numbers".to_owned()
+            "other members have messages from this member that it does not remember: it was rolled \
+             back, for example to a virtual machine snapshot; continuing with new message \
+             numbers"
+                .to_owned()
         });
         self.renew_publisher();
         self.begin_generation(cx);
@@ -59,7 +62,8 @@ impl Topics {
         })
     }
 
-    /// Compares a duplicate with the stored batch, to detect a publisher that has used a number twice.
+    /// Compares a duplicate with the stored batch, to detect a publisher that has used a number
+    /// twice.
     pub(super) fn compare_duplicate(
         &mut self,
         cx: &mut LayerContext<'_>,

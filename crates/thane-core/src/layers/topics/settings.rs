@@ -99,7 +99,8 @@ pub struct Settings {
     pub stop: Option<&'static dyn Rule>,
     /// How much history is kept.
     pub keep: Keep,
-    /// Whether publishing requires the authority. This field and those below apply only to a total order.
+    /// Whether publishing requires the authority. This field and those below apply only to a total
+    /// order.
     pub authority: Authority,
     /// When messages spread.
     pub start: Start,
@@ -161,7 +162,9 @@ impl Settings {
                 }
                 "authority" if value == "off" => {
                     return Err(
-                        "order=total requires the authority; set authority to required or preferred".into()
+                        "order=total requires the authority; set authority to required or \
+                         preferred"
+                            .into(),
                     );
                 }
                 "authority" => {

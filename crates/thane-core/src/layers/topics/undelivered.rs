@@ -1,5 +1,5 @@
-//! Reports messages that peers have, but that this member cannot accept. The publisher sees no error in that case, so
-//! only the receiver can notice.
+//! Reports messages that peers have, but that this member cannot accept. The publisher sees no
+//! error in that case, so only the receiver can notice.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// How long a batch must keep failing. Its key may be on its way, and a revoked publisher is reported as a gap instead.
+/// How long a batch must keep failing. Its key may be on its way, and a revoked publisher is
+/// reported as a gap instead.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// The interval between reports about one batch, which peers offer several times a second.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -24,7 +25,8 @@ pub(super) enum Obstacle {
     TooManyPublishers,
 }
 
-/// A batch that could not be accepted. Peers send the oldest batches first, so one for each topic is enough.
+/// A batch that could not be accepted. Peers send the oldest batches first, so one for each topic
+/// is enough.
 #[derive(Debug)]
 pub(super) struct Stall {
     id: BatchId,

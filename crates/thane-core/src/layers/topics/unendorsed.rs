@@ -1,10 +1,12 @@
 //! Messages that peers have stored, but that no valid identity has endorsed.
 //!
-//! Members keep the messages of a publisher that is later revoked, and anti-entropy offers them to new members. The
-//! receiver must reject them, because a compromised peer could have forged them with the revoked key. It must also stop
-//! waiting for them: peers send the oldest messages first, so they would otherwise hold up the rest of the topic.
+//! Members keep the messages of a publisher that is later revoked, and anti-entropy offers them to
+//! new members. The receiver must reject them, because a compromised peer could have forged them
+//! with the revoked key. It must also stop waiting for them: peers send the oldest messages first,
+//! so they would otherwise hold up the rest of the topic.
 //!
-//! An endorsement may simply be late, so a member gives up only after several attempts, and asks the publisher too.
+//! An endorsement may simply be late, so a member gives up only after several attempts, and asks
+//! the publisher too.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,11 +23,13 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::util::time::Time;
 
-/// Minimum number of attempts, and minimum time since the first, before a member gives up. The time is shorter than the
-/// wait for lost messages, so that a message that depends on a skipped one does not report a second gap.
+/// Minimum number of attempts, and minimum time since the first, before a member gives up. The time
+/// is shorter than the wait for lost messages, so that a message that depends on a skipped one does
+/// not report a second gap.
 const ATTEMPTS_MIN: u32 = 3;
 const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
-/// Time without an attempt after which the count starts over. Attempts are rare if few members have the messages.
+/// Time without an attempt after which the count starts over. Attempts are rare if few members have
+/// the messages.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 
 /// The failed attempts to fetch each publisher's messages, by topic.
@@ -72,7 +76,7 @@ impl Unendorsed {
         if now.since(attempts.last) < FRUITLESS_GAP {
             return Step::Wait;
         }
-        attempts.count = attempts.count + 1;
+        attempts.count += 1;
         attempts.last = now;
         attempts.has_given_up =
             attempts.count >= ATTEMPTS_MIN && now.since(attempts.first) >= GIVE_UP_AFTER;
@@ -90,7 +94,8 @@ impl Unendorsed {
 }
 
 impl Topics {
-    /// Handles fetched batches that could not be verified. Returns whether it gave up on any of them.
+    /// Handles fetched batches that could not be verified. Returns whether it gave up on any of
+    /// them.
     pub(super) fn skip_unendorsed<'a>(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -101,7 +106,8 @@ impl Topics {
             .0
             .retain(|_, attempts| now.since(attempts.last) < FORGOTTEN_AFTER);
         let mut spans = BTreeMap::<_, Range<u64>>::new();
-        // Any voter can endorse the authority's keys again, so totally ordered messages are worth waiting for.
+        // Any voter can endorse the authority's keys again, so totally ordered messages are worth
+        // waiting for.
         for batch in batches.filter(|batch| !is_authority(&batch.id.sender.member)) {
             let topic = self.by_id.get(&batch.id.topic);
             let numbers = batch.numbers();
@@ -123,7 +129,10 @@ impl Topics {
                     let publisher = &sender.member;
                     if is_first {
                         cx.notice(Level::Info, "topic_key_unendorsed", || {
-                            format!("cannot verify messages from {publisher} yet: no valid identity is known to have signed its key")
+                            format!(
+                                "cannot verify messages from {publisher} yet: no valid \
+                                     identity is known to have signed its key"
+                            )
                         });
                     }
                     fetch(
@@ -163,8 +172,10 @@ impl Topics {
             let publisher = &sender.member;
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, "topic_messages_lost", || {
-                format!("skipped messages from {publisher} to topic {name:?}: no valid identity has signed its key, \
-                    as when a member is revoked; subscribers see a gap")
+                format!(
+                    "skipped messages from {publisher} to topic {name:?}: no valid identity \
+                         has signed its key, as when a member is revoked; subscribers see a gap"
+                )
             });
         }
         let expires_in = topic.log.expires_in(cx.now());

@@ -1,8 +1,8 @@
 //! A subscriber's version vector, which records the messages it has read from each publisher.
 //!
-//! A position in a topic's log is meaningful on only one member, since each member stores messages in its own order.
-//! With this vector, another member can give a subscriber exactly the messages it has not read, regardless of when they
-//! arrived there. See [`PortableCursor`].
+//! A position in a topic's log is meaningful on only one member, since each member stores messages
+//! in its own order. With this vector, another member can give a subscriber exactly the messages it
+//! has not read, regardless of when they arrived there. See [`PortableCursor`].
 
 use std::fmt;
 use std::ops::Range;
@@ -16,27 +16,31 @@ use super::command::Cursor;
 use super::log::{Delivery, SequencedBy};
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
-/// Maximum number of publishers in a vector. The least recently read is evicted first. A full cursor still fits in an HTTP
-/// request line.
+/// Maximum number of publishers in a vector. The least recently read is evicted first. A full
+/// cursor still fits in an HTTP request line.
 const PUBLISHERS_MAX: usize = 1024;
 /// Maximum number of publishers in a vector without an era, which older releases can read.
 const PUBLISHERS_V2_MAX: usize = 64;
-/// Maximum number of sequence number ranges per publisher. Beyond it, the oldest gap counts as read.
+/// Maximum number of sequence number ranges per publisher. Beyond it, the oldest gap counts as
+/// read.
 const RANGES_MAX: usize = 16;
 
 /// A subscriber's version vector, which records the messages it has read from each publisher.
 ///
-/// Its size is bounded. For publishers without an entry, the time in the [cursor](Cursor) is used instead.
+/// Its size is bounded. For publishers without an entry, the time in the [cursor](Cursor) is used
+/// instead.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VersionVector {
     /// Keyed by a hash of the publisher, ordered from least to most recently read.
     publishers: Vec<(u64, IntervalSet)>,
-    /// Whether each publisher's messages are read in order, so that reading one implies reading all earlier messages.
+    /// Whether each publisher's messages are read in order, so that reading one implies reading all
+    /// earlier messages.
     is_ordered: bool,
-    /// The write time of the newest message read from any publisher without an entry, in milliseconds since the Unix
-    /// epoch. 0 if every publisher has an entry.
+    /// The write time of the newest message read from any publisher without an entry, in
+    /// milliseconds since the Unix epoch. 0 if every publisher has an entry.
     others_until: u64,
-    /// The topic's era when the vector was last brought up to date. Publishers that were idle by then need no entry.
+    /// The topic's era when the vector was last brought up to date. Publishers that were idle by
+    /// then need no entry.
     era: Option<u32>,
 }
 
@@ -55,7 +59,8 @@ pub(super) fn hash(publisher: &Sender) -> u64 {
 }
 
 impl VersionVector {
-    /// `read` lists each publisher with the write time of its newest message and the numbers that were read.
+    /// `read` lists each publisher with the write time of its newest message and the numbers that
+    /// were read.
     pub(crate) fn new(
         is_ordered: bool,
         era: Option<u32>,
@@ -95,7 +100,8 @@ impl VersionVector {
         !self.is_complete() && self.publishers.len() < PUBLISHERS_MAX
     }
 
-    /// Adds what an earlier vector has read on other members. `is_obsolete` receives the [`hash`] of each publisher.
+    /// Adds what an earlier vector has read on other members. `is_obsolete` receives the [`hash`]
+    /// of each publisher.
     pub(crate) fn include(&mut self, earlier: &Self, is_obsolete: impl Fn(u64) -> bool, time: u64) {
         for (hash, numbers) in earlier
             .publishers
@@ -129,8 +135,8 @@ impl VersionVector {
         self.others_until == 0
     }
 
-    /// Marks messages as read because the subscriber receives them as a gap. Returns how many were unread, or 0 if that
-    /// is unknown.
+    /// Marks messages as read because the subscriber receives them as a gap. Returns how many were
+    /// unread, or 0 if that is unknown.
     pub(crate) fn skip(&mut self, publisher: &Sender, numbers: &IntervalSet) -> u64 {
         if self.of(publisher).is_none() && !self.is_complete() {
             return 0;
@@ -144,7 +150,8 @@ impl VersionVector {
 
     /// Marks a message as read. All previously read messages were written no later than `time`.
     fn add(&mut self, publisher: &Sender, number: u64, time: u64) {
-        // The publisher's entry may have been evicted, in which case its earlier messages were read.
+        // The publisher's entry may have been evicted, in which case its earlier messages were
+        // read.
         let has_earlier = self.is_ordered || !self.is_complete() && self.of(publisher).is_none();
         let first = if has_earlier { 1 } else { number };
         self.extend(hash(publisher), std::iter::once(first..number + 1), time);
@@ -266,7 +273,7 @@ impl PortableCursor {
         };
         match placed {
             SequencedBy::ByAuthority { group } => {
-                read.add(&Sender::authority(*group), *number, cursor.time)
+                read.add(&Sender::authority(*group), *number, cursor.time);
             }
             SequencedBy::BySender | SequencedBy::Nowhere => read.add(sender, *number, cursor.time),
         }
@@ -292,15 +299,15 @@ impl Wire for PortableCursor {
     }
 }
 
-/// The prefix of a cursor with a version vector. Without a vector, the format is a plain [`Cursor`], which older
-/// releases can read.
+/// The prefix of a cursor with a version vector. Without a vector, the format is a plain
+/// [`Cursor`], which older releases can read.
 const VERSION: &str = "v2.";
 /// The prefix of a cursor whose vector has an era.
 const VERSION_WITH_ERA: &str = "v3.";
 
-/// The cursor is followed by `_` and the era if there is one, then by `_o` (ordered) or `_u` and the time for publishers
-/// without an entry. Each publisher follows as `_`, its hash, and the bounds of its ranges. The first bound is omitted if
-/// it is 1.
+/// The cursor is followed by `_` and the era if there is one, then by `_o` (ordered) or `_u` and
+/// the time for publishers without an entry. Each publisher follows as `_`, its hash, and the
+/// bounds of its ranges. The first bound is omitted if it is 1.
 impl fmt::Display for PortableCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cursor = self.cursor.to_string();

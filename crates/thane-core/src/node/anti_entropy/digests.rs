@@ -1,12 +1,13 @@
 //! State exchanges that begin with a digest, between members that both support them.
 //!
-//! Two members usually have the same state, in which case they send only a sixty-byte digest. Otherwise each side sends
-//! only the records that the other is missing or has in a different version. The result is the same as for a full
-//! exchange, because merging a known record changes nothing. The exception is an accusation, which counts even if it is
-//! already known, so the records of suspects are always sent.
+//! Two members usually have the same state, in which case they send only a sixty-byte digest.
+//! Otherwise each side sends only the records that the other is missing or has in a different
+//! version. The result is the same as for a full exchange, because merging a known record changes
+//! nothing. The exception is an accusation, which counts even if it is already known, so the
+//! records of suspects are always sent.
 //!
-//! The messages are defined in [`thane_wire::exchange`]. A node that needs every record (for a delegate, or for a join
-//! in progress) requests a full exchange, as it would with a Serf member.
+//! The messages are defined in [`thane_wire::exchange`]. A node that needs every record (for a
+//! delegate, or for a join in progress) requests a full exchange, as it would with a Serf member.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -58,8 +59,9 @@ impl Move {
 }
 
 impl Node {
-    /// Handles a member that has closed the stream instead of responding to a digest, as Serf does. If Serf has replaced Thane
-    /// on that host before any member noticed, only a full exchange makes it refute the capabilities of its predecessor.
+    /// Handles a member that has closed the stream instead of responding to a digest, as Serf does.
+    /// If Serf has replaced Thane on that host before any member noticed, only a full exchange
+    /// makes it refute the capabilities of its predecessor.
     pub(in crate::node) fn rejoin_without_digest(&mut self, name: &Arc<str>, addr: SocketAddr) {
         let purpose = Purpose::Ask {
             seq: self.cx.next_seq(),
@@ -69,9 +71,9 @@ impl Node {
         self.cx.dial(addr, Receiver::Named(name), purpose);
     }
 
-    /// Returns whether an exchange may begin with a digest. A full exchange is needed for a delegate, which must see
-    /// all members; for a command, which may need to know which members were found; and for a leave, which has special
-    /// rules.
+    /// Returns whether an exchange may begin with a digest. A full exchange is needed for a
+    /// delegate, which must see all members; for a command, which may need to know which members
+    /// were found; and for a leave, which has special rules.
     pub(in crate::node) fn may_compare(&self) -> bool {
         self.cx.config.abilities.has(Capabilities::DIGESTS) && self.merges_plainly()
     }
@@ -88,8 +90,8 @@ impl Node {
         Body::Ask(self.digest(events))
     }
 
-    /// Returns a digest of this node's whole state, including the remembered user events in the given range of Lamport
-    /// times.
+    /// Returns a digest of this node's whole state, including the remembered user events in the
+    /// given range of Lamport times.
     fn digest(&self, events: Range<u64>) -> Digest {
         let first: u64 = self
             .serf
@@ -110,7 +112,8 @@ impl Node {
         }
     }
 
-    /// Hashes everything that an exchange carries about a member. A suspect's hash differs on every node.
+    /// Hashes everything that an exchange carries about a member. A suspect's hash differs on every
+    /// node.
     fn digest_of(&self, entry: &Entry) -> u64 {
         let status = entry.status.map_or(7, |status| status as u64);
         let states = u64::from(entry.incarnation) << 8 | (entry.state as u64) << 4 | status;
@@ -168,7 +171,8 @@ impl Node {
                 wanted,
                 events,
             } => {
-                // Build the reply first, so that it shows the table as it was before the merge, as in memberlist.
+                // Build the reply first, so that it shows the table as it was before the merge, as
+                // in memberlist.
                 let wanted: BTreeSet<u32> = wanted.into_iter().collect();
                 let entries = self
                     .cx
@@ -187,14 +191,16 @@ impl Node {
         }
     }
 
-    /// Ends an exchange that was meant for the previous owner of this node's address. The peer may be in another
-    /// cluster.
+    /// Ends an exchange that was meant for the previous owner of this node's address. The peer may
+    /// be in another cluster.
     pub(in crate::node) fn answer_for_another(&mut self, peer: SocketAddr) -> Move {
-        self.cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
-            format!(
-                "{peer} tried to exchange state with a member that previously had this node's address; no state was sent"
-            )
-        });
+        self.cx
+            .drop_message(Subsystem::Memberlist, "state_for_another", || {
+                format!(
+                    "{peer} tried to exchange state with a member that previously had this node's \
+                 address; no state was sent"
+                )
+            });
         Move::nothing()
     }
 
@@ -290,7 +296,8 @@ impl Node {
         )
     }
 
-    /// Encodes the state of the given members and the user events in the given range of Lamport times.
+    /// Encodes the state of the given members and the user events in the given range of Lamport
+    /// times.
     fn part_of_state(&self, members: &[MemberId], events: &Range<u64>) -> PushPull {
         let entries = || members.iter().map(|id| &self.cx.table[*id]);
         let mut records = Vec::new();

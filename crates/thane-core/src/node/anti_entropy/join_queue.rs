@@ -1,7 +1,8 @@
 //! Makes the exchanges of a join take turns while this node knows no Raft log.
 //!
-//! A peer merges whatever it receives. If the addresses lead to two clusters, both would list this node, and gossip would
-//! merge them. After the first exchange, this node names its [log](super::raft_log), and the other cluster refuses it.
+//! A peer merges whatever it receives. If the addresses lead to two clusters, both would list this
+//! node, and gossip would merge them. After the first exchange, this node names its
+//! [log](super::raft_log), and the other cluster refuses it.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,8 @@ use crate::api::output::StreamId;
 use crate::node::Node;
 use crate::timers::{Timer, TimerKey};
 
-/// Maximum length of a turn, in probe intervals. A peer that accepts connections may still be paused.
+/// Maximum length of a turn, in probe intervals. A peer that accepts connections may still be
+/// paused.
 const TURN_INTERVALS: u32 = 2;
 
 #[derive(Debug, Default)]

@@ -1,21 +1,24 @@
 //! Extra state exchanges while many members join.
 //!
-//! When many members start together, gossip does not deliver every announcement to every member. A new member knows
-//! only a few peers, derives a low transmit limit from that, and often reaches members that already have the update. Of
-//! a thousand members that start together, about one in a hundred misses a member. It would have to wait for a
-//! scheduled state exchange, whose interval at that size is three minutes. (Serf members gossip everything they learn
-//! in their first exchange. Rapid's authors measured 45 s for a thousand of them to converge.)
+//! When many members start together, gossip does not deliver every announcement to every member. A
+//! new member knows only a few peers, derives a low transmit limit from that, and often reaches
+//! members that already have the update. Of a thousand members that start together, about one in a
+//! hundred misses a member. It would have to wait for a scheduled state exchange, whose interval at
+//! that size is three minutes. (Serf members gossip everything they learn in their first exchange.
+//! Rapid's authors measured 45 s for a thousand of them to converge.)
 //!
-//! A node therefore exchanges state early when it expects more updates, either because an exchange brought
-//! new members or because gossip announced many of them. It stops after an exchange that brings no new
-//! members.
+//! A node therefore exchanges state early when it expects more updates, either because an exchange
+//! brought new members or because gossip announced many of them. It stops after an exchange that
+//! brings no new members.
 //!
-//! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they happen sooner, in small
-//! clusters too, and right after a join. With other peers, a node's first exchange does not trigger an extra exchange:
-//! the first already brings the current member list, and a single new member should put no extra load on the cluster.
+//! Peers that support digests (see `digests`) are preferred. Those exchanges are cheap, so they
+//! happen sooner, in small clusters too, and right after a join. With other peers, a node's first
+//! exchange does not trigger an extra exchange: the first already brings the current member list,
+//! and a single new member should put no extra load on the cluster.
 //!
-//! In a crowd of members with identities (see `context/identities/crowd.rs`), these exchanges replace gossip about new
-//! members. They then continue until the crowd ends, one at a time, and slow down if they take long.
+//! In a crowd of members with identities (see `context/identities/crowd.rs`), these exchanges
+//! replace gossip about new members. They then continue until the crowd ends, one at a time, and
+//! slow down if they take long.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -29,21 +32,23 @@ use crate::util::time::Time;
 
 /// Maximum cluster size at which scheduled full exchanges are frequent enough.
 const SMALL: usize = 16;
-/// An extra exchange is triggered once the new members that gossip has announced since the last exchange make up this
-/// fraction (1/n) of all known members.
+/// An extra exchange is triggered once the new members that gossip has announced since the last
+/// exchange make up this fraction (1/n) of all known members.
 const CROWD_SHARE: usize = 16;
 /// Maximum number of extra exchanges per scheduled exchange.
 const EXTRA_MAX: u32 = 8;
-/// The regular interval divided by this number is the base gap between extra exchanges: one second on a LAN. The actual
-/// gap is one to two times the base gap.
+/// The regular interval divided by this number is the base gap between extra exchanges: one second
+/// on a LAN. The actual gap is one to two times the base gap.
 const PART: u32 = 30;
-/// Minimum time between extra exchanges, per member. An exchange lists every member, so this caps traffic at 200 KB/s.
+/// Minimum time between extra exchanges, per member. An exchange lists every member, so this caps
+/// traffic at 200 KB/s.
 const EACH: Duration = Duration::from_micros(500);
 /// The factor by which the wait is shortened for exchanges that begin with a digest.
 const QUICK: u32 = 10;
 /// The same factor in a crowd, where each exchange needs a TLS handshake.
 const QUICK_IN_CROWD: u32 = 5;
-/// In a crowd, the pause after an exchange is this multiple of its duration, up to this many base gaps.
+/// In a crowd, the pause after an exchange is this multiple of its duration, up to this many base
+/// gaps.
 const BACKOFF: u32 = 3;
 
 /// Members that have joined since the last state exchange.
@@ -81,7 +86,8 @@ impl Node {
         }
     }
 
-    /// Runs after merging a peer's state. The peer already knows the members that gossip announced, or soon will.
+    /// Runs after merging a peer's state. The peer already knows the members that gossip announced,
+    /// or soon will.
     pub(in crate::node) fn newcomers_merged(&mut self, was_catching_up: bool) {
         self.anti_entropy.newcomers.heard = 0;
         if was_catching_up && self.cx.table.known() > SMALL {
@@ -142,7 +148,8 @@ impl Node {
         self.cx.timers.set(self.cx.now + wait, Timer::ExtraPushPull);
     }
 
-    /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy network.
+    /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy
+    /// network.
     pub(in crate::node) fn pause_after_exchange(&mut self, took: Duration) {
         self.anti_entropy.newcomers.paused_until =
             self.cx.now + took.min(self.base_gap()) * BACKOFF;
@@ -169,8 +176,8 @@ impl Node {
         self.exchange_soon_in_crowd();
     }
 
-    /// Retries a failed extra exchange with a different member. A new member does not yet know which members are dead,
-    /// and it needs the state of the layers, such as topic definitions.
+    /// Retries a failed extra exchange with a different member. A new member does not yet know
+    /// which members are dead, and it needs the state of the layers, such as topic definitions.
     pub(in crate::node) fn ask_another(&mut self, silent: SocketAddr) {
         if self
             .anti_entropy

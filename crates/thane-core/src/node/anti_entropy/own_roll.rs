@@ -1,4 +1,5 @@
-//! This node's list of members, shared with other nodes of the process: see [`crate::membership::shared_state`].
+//! This node's list of members, shared with other nodes of the process: see
+//! [`crate::membership::shared_state`].
 
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ impl Listed {
     }
 }
 
-/// A hash of the table that ignores the contents of announcements. Any other difference almost certainly
-/// changes it.
+/// A hash of the table that ignores the contents of announcements. Any other difference almost
+/// certainly changes it.
 fn digest_of(table: &Table) -> u64 {
     let of_entry = |entry: &Entry| {
         let number = u64::from(entry.number().unwrap_or(u32::MAX));
@@ -77,8 +78,8 @@ impl Roll {
             })
     }
 
-    /// Returns the listed members that differ from the table, plus all suspects, because even a known accusation
-    /// counts.
+    /// Returns the listed members that differ from the table, plus all suspects, because even a
+    /// known accusation counts.
     fn unlike(&self, table: &Table) -> Vec<&Listed> {
         let mut alike = vec![0_u64; self.listed.len().div_ceil(64)];
         for (_, entry) in table.iter() {
@@ -98,7 +99,8 @@ impl Roll {
 /// A reference to the shared list that matches this node's table.
 #[derive(Debug, Default)]
 pub(crate) struct OwnRoll {
-    /// Weak, because the list is large and every node has a different list while the cluster is changing.
+    /// Weak, because the list is large and every node has a different list while the cluster is
+    /// changing.
     roll: std::sync::Weak<Roll>,
     /// The version of the table that the list was made from.
     version: Option<u64>,

@@ -1,6 +1,7 @@
 //! Full state exchanges (push/pull): encoding this node's state, and merging a peer's.
 //!
-//! Source: memberlist `net.go` and `state.go` (sendLocalState, mergeRemoteState, mergeState); Serf `delegate.go`.
+//! Source: memberlist `net.go` and `state.go` (sendLocalState, mergeRemoteState, mergeState); Serf
+//! `delegate.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -73,7 +74,8 @@ impl Node {
 
     // ---- encoding ----
 
-    /// Returns a push/pull message with the full state, framed for the stream and encrypted if required.
+    /// Returns a push/pull message with the full state, framed for the stream and encrypted if
+    /// required.
     pub(in crate::node) fn sealed_state(&mut self, role: Role, join: bool, drawn: Drawn) -> Bytes {
         if let Some(bytes) = self.shared_state(role, join) {
             return bytes;
@@ -102,7 +104,8 @@ impl Node {
         self.encode_state(join, records, status_ltimes, trailer)
     }
 
-    /// Returns the same message from the cache shared by the nodes in this process, if the cache applies.
+    /// Returns the same message from the cache shared by the nodes in this process, if the cache
+    /// applies.
     fn shared_state(&mut self, role: Role, join: bool) -> Option<Bytes> {
         let interner = self.cx.config.interner.clone()?;
         let config = self.cx.codec.config();
@@ -162,10 +165,11 @@ impl Node {
         is_readable.then_some(message)
     }
 
-    /// Reduces a shared state exchange to the records that differ from this node's. Merging them has the same result,
-    /// since a known announcement, death or status time changes nothing.
+    /// Reduces a shared state exchange to the records that differ from this node's. Merging them
+    /// has the same result, since a known announcement, death or status time changes nothing.
     pub(in crate::node) fn news_of(&self, message: &SharedMessage) -> Option<PushPull> {
-        // A delegate must see all members, a command may need to know which were found, and a leave has special rules.
+        // A delegate must see all members, a command may need to know which were found, and a leave
+        // has special rules.
         if !self.merges_plainly() {
             return None;
         }
@@ -178,7 +182,8 @@ impl Node {
         }) {
             return None;
         }
-        // An exchange is rejected only if no record is compatible, which a partial list cannot show.
+        // An exchange is rejected only if no record is compatible, which a partial list cannot
+        // show.
         let fits = |listed: &&Listed| {
             listed.state != State::Alive || self.cx.versions_fit(&listed.identity.versions)
         };
@@ -216,8 +221,9 @@ impl Node {
         message
     }
 
-    /// Encodes Serf's part: the clocks, status times, departed members and recent user events. Differs from Serf: it
-    /// sends a slot for each of its 512 Lamport times, even if the slot is empty.
+    /// Encodes Serf's part: the clocks, status times, departed members and recent user events.
+    /// Differs from Serf: it sends a slot for each of its 512 Lamport times, even if the slot is
+    /// empty.
     fn encode_user_state(
         &self,
         status_ltimes: Vec<(&str, u64)>,
@@ -231,7 +237,8 @@ impl Node {
         user_state
     }
 
-    /// Encodes Serf's half of an exchange with these members, and the user events of these Lamport times.
+    /// Encodes Serf's half of an exchange with these members, and the user events of these Lamport
+    /// times.
     pub(super) fn user_state_of(
         &self,
         status_ltimes: Vec<(&str, u64)>,
@@ -268,8 +275,8 @@ impl Node {
 
     /// Merges a peer's state. `part_of` is the command that started the exchange, if any.
     ///
-    /// Differs from Serf, which accepts or rejects an exchange as a whole: here, a member with incompatible versions is
-    /// skipped, and the exchange fails only if no member is compatible.
+    /// Differs from Serf, which accepts or rejects an exchange as a whole: here, a member with
+    /// incompatible versions is skipped, and the exchange fails only if no member is compatible.
     pub(in crate::node) fn merge(
         &mut self,
         peer: SocketAddr,
@@ -327,8 +334,8 @@ impl Node {
         if !remote.user_state.is_empty() {
             self.merge_user_state(peer, remote, is_history);
         }
-        // This node may have taken over another member's address. In that case it has just exchanged state with itself,
-        // and no other member knows it yet.
+        // This node may have taken over another member's address. In that case it has just
+        // exchanged state with itself, and no other member knows it yet.
         self.cx.has_cluster |= has_others || fitting == 0;
         if has_others {
             self.arrival.listed();
@@ -336,12 +343,13 @@ impl Node {
         Ok(())
     }
 
-    /// Returns whether a peer's state is new only to this node. That is the case if this node knows no other member,
-    /// and no other peer has received or is about to receive this node's state. Every member that could learn from the
-    /// peer's state is then already in the peer's cluster, where each member announces itself.
+    /// Returns whether a peer's state is new only to this node. That is the case if this node knows
+    /// no other member, and no other peer has received or is about to receive this node's state.
+    /// Every member that could learn from the peer's state is then already in the peer's cluster,
+    /// where each member announces itself.
     ///
-    /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to members that
-    /// already know them.
+    /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to
+    /// members that already know them.
     fn is_news_to_us_alone(&self) -> bool {
         let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
         !self.cx.has_cluster
@@ -349,8 +357,9 @@ impl Node {
             && !self.cx.streams.values().any(exchanging)
     }
 
-    /// Decides whether to merge with a peer's cluster. The application is asked only for exchanges that are part of a
-    /// join, on either side (memberlist: `state.go`, mergeRemoteState, `NotifyMerge`).
+    /// Decides whether to merge with a peer's cluster. The application is asked only for exchanges
+    /// that are part of a join, on either side (memberlist: `state.go`, mergeRemoteState,
+    /// `NotifyMerge`).
     pub(in crate::node) fn admit_exchange(
         &mut self,
         remote: &PushPull,
@@ -371,9 +380,9 @@ impl Node {
         verdict
     }
 
-    /// Returns whether the exchange comes from another cluster and is meant for the previous owner of this node's
-    /// address: the peer lists a different name at this address, and neither the peer nor any member it lists is known
-    /// here. A join is always meant for this node.
+    /// Returns whether the exchange comes from another cluster and is meant for the previous owner
+    /// of this node's address: the peer lists a different name at this address, and neither the
+    /// peer nor any member it lists is known here. A join is always meant for this node.
     pub(in crate::node) fn is_meant_for_another(
         &mut self,
         peer: SocketAddr,
@@ -404,11 +413,13 @@ impl Node {
         {
             return false;
         }
-        self.cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
-            format!(
-                "{peer} tried to exchange state with {forerunner}, which previously had this node's address; no state was sent"
-            )
-        });
+        self.cx
+            .drop_message(Subsystem::Memberlist, "state_for_another", || {
+                format!(
+                    "{peer} tried to exchange state with {forerunner}, which previously had this \
+                 node's address; no state was sent"
+                )
+            });
         true
     }
 
@@ -416,8 +427,8 @@ impl Node {
         record.versions.len() < 6 || self.cx.versions_fit(record.versions)
     }
 
-    /// Applies a peer's record of a member as if it were a gossip message. A member that the peer considers dead only
-    /// becomes suspect here, so that it can refute.
+    /// Applies a peer's record of a member as if it were a gossip message. A member that the peer
+    /// considers dead only becomes suspect here, so that it can refute.
     fn merge_record(&mut self, record: &NodeState<'_>, own_name: &Arc<str>, via: Path) {
         let incarnation = record.incarnation;
         let node = record.name;
@@ -485,7 +496,8 @@ impl Node {
             other => {
                 return self.cx.drop_message(Subsystem::Serf, "user_state_dropped", || match other {
                     Ok(_) => format!(
-                        "the state exchange with {peer} carries an unexpected message instead of Serf's state"
+                        "the state exchange with {peer} carries an unexpected message instead of \
+                         Serf's state"
                     ),
                     Err(error) => format!("dropped Serf's half of a state exchange with {peer}: {error}"),
                 });
@@ -512,8 +524,8 @@ impl Node {
         self.caught_up();
     }
 
-    /// Advances the Lamport clocks past the peer's. Returns false if one of them is implausibly far ahead, in which
-    /// case the rest of the peer's state is ignored.
+    /// Advances the Lamport clocks past the peer's. Returns false if one of them is implausibly far
+    /// ahead, in which case the rest of the peer's state is ignored.
     fn witness_peers_clocks(&mut self, state: &PushPullState<'_>) -> bool {
         let clocks = [
             (&mut self.serf.clock, state.ltime),

@@ -1,7 +1,8 @@
 //! Keeps apart clusters that each have a Raft log. Merged, they would grant every lock twice.
 //!
-//! A full state exchange names the sender's log in its [trailer](super::trailer). A log counts only while one of its voters
-//! is alive, so a member whose voters were replaced while it was away still gets in.
+//! A full state exchange names the sender's log in its [trailer](super::trailer). A log counts only
+//! while one of its voters is alive, so a member whose voters were replaced while it was away still
+//! gets in.
 
 use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
@@ -20,13 +21,14 @@ impl Node {
             .unwrap_or_default()
     }
 
-    /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because the topics that define it
-    /// arrive only later.
+    /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
+    /// the topics that define it arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
         let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else {
             return Ok(());
         };
-        // A log gets a new identity if its voters start over, and members learn of that at different times.
+        // A log gets a new identity if its voters start over, and members learn of that at
+        // different times.
         let is_foreign = |ours: &RaftLog| ours.id != theirs.id && !self.lists_a_voter(remote, ours);
         let Some(ours) = self.raft_log().filter(is_foreign) else {
             self.anti_entropy.heard_log = Some(theirs);
@@ -34,9 +36,9 @@ impl Node {
         };
         self.cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
-            "these are two clusters, each with its own voters ({}; {}), so merging them would give locks two holders. \
-             To combine them, copy the keys of one to the other, stop its agents, and start them with empty data \
-             directories and the other's -voters",
+            "these are two clusters, each with its own voters ({}; {}), so merging them would give \
+             locks two holders. To combine them, copy the keys of one to the other, stop its \
+             agents, and start them with empty data directories and the other's -voters",
             ours.voters.join(", "),
             theirs.voters.join(", "),
         )))
@@ -51,7 +53,8 @@ impl Node {
         logs.find(|log| log.id != 0 && self.has_live_voter(log))
     }
 
-    /// Returns this cluster's voters if one of them is alive, even if their log has no identity yet.
+    /// Returns this cluster's voters if one of them is alive, even if their log has no identity
+    /// yet.
     pub(in crate::node) fn active_voters(&self) -> Vec<String> {
         self.layers
             .raft_log()

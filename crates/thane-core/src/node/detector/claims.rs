@@ -1,13 +1,15 @@
-//! Reclaiming this node's name when other members know it at a different address that may no longer be in use.
+//! Reclaiming this node's name when other members know it at a different address that may no longer
+//! be in use.
 //!
-//! A re-created container, or a machine with a new DHCP lease, comes back with the same name at a new address. The
-//! other members still have the old address, and treat the newcomer as a second machine with that name. The newcomer
-//! therefore pings the old address by name, over UDP, over TCP and through relays. If a member responds, two machines
-//! share the name and a vote decides (see `conflict`). Otherwise, the newcomer sends a leave message for its previous
-//! run and announces itself in the same packet. A leave message frees the name everywhere, including on Serf members.
+//! A re-created container, or a machine with a new DHCP lease, comes back with the same name at a
+//! new address. The other members still have the old address, and treat the newcomer as a second
+//! machine with that name. The newcomer therefore pings the old address by name, over UDP, over TCP
+//! and through relays. If a member responds, two machines share the name and a vote decides (see
+//! `conflict`). Otherwise, the newcomer sends a leave message for its previous run and announces
+//! itself in the same packet. A leave message frees the name everywhere, including on Serf members.
 //!
-//! Differs from Serf: there, the newcomer loses the vote to a machine that no longer exists, or is ignored until that
-//! machine is forgotten.
+//! Differs from Serf: there, the newcomer loses the vote to a machine that no longer exists, or is
+//! ignored until that machine is forgotten.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -32,9 +34,11 @@ use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// Minimum silence before the old address is considered unused, unless its host refuses connections.
+/// Minimum silence before the old address is considered unused, unless its host refuses
+/// connections.
 const SILENCE_MIN: Duration = Duration::from_secs(2);
-/// Maximum number of members notified directly that the name has moved. The rest learn of it by gossip.
+/// Maximum number of members notified directly that the name has moved. The rest learn of it by
+/// gossip.
 const NOTIFIED_MAX: usize = 16;
 /// Maximum number of times a name is taken from the same address without a vote.
 const TIMES_MAX: u32 = 2;
@@ -47,12 +51,13 @@ pub(in crate::node) struct Claims {
     inquiry: Option<Inquiry>,
     taken: Option<Taken>,
     leave: Option<PendingLeave>,
-    /// Whether this node is holding back its announcement, because the first member it met listed a different node
-    /// under this node's name.
+    /// Whether this node is holding back its announcement, because the first member it met listed a
+    /// different node under this node's name.
     is_unannounced: bool,
     /// Whether the cluster is voting on this node's name.
     is_voting: bool,
-    /// The address and incarnation of another node that claims this node's name. Set when a vote needs to start.
+    /// The address and incarnation of another node that claims this node's name. Set when a vote
+    /// needs to start.
     rival: Option<(SocketAddr, u32)>,
 }
 
@@ -99,7 +104,8 @@ struct Taken {
     times: u32,
 }
 
-/// A leave message received in the current input. An announcement in the same input takes over the name.
+/// A leave message received in the current input. An announcement in the same input takes over the
+/// name.
 #[derive(Debug, Clone, Copy)]
 struct PendingLeave {
     member: MemberId,
@@ -110,8 +116,8 @@ struct PendingLeave {
 impl FailureDetector {
     // ---- this node's name ----
 
-    /// Handles a report that this node's name is held at a different address. Returns whether that address is being
-    /// checked.
+    /// Handles a report that this node's name is held at a different address. Returns whether that
+    /// address is being checked.
     pub(in crate::node) fn name_is_held(&mut self, cx: &mut Context, holder: Holder) -> bool {
         if !cx.config.name_conflict_resolution || self.sent_leave {
             return false;
@@ -126,8 +132,8 @@ impl FailureDetector {
             return true;
         }
         match &self.claims.taken {
-            // The holder has a newer incarnation, so it may be alive and merely unreachable from here. The name must
-            // not move back and forth in that case.
+            // The holder has a newer incarnation, so it may be alive and merely unreachable from
+            // here. The name must not move back and forth in that case.
             Some(taken)
                 if taken.from.addr == holder.addr
                     && holder.incarnation > taken.from.incarnation =>
@@ -148,7 +154,8 @@ impl FailureDetector {
         true
     }
 
-    /// Returns whether this node has yet to announce itself, so that updates about its name refer to the former holder.
+    /// Returns whether this node has yet to announce itself, so that updates about its name refer
+    /// to the former holder.
     pub(in crate::node) fn is_unannounced(&self) -> bool {
         self.claims.is_unannounced
     }
@@ -293,15 +300,16 @@ impl FailureDetector {
         Some(inquiry)
     }
 
-    /// Restarts the inquiry after this node was paused, since silence during a pause proves nothing.
+    /// Restarts the inquiry after this node was paused, since silence during a pause proves
+    /// nothing.
     pub(in crate::node) fn repeat_inquiry(&mut self, cx: &mut Context) {
         if let Some(inquiry) = self.end_inquiry(cx) {
             self.inquire(cx, inquiry.holder);
         }
     }
 
-    /// Handles an ack from a node with the same name at the other address. Returns whether the ack belongs to an
-    /// inquiry.
+    /// Handles an ack from a node with the same name at the other address. Returns whether the ack
+    /// belongs to an inquiry.
     pub(in crate::node) fn holder_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         if self
             .claims
@@ -312,7 +320,8 @@ impl FailureDetector {
             return false;
         }
         if cx.is_from_another(&cx.own_name()) {
-            // A relay could invent the ack, and this node would then lose the vote to its own previous address.
+            // A relay could invent the ack, and this node would then lose the vote to its own
+            // previous address.
             return true;
         }
         if let Some(Inquiry { holder, .. }) = self.end_inquiry(cx) {
@@ -335,8 +344,8 @@ impl FailureDetector {
         true
     }
 
-    /// Handles a connection refused by the holder's host. Relays get a short time to show that the holder is still
-    /// alive.
+    /// Handles a connection refused by the holder's host. Relays get a short time to show that the
+    /// holder is still alive.
     pub(in crate::node) fn holder_refused(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(inquiry) = self
             .claims
@@ -372,8 +381,8 @@ impl FailureDetector {
 
     // ---- taking over the name ----
 
-    /// Takes over the name from an unresponsive holder. A few members are notified directly, with one exchange each,
-    /// and the rest by gossip.
+    /// Takes over the name from an unresponsive holder. A few members are notified directly, with
+    /// one exchange each, and the rest by gossip.
     fn take_name(&mut self, cx: &mut Context, mut holder: Holder) {
         let name = cx.own_name();
         let from = holder.addr;
@@ -386,7 +395,8 @@ impl FailureDetector {
             Some(name.clone()),
             || format!("{name} no longer responds at {from}; its address is now {to}"),
         );
-        // The leave message needs one incarnation (see `name_passed_on`), and this node's announcement needs the next.
+        // The leave message needs one incarnation (see `name_passed_on`), and this node's
+        // announcement needs the next.
         holder.incarnation = holder.incarnation.saturating_add(1);
         self.own_incarnation = self
             .own_incarnation
@@ -461,8 +471,9 @@ impl FailureDetector {
         cx.spread_at_once();
     }
 
-    /// Encodes a list that moves this node's name regardless of the receiver's state. It has three records: alive at
-    /// the old address (a dead member cannot leave), left, and alive at the new address.
+    /// Encodes a list that moves this node's name regardless of the receiver's state. It has three
+    /// records: alive at the old address (a dead member cannot leave), left, and alive at the new
+    /// address.
     pub(in crate::node) fn name_passed_on(&self, cx: &Context) -> Vec<u8> {
         let own = &cx.table[cx.own];
         let unsigned = own.identity().version_bytes();
@@ -525,8 +536,9 @@ impl FailureDetector {
 
     // ---- other members' names ----
 
-    /// Returns the number of leading records that only Serf members need. A list that moves a name starts with the old
-    /// address, and this node must not conclude that the member has moved back there.
+    /// Returns the number of leading records that only Serf members need. A list that moves a name
+    /// starts with the old address, and this node must not conclude that the member has moved back
+    /// there.
     pub(in crate::node) fn needless_records(cx: &Context, remote: &PushPull) -> usize {
         if remote.header.nodes != 3 {
             return 0;
@@ -550,7 +562,8 @@ impl FailureDetector {
         let ip = ip_from_bytes(last.addr).map(|ip| ip.to_canonical());
         let is_announced =
             known.is_some_and(|at| Some(at.ip()) == ip && at.port() == cx.port_of(last.port));
-        // A receiver that already knows the new address would apply the leave message to that address.
+        // A receiver that already knows the new address would apply the leave message to that
+        // address.
         if is_announced { 2 } else { 1 }
     }
 
@@ -586,7 +599,7 @@ impl FailureDetector {
                 node: &name,
                 from: &name,
             }
-            .encode(out)
+            .encode(out);
         });
         cx.statements.escort(&name, Message::new(None, &message));
     }

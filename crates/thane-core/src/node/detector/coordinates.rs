@@ -1,5 +1,5 @@
-//! Network coordinates on the wire. This node sends its coordinate in acks, and learns a peer's coordinate from the ack
-//! to a direct probe. Source: Serf `ping_delegate.go`.
+//! Network coordinates on the wire. This node sends its coordinate in acks, and learns a peer's
+//! coordinate from the ack to a direct probe. Source: Serf `ping_delegate.go`.
 
 use std::net::SocketAddr;
 
@@ -24,8 +24,8 @@ impl Node {
             .map(|vivaldi| vivaldi.coordinate().clone())
     }
 
-    /// Returns the coordinate from a member's last ack, or this node's own coordinate. Returns `None` if the member is
-    /// unknown or has not been measured, or if coordinates are disabled.
+    /// Returns the coordinate from a member's last ack, or this node's own coordinate. Returns
+    /// `None` if the member is unknown or has not been measured, or if coordinates are disabled.
     ///
     /// Use [`crate::vivaldi::distance`] to estimate the round-trip time between two coordinates.
     pub fn cached_coordinate(&self, name: &str) -> Option<Coordinate> {
@@ -61,7 +61,8 @@ impl FailureDetector {
         if ping.target != short_name(&own) {
             cx.drop_message(Subsystem::Memberlist, "ping_for_another", || {
                 format!(
-                    "{from} pinged a different member at the address of {own}; is an old address still in use?"
+                    "{from} pinged a different member at the address of {own}; is an old address \
+                     still in use?"
                 )
             });
             return;
@@ -74,7 +75,7 @@ impl FailureDetector {
                 seq: ping.seq,
                 payload: payload.as_deref(),
             }
-            .encode(out)
+            .encode(out);
         });
         cx.send_with_gossip(from, Receiver::Sender, Checksum::Omit, message);
     }

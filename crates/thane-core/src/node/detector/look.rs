@@ -1,16 +1,18 @@
 //! Direct checks of members that are accused, or that have refused a connection.
 //!
-//! When a process dies but its host stays up, its port closes and the next connection is refused. Unlike silence, that
-//! is real evidence: the kernel still accepts connections for a process that is stopped, starved or swapped out. A
-//! refusal is therefore followed up immediately, and a member that receives an accusation checks the accused itself
-//! instead of waiting for its turn in the probe ring.
+//! When a process dies but its host stays up, its port closes and the next connection is refused.
+//! Unlike silence, that is real evidence: the kernel still accepts connections for a process that
+//! is stopped, starved or swapped out. A refusal is therefore followed up immediately, and a member
+//! that receives an accusation checks the accused itself instead of waiting for its turn in the
+//! probe ring.
 //!
-//! A check, called a *look* in the code, pings the member over UDP and TCP concurrently. Any sign of life ends it. The
-//! ping carries the accusation, so that the accused can refute within one round trip. If the connection is refused,
-//! relays are tried too, and the refusal counts unless one of them gets an ack shortly afterward. The first refusal
-//! that counts triggers an accusation, which is sent directly to several members so that they check too. After a second
-//! refusal, about a quarter of a probe interval later, the member is declared failed if enough other members accuse it.
-//! `docs/concepts/failure-detection.md` explains why this is safe.
+//! A check, called a *look* in the code, pings the member over UDP and TCP concurrently. Any sign
+//! of life ends it. The ping carries the accusation, so that the accused can refute within one
+//! round trip. If the connection is refused, relays are tried too, and the refusal counts unless
+//! one of them gets an ack shortly afterward. The first refusal that counts triggers an accusation,
+//! which is sent directly to several members so that they check too. After a second refusal, about
+//! a quarter of a probe interval later, the member is declared failed if enough other members
+//! accuse it. `docs/concepts/failure-detection.md` explains why this is safe.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,13 +40,14 @@ use crate::util::time::Time;
 
 /// Maximum number of concurrent checks.
 pub(in crate::node) const LOOKS_MAX: usize = 32;
-/// Maximum number of concurrent connections for checks. An open connection outlives its check, like any stream, so that
-/// a paused member can still respond. This limit is reached only if a member accuses other members repeatedly.
+/// Maximum number of concurrent connections for checks. An open connection outlives its check, like
+/// any stream, so that a paused member can still respond. This limit is reached only if a member
+/// accuses other members repeatedly.
 pub(in crate::node) const LOOK_STREAMS_MAX: usize = 4 * LOOKS_MAX;
 /// Maximum number of attempts per check.
 const TRIES_MAX: u32 = 6;
-/// Delay between a refusal and the next attempt, as a fraction of the probe interval. A process that restarts within
-/// this time is never declared failed.
+/// Delay between a refusal and the next attempt, as a fraction of the probe interval. A process
+/// that restarts within this time is never declared failed.
 const SPACING: f64 = 0.275;
 /// Number of members that are sent an accusation directly.
 const WITNESSES: usize = 6;
@@ -52,7 +55,8 @@ const WITNESSES: usize = 6;
 pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
 /// Number of probe intervals without any response after which this node may be cut off.
 pub(super) const QUIET_INTERVALS: u32 = 3;
-/// Expected number of members across the cluster that check a member after learning of its accusation by gossip.
+/// Expected number of members across the cluster that check a member after learning of its
+/// accusation by gossip.
 const HEARSAY_LOOKERS: f64 = 3.0;
 
 /// The checks in progress, by sequence number.
@@ -77,7 +81,8 @@ pub(in crate::node) struct Look {
     /// The number of pings that were sent under this sequence number.
     pings: u32,
     relays: Vec<Relay>,
-    /// The connection of the latest attempt, which may have closed. `None` if too many connections were open.
+    /// The connection of the latest attempt, which may have closed. `None` if too many connections
+    /// were open.
     stream: Option<StreamId>,
 }
 
@@ -101,7 +106,8 @@ impl Look {
 }
 
 impl FailureDetector {
-    /// Returns how long to wait for this member's ack before starting a check: a few of its usual round trips.
+    /// Returns how long to wait for this member's ack before starting a check: a few of its usual
+    /// round trips.
     pub(in crate::node) fn look_after(cx: &Context, id: MemberId) -> Duration {
         let longest = cx.config.probe_timeout;
         match cx.table[id].answered().and_then(Answered::usual_rtt) {
@@ -117,9 +123,9 @@ impl FailureDetector {
 
     // ---- starting a check ----
 
-    /// Decides whether to check a member that a peer has accused. Members that received the accusation directly from
-    /// the accuser always check. Of the members that receive the accusation later, only a few check, so that a large
-    /// cluster does not overwhelm one member.
+    /// Decides whether to check a member that a peer has accused. Members that received the
+    /// accusation directly from the accuser always check. Of the members that receive the
+    /// accusation later, only a few check, so that a large cluster does not overwhelm one member.
     pub(in crate::node) fn consider_looking(
         &mut self,
         cx: &mut Context,
@@ -143,8 +149,8 @@ impl FailureDetector {
         }
     }
 
-    /// Checks whether a member still responds after another node has claimed its name. In a large cluster, only a few
-    /// nodes check.
+    /// Checks whether a member still responds after another node has claimed its name. In a large
+    /// cluster, only a few nodes check.
     pub(in crate::node) fn look_at_holder(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
         if cx.config.detector.look_for_yourself && cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
@@ -159,8 +165,8 @@ impl FailureDetector {
             .is_some_and(|id| cx.table[id].reached_at() == from)
     }
 
-    /// Sends a death notice to a peer that accuses a member already known to be dead. The peer missed the original
-    /// notice, which is gossiped only a limited number of times.
+    /// Sends a death notice to a peer that accuses a member already known to be dead. The peer
+    /// missed the original notice, which is gossiped only a limited number of times.
     pub(in crate::node) fn tell_of_death(cx: &mut Context, id: MemberId, accuser: &str, via: Path) {
         let Path::Packet(from) = via else { return };
         if cx.config.detector.look_for_yourself && Self::speaks_from(cx, accuser, from) {
@@ -173,7 +179,7 @@ impl FailureDetector {
                     node: &name,
                     from: &own,
                 }
-                .encode(out)
+                .encode(out);
             });
             let checksum = cx.checksum_by_name(accuser);
             cx.send(from, Receiver::Sender, checksum, &[message]);
@@ -257,7 +263,8 @@ impl FailureDetector {
         };
         match look.stage {
             Stage::Waiting if look.tries < TRIES_MAX => self.look_once(cx, seq, id),
-            // There was neither an ack nor a refusal, so leave the decision to probes and the suspicion timeout.
+            // There was neither an ack nor a refusal, so leave the decision to probes and the
+            // suspicion timeout.
             Stage::Waiting | Stage::Asking => {
                 self.end_look(cx, seq);
             }
@@ -295,7 +302,7 @@ impl FailureDetector {
                     node: &target,
                     from,
                 }
-                .encode(out)
+                .encode(out);
             });
             // Put the accusation first, so that the ack to the ping can carry the refutation.
             cx.send_to_member(id, addr, &[accusation.into(), ping]);
@@ -314,8 +321,8 @@ impl FailureDetector {
         }
     }
 
-    /// Handles a refused connection. The host is responding, so an ack has had time to arrive too, but it gets a short
-    /// grace period anyway.
+    /// Handles a refused connection. The host is responding, so an ack has had time to arrive too,
+    /// but it gets a short grace period anyway.
     pub(in crate::node) fn look_refused(&mut self, cx: &mut Context, seq: u32) {
         let Some(look) = self
             .looks
@@ -412,7 +419,8 @@ impl FailureDetector {
         Self::tell_witnesses(cx, id, &accusation);
     }
 
-    /// Sends the accusation to the member's observers, its other accusers and some more members, so that they check too.
+    /// Sends the accusation to the member's observers, its other accusers and some more members, so
+    /// that they check too.
     fn tell_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
         let own = cx.own;
         let Some(suspicion) = cx.table[id].suspicion() else {
@@ -457,7 +465,8 @@ impl FailureDetector {
             return false;
         };
         cx.counters.looks_answered += 1;
-        // After relays or a second ping, an ack does not show whether it came directly or which ping it belongs to.
+        // After relays or a second ping, an ack does not show whether it came directly or which
+        // ping it belongs to.
         let is_direct = look.pings == 1 && look.relays.is_empty();
         let way = if way == AnswerWay::Direct && !is_direct {
             AnswerWay::Relayed
@@ -473,7 +482,8 @@ impl FailureDetector {
         self.end_looks(cx, |look| *look.target == *name);
     }
 
-    /// Ends any check of the member at this address, since a packet from it proves that it is alive.
+    /// Ends any check of the member at this address, since a packet from it proves that it is
+    /// alive.
     pub(in crate::node) fn heard_from(&mut self, cx: &mut Context, from: SocketAddr) {
         self.end_looks(cx, |look| look.addr == from);
         self.subject_sent_packet(cx, from);
@@ -507,7 +517,8 @@ impl FailureDetector {
         Some(look)
     }
 
-    /// Declares a member failed if it has refused enough connections, given the number of other accusers.
+    /// Declares a member failed if it has refused enough connections, given the number of other
+    /// accusers.
     pub(in crate::node) fn judge(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
         let name = entry.name.clone();
@@ -535,9 +546,18 @@ impl FailureDetector {
         }
         let accusers = suspicion.accusers().to_vec();
         cx.counters.verdicts_by_refusal += 1;
-        cx.notice(Level::Info, Subsystem::Memberlist, "refused_verdict", Some(name.clone()), || {
-            format!("declaring {name} failed: it refused {refusals} connections, and {others} other members also accuse it")
-        });
+        cx.notice(
+            Level::Info,
+            Subsystem::Memberlist,
+            "refused_verdict",
+            Some(name.clone()),
+            || {
+                format!(
+                    "declaring {name} failed: it refused {refusals} connections, and {others} \
+                     other members also accuse it"
+                )
+            },
+        );
         let cause = Cause::Refused {
             refusals,
             since,
@@ -555,13 +575,14 @@ impl FailureDetector {
         );
     }
 
-    /// Returns whether the refusals of a member that began at `since` may come from a firewall that rejects all of this
-    /// node's traffic. They are then no better than silence.
+    /// Returns whether the refusals of a member that began at `since` may come from a firewall that
+    /// rejects all of this node's traffic. They are then no better than silence.
     fn may_be_cut_off(cx: &Context, since: Time) -> bool {
         if !cx.observes() || cx.last_response >= since {
             return false;
         }
-        // No response can arrive if this is the only other member. But its responses would have lasted until it crashed.
+        // No response can arrive if this is the only other member. But its responses would have
+        // lasted until it crashed.
         let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
         cx.table.live() > 2 || was_quiet
     }
@@ -574,8 +595,8 @@ impl FailureDetector {
         cx.table.ring().iter().filter(able).take(most).count()
     }
 
-    /// Returns the number of refused connections needed for a verdict. Fewer accusers mean more refusals, and three are
-    /// needed if there are no possible witnesses.
+    /// Returns the number of refused connections needed for a verdict. Fewer accusers mean more
+    /// refusals, and three are needed if there are no possible witnesses.
     fn refusals_needed(cx: &Context, id: MemberId, others: usize) -> u32 {
         let possible = Self::able_witnesses(cx, id, 2);
         let needed = match others {
@@ -592,7 +613,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns whether so many members refuse connections that a network problem is more likely than dead processes.
+    /// Returns whether so many members refuse connections that a network problem is more likely
+    /// than dead processes.
     pub(super) fn too_many_refuse(&self, cx: &Context) -> bool {
         let refusing = self.looks.values().filter(|look| look.refusals > 0).count();
         refusing > Self::refusing_max(cx)

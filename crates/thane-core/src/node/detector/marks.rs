@@ -1,7 +1,8 @@
 //! The unreachable mark: a live member whose host does not respond to its observers.
 //!
-//! Silence does not prove that a member has failed, so the mark starts no suspicion and is cheap to undo. It refers to
-//! an incarnation, and the member refutes it like an accusation. Only members that observe receive marks.
+//! Silence does not prove that a member has failed, so the mark starts no suspicion and is cheap to
+//! undo. It refers to an incarnation, and the member refutes it like an accusation. Only members
+//! that observe receive marks.
 
 use std::net::SocketAddr;
 use std::ops::Bound;
@@ -19,8 +20,9 @@ use crate::node::detector::FailureDetector;
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
 
-/// Number of probe intervals after which the mark of a member that is not suspect expires. Probes still reach such a
-/// member, for example over TCP, so it has missed the mark or this node has missed the refutation.
+/// Number of probe intervals after which the mark of a member that is not suspect expires. Probes
+/// still reach such a member, for example over TCP, so it has missed the mark or this node has
+/// missed the refutation.
 const MARK_INTERVALS_MAX: u32 = 30;
 
 impl FailureDetector {
@@ -178,8 +180,8 @@ impl FailureDetector {
 }
 
 impl Node {
-    /// Returns whether a member is marked unreachable. It is still alive, but its host does not respond to its
-    /// observers.
+    /// Returns whether a member is marked unreachable. It is still alive, but its host does not
+    /// respond to its observers.
     pub fn is_unreachable(&self, name: &str) -> bool {
         self.cx.is_unreachable(name)
     }

@@ -1,7 +1,7 @@
 //! The state machine of SWIM: alive, suspect and dead members, and refutations.
 //!
-//! Source: memberlist `state.go` (aliveNode, suspectNode, deadNode, refute). The order of the guards is part of the
-//! protocol, and tests compare it with recorded transitions.
+//! Source: memberlist `state.go` (aliveNode, suspectNode, deadNode, refute). The order of the
+//! guards is part of the protocol, and tests compare it with recorded transitions.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -36,16 +36,18 @@ pub(in crate::node) const REMINDED_MAX: usize = 1024;
 
 /// Maximum number of suspects that receive their accusation again per probe interval.
 const SUSPECTS_REMINDED_MAX: usize = 8;
-/// Number of probe intervals after which every member repeats an accusation, and not only the accusers.
+/// Number of probe intervals after which every member repeats an accusation, and not only the
+/// accusers.
 const LINGERING_INTERVALS: u32 = 3;
 
-/// Fraction of a dead member's retention time after which its name is free. It is less than 1 because members learn of
-/// a death at different times.
+/// Fraction of a dead member's retention time after which its name is free. It is less than 1
+/// because members learn of a death at different times.
 const NEARLY_FORGOTTEN: f64 = 0.9;
 
-/// Maximum unsigned incarnation that this node refutes if identities are required. Its name may have been used without
-/// an identity before, so some unsigned claims are genuine. The limit keeps a false claim from using up the billions of
-/// incarnations that this node needs for later refutations.
+/// Maximum unsigned incarnation that this node refutes if identities are required. Its name may
+/// have been used without an identity before, so some unsigned claims are genuine. The limit keeps
+/// a false claim from using up the billions of incarnations that this node needs for later
+/// refutations.
 const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
 
 /// What is known about the author of an announcement.
@@ -53,8 +55,8 @@ const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
 pub(in crate::node) struct Vouched {
     /// Its signatures, if they were verified.
     pub(in crate::node) proof: Option<Proof>,
-    /// Whether the announcement replaces the member's entry regardless of incarnation, because no valid identity has
-    /// signed the entry.
+    /// Whether the announcement replaces the member's entry regardless of incarnation, because no
+    /// valid identity has signed the entry.
     pub(in crate::node) overrides: bool,
 }
 
@@ -116,8 +118,8 @@ impl FailureDetector {
             self.conflict(cx, id, ip, alive);
             return announcement;
         }
-        // Differs from Serf: there, an older announcement from a different address revives a member that left, and any
-        // stale gossip revives a member that the detector has forgotten.
+        // Differs from Serf: there, an older announcement from a different address revives a member
+        // that left, and any stale gossip revives a member that the detector has forgotten.
         if alive.incarnation <= cx.table[id].incarnation {
             Self::learn_abilities(cx, id, alive);
             if vouched.proof.is_some() && Self::holds(cx, id, alive, ip) {
@@ -135,7 +137,8 @@ impl FailureDetector {
         announcement
     }
 
-    /// Returns whether a member's entry holds this announcement, apart from capabilities that were lost on the way.
+    /// Returns whether a member's entry holds this announcement, apart from capabilities that were
+    /// lost on the way.
     fn holds(cx: &Context, id: MemberId, alive: &Alive<'_>, ip: IpAddr) -> bool {
         let entry = &cx.table[id];
         alive.incarnation == entry.incarnation
@@ -146,8 +149,8 @@ impl FailureDetector {
                 .contains(&entry.abilities)
     }
 
-    /// Learns a member's capabilities from an otherwise known announcement, because Serf members do not always forward
-    /// them.
+    /// Learns a member's capabilities from an otherwise known announcement, because Serf members do
+    /// not always forward them.
     fn learn_abilities(cx: &mut Context, id: MemberId, alive: &Alive<'_>) {
         let entry = &cx.table[id];
         let abilities = Capabilities::announced(alive.versions);
@@ -175,7 +178,8 @@ impl FailureDetector {
         }
     }
 
-    /// Checks that an announcement has a name, a usable address and compatible versions. Returns the address.
+    /// Checks that an announcement has a name, a usable address and compatible versions. Returns
+    /// the address.
     fn admissible(
         &mut self,
         cx: &mut Context,
@@ -186,7 +190,8 @@ impl FailureDetector {
             return None;
         }
         let ip = ip_from_bytes(alive.addr);
-        // Differs from Serf: stricter about addresses, names, versions and the incarnation of unknown members.
+        // Differs from Serf: stricter about addresses, names, versions and the incarnation of
+        // unknown members.
         let refusal = if alive.node.is_empty() {
             "it has no name"
         } else if ip.is_none() {
@@ -224,13 +229,14 @@ impl FailureDetector {
         );
     }
 
-    /// Returns whether an announcement must include versions. A known member's stored versions can be used instead,
-    /// unless there is a delegate, which judges the announcement itself.
+    /// Returns whether an announcement must include versions. A known member's stored versions can
+    /// be used instead, unless there is a delegate, which judges the announcement itself.
     fn needs_versions(cx: &Context, known: Option<MemberId>) -> bool {
         known.is_none() || cx.config.delegate.is_some() && known != Some(cx.own)
     }
 
-    /// Lets the delegate veto a member. (memberlist: `NotifyAlive`.) Differs from Serf: this node itself is exempt.
+    /// Lets the delegate veto a member. (memberlist: `NotifyAlive`.) Differs from Serf: this node
+    /// itself is exempt.
     fn vetoed(cx: &Context, alive: &Alive<'_>, known: Option<MemberId>) -> Option<Veto> {
         let delegate = cx
             .config
@@ -252,8 +258,8 @@ impl FailureDetector {
         let entry = &cx.table[id];
         let dead_for = cx.now.since(entry.state_since());
         let reclaim = cx.config.dead_node_reclaim_time;
-        // Other members may already have forgotten the dead member, so the newcomer would not learn that this node
-        // still lists the dead member.
+        // Other members may already have forgotten the dead member, so the newcomer would not learn
+        // that this node still lists the dead member.
         let is_free = !reclaim.is_zero() && dead_for > reclaim
             || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
             || self.pending_leave(cx, id).is_some();
@@ -280,8 +286,8 @@ impl FailureDetector {
             .pending_leave(cx, id)
             .filter(|_| Self::has_moved(cx, id, ip, alive.port));
         let entry = &cx.table[id];
-        // Differs from Serf: there, only new metadata counts as an update, so the application keeps seeing the old
-        // versions until the tags change.
+        // Differs from Serf: there, only new metadata counts as an update, so the application keeps
+        // seeing the old versions until the tags change.
         let updated = entry.meta != meta
             || alive.versions.len() >= 6 && entry.versions != alive.versions[..6];
         let versions = alive
@@ -306,7 +312,8 @@ impl FailureDetector {
         cx.set_proof(id, proof);
         let is_left_to_exchanges = cx.table[id].status.is_none() && cx.is_in_crowd();
         if !self.catching_up && !is_left_to_exchanges {
-            // Bytes after a signature are not signed, and could make the announcement too long to gossip.
+            // Bytes after a signature are not signed, and could make the announcement too long to
+            // gossip.
             let signed = proof.map(|proof| proof.behind(alive.versions));
             Self::broadcast_alive(cx, id, signed.as_deref().unwrap_or(alive.versions), None);
             if let Some(incarnation) = leave {
@@ -333,7 +340,7 @@ impl FailureDetector {
         }
         match before {
             State::Dead | State::Forgotten if self.unsteady_returns(cx, id) => {
-                cx.record(id, &cause)
+                cx.record(id, &cause);
             }
             State::Dead | State::Left | State::Forgotten => cx.member_joined(id, cause),
             State::Suspect => {
@@ -372,7 +379,8 @@ impl FailureDetector {
         }
     }
 
-    /// Queues a live member's announcement. The address, metadata and version bytes are forwarded exactly as received.
+    /// Queues a live member's announcement. The address, metadata and version bytes are forwarded
+    /// exactly as received.
     pub(in crate::node) fn broadcast_alive(
         cx: &mut Context,
         id: MemberId,
@@ -393,8 +401,8 @@ impl FailureDetector {
         cx.queue_statement(message, None, op);
     }
 
-    /// Handles an announcement of this node's name: a node with the same name, an echo of its own announcement, or a
-    /// forgery.
+    /// Handles an announcement of this node's name: a node with the same name, an echo of its own
+    /// announcement, or a forgery.
     fn alive_about_ourselves(
         &mut self,
         cx: &mut Context,
@@ -410,8 +418,8 @@ impl FailureDetector {
         if alive.incarnation < own.incarnation {
             return;
         }
-        // Serf members may drop capabilities when they forward an announcement. If the capabilities are present but
-        // differ, the announcement predates an upgrade of this node.
+        // Serf members may drop capabilities when they forward an announcement. If the capabilities
+        // are present but differ, the announcement predates an upgrade of this node.
         let abilities = Capabilities::announced(alive.versions);
         let same_abilities = abilities == Capabilities::NONE || abilities == own.abilities;
         let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_abilities;
@@ -430,7 +438,8 @@ impl FailureDetector {
         );
     }
 
-    /// Handles a claim to a name that is in use at a different address. (memberlist: `NotifyConflict`.)
+    /// Handles a claim to a name that is in use at a different address. (memberlist:
+    /// `NotifyConflict`.)
     fn conflict(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, alive: &Alive<'_>) {
         cx.counters.name_conflicts += 1;
         let theirs = SocketAddr::new(ip.to_canonical(), cx.port_of(alive.port));
@@ -457,10 +466,11 @@ impl FailureDetector {
         }
     }
 
-    /// Responds to a stale announcement from a member that this node considers suspect, dead or left. Either the
-    /// announcement is a late copy from the member's previous run, or the member has restarted and is unaware of its
-    /// state. The member is notified directly at its announced address, so that it can refute. Otherwise this node
-    /// would list a restarted member as failed until the next state exchange with it.
+    /// Responds to a stale announcement from a member that this node considers suspect, dead or
+    /// left. Either the announcement is a late copy from the member's previous run, or the member
+    /// has restarted and is unaware of its state. The member is notified directly at its announced
+    /// address, so that it can refute. Otherwise this node would list a restarted member as failed
+    /// until the next state exchange with it.
     fn remind(&mut self, cx: &mut Context, id: MemberId, ip: IpAddr, port: u16) {
         if cx.table[id].state == State::Alive || !self.may_remind(cx, id) {
             return;
@@ -473,8 +483,8 @@ impl FailureDetector {
             announced
         };
         if entry.state == State::Forgotten && entry.status == Some(Status::Failed) {
-            // State exchanges no longer list the member, and it may be unreachable from here. If it is alive, other
-            // members forward the accusation to it.
+            // State exchanges no longer list the member, and it may be unreachable from here. If it
+            // is alive, other members forward the accusation to it.
             let name = entry.name.clone();
             let from = cx.own_name();
             let suspect = Suspect {
@@ -514,9 +524,10 @@ impl FailureDetector {
 
     /// Repeats accusations directly to the accused.
     ///
-    /// Gossip sends an accusation only a few times, and an outage can swallow all of them, or the refutation. The
-    /// suspicion then lingers for up to half a minute. A confirmation shortens its timeout as measured from its start,
-    /// so the suspect's next brief stall would make it expire immediately.
+    /// Gossip sends an accusation only a few times, and an outage can swallow all of them, or the
+    /// refutation. The suspicion then lingers for up to half a minute. A confirmation shortens its
+    /// timeout as measured from its start, so the suspect's next brief stall would make it expire
+    /// immediately.
     pub(super) fn remind_suspects(cx: &mut Context) {
         if cx.table.suspect() == 0 || cx.held.is_some() {
             return;
@@ -535,7 +546,8 @@ impl FailureDetector {
         }
     }
 
-    /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded number of members.
+    /// Rate-limits work that peers can trigger at will: once per member per interval, for a bounded
+    /// number of members.
     fn may_remind(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let now = cx.now;
         let interval = cx.config.probe_interval.max(Duration::from_secs(1));
@@ -558,8 +570,8 @@ impl FailureDetector {
         via: Path,
     ) {
         if suspect.incarnation == 0 {
-            // No member has incarnation 0. This can only be a complaint (see `steady`), and complaints in a
-            // state exchange do not count.
+            // No member has incarnation 0. This can only be a complaint (see `steady`), and
+            // complaints in a state exchange do not count.
             return;
         }
         let Some(id) = cx.table.find(suspect.node) else {
@@ -602,8 +614,8 @@ impl FailureDetector {
         Self::gossip_suspect(cx, id, suspect);
         cx.table[id].incarnation = suspect.incarnation;
         cx.table.set_state(id, State::Suspect, cx.now);
-        // A node that does not probe still receives accusations. Differs from Serf: there, such a suspicion expires
-        // immediately.
+        // A node that does not probe still receives accusations. Differs from Serf: there, such a
+        // suspicion expires immediately.
         let interval = if cx.config.probe_interval.is_zero() {
             Duration::from_secs(1)
         } else {
@@ -643,7 +655,8 @@ impl FailureDetector {
                 .max(UNSIGNED_INCARNATION_MAX)
     }
 
-    /// Returns whether identities are required, and the member is not known to have reached this incarnation.
+    /// Returns whether identities are required, and the member is not known to have reached this
+    /// incarnation.
     pub(super) fn is_unannounced_incarnation(
         &self,
         cx: &Context,
@@ -666,7 +679,8 @@ impl FailureDetector {
         });
     }
 
-    /// Handles a further accusation of a suspect. A new accuser shortens the timeout and is gossiped.
+    /// Handles a further accusation of a suspect. A new accuser shortens the timeout and is
+    /// gossiped.
     fn confirm(&mut self, cx: &mut Context, id: MemberId, suspect: &Suspect<'_>, cause: &Cause) {
         let accuser = cx.table.intern(suspect.from);
         let Some(suspicion) = cx.table[id].suspicion_mut() else {
@@ -713,16 +727,18 @@ impl FailureDetector {
 
     /// A suspect did not refute in time. (memberlist: `state.go`, the timer of suspectNode.)
     pub(in crate::node) fn suspicion_ended(&mut self, cx: &mut Context, id: MemberId, serial: u64) {
-        // The entry may have been removed or reused since. The timer must only end the suspicion that set it.
+        // The entry may have been removed or reused since. The timer must only end the suspicion
+        // that set it.
         let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else {
             return;
         };
-        // A suspicion cannot expire while packets cannot be sent. When sending resumes, it is extended by the lost time
-        // and its timer is reset.
+        // A suspicion cannot expire while packets cannot be sent. When sending resumes, it is
+        // extended by the lost time and its timer is reset.
         if suspicion.serial != serial || cx.verdict_must_wait() {
             return;
         }
-        // This node may wake long after the suspicion expired, so measure the grace period from now.
+        // This node may wake long after the suspicion expired, so measure the grace period from
+        // now.
         let late = cx.now.since(suspicion.ends());
         if self.accusers_are_unsteady(cx, id) {
             Self::excuse_suspect(cx, id, late + Self::last_chance(cx));
@@ -745,7 +761,8 @@ impl FailureDetector {
         let confirmations = suspicion.confirmations();
         cx.notice(Level::Info, Subsystem::Memberlist, "suspicion_expired", Some(name.clone()), || {
             format!(
-                "declaring {name} failed: it did not refute the suspicion in time ({confirmations} confirmations)"
+                "declaring {name} failed: it did not refute the suspicion in time ({confirmations} \
+                 confirmations)"
             )
         });
         let own_name = cx.own_name();
@@ -788,7 +805,8 @@ impl FailureDetector {
 
     // ---- dead ----
 
-    /// Handles a death notice or a leave message. In a leave message, the member names itself as the accuser.
+    /// Handles a death notice or a leave message. In a leave message, the member names itself as
+    /// the accuser.
     pub(in crate::node) fn dead(
         &mut self,
         cx: &mut Context,
@@ -851,7 +869,8 @@ impl FailureDetector {
         }
     }
 
-    /// Announces this node's leave, in the same steps as for any member. The command waits for the broadcast.
+    /// Announces this node's leave, in the same steps as for any member. The command waits for the
+    /// broadcast.
     pub(in crate::node) fn send_leave(&mut self, cx: &mut Context, op: OpId) {
         self.sent_leave = true;
         let name = cx.own_name();
@@ -866,11 +885,12 @@ impl FailureDetector {
         self.bury(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
     }
 
-    /// Queues a leave message or a death notice. If the member has a leave intent, the intent is sent with it, so that
-    /// each receiver knows in time that the departure was intentional.
+    /// Queues a leave message or a death notice. If the member has a leave intent, the intent is
+    /// sent with it, so that each receiver knows in time that the departure was intentional.
     ///
-    /// Differs from Serf: it gossips the two separately. In a small cluster, the intent may reach its transmit limit
-    /// before every member has it, and a member that receives only the leave message reports a failure.
+    /// Differs from Serf: it gossips the two separately. In a small cluster, the intent may reach
+    /// its transmit limit before every member has it, and a member that receives only the leave
+    /// message reports a failure.
     fn gossip_dead(cx: &mut Context, id: MemberId, dead: &gossip::Message<'_>, op: Option<OpId>) {
         let message = encoded(|out| dead.encode(out));
         let escort = if cx.table[id].status == Some(Status::Leaving) {
@@ -896,7 +916,8 @@ impl FailureDetector {
         self.probe_is_settled(cx, dead.node);
     }
 
-    /// Lists a member as left without telling other members, which reach the same verdict by themselves.
+    /// Lists a member as left without telling other members, which reach the same verdict by
+    /// themselves.
     pub(in crate::node) fn expel(&mut self, cx: &mut Context, id: MemberId, cause: Cause) {
         let name = cx.table[id].name.clone();
         Self::clear_suspicion(cx, id);
@@ -991,11 +1012,18 @@ impl FailureDetector {
         self.own_incarnation = before.max(accused).saturating_add(1);
         if self.own_incarnation == before || accused == u32::MAX {
             // Incarnations are exhausted, so this node can no longer refute.
-            cx.notice(Level::Error, Subsystem::Memberlist, "incarnation_exhausted", None, || {
-                format!(
-                    "cannot refute {what}: incarnation {accused} is the maximum; restart under another name"
-                )
-            });
+            cx.notice(
+                Level::Error,
+                Subsystem::Memberlist,
+                "incarnation_exhausted",
+                None,
+                || {
+                    format!(
+                        "cannot refute {what}: incarnation {accused} is the maximum; restart under \
+                     another name"
+                    )
+                },
+            );
         }
         cx.table[cx.own].incarnation = self.own_incarnation;
         cx.awareness.apply(1);
@@ -1029,8 +1057,8 @@ impl FailureDetector {
         }
     }
 
-    /// Refutes an unreachable mark. The sender always gets the announcement directly, since it may have missed an earlier
-    /// refutation.
+    /// Refutes an unreachable mark. The sender always gets the announcement directly, since it may
+    /// have missed an earlier refutation.
     pub(super) fn refute_mark(&mut self, cx: &mut Context, from: SocketAddr, mark: &Report<'_>) {
         if self.sent_leave || self.is_unannounced() {
             return;
@@ -1050,8 +1078,9 @@ impl FailureDetector {
 
     /// Repeats this node's announcement to a member that accuses an earlier incarnation.
     ///
-    /// A member can miss every copy of an announcement while it is cut off or, after a restart, lacks its keys. It would
-    /// then declare this node failed, and learn better only from a state exchange.
+    /// A member can miss every copy of an announcement while it is cut off or, after a restart,
+    /// lacks its keys. It would then declare this node failed, and learn better only from a state
+    /// exchange.
     fn correct_outdated_accusation(
         &self,
         cx: &mut Context,

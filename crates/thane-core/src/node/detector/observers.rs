@@ -1,10 +1,13 @@
-//! Observers: every member is watched by the next three members on a ring, through an idle connection and a heartbeat.
+//! Observers: every member is watched by the next three members on a ring, through an idle
+//! connection and a heartbeat.
 //!
-//! A process that dies closes its connections, and a host that dies stops its heartbeats. Either is only a hint, which
-//! starts a [verification](super::verification). This module maintains the ring, the connections and the heartbeats.
+//! A process that dies closes its connections, and a host that dies stops its heartbeats. Either is
+//! only a hint, which starts a [verification](super::verification). This module maintains the ring,
+//! the connections and the heartbeats.
 //!
-//! The connection begins as an ordinary TCP ping with a reserved sequence number. A Serf member or an earlier release
-//! that has taken over the address therefore acknowledges it, closes it, and logs nothing.
+//! The connection begins as an ordinary TCP ping with a reserved sequence number. A Serf member or
+//! an earlier release that has taken over the address therefore acknowledges it, closes it, and
+//! logs nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -28,13 +31,15 @@ use crate::util::time::Time;
 
 /// Number of observers of each member.
 pub(in crate::node) const OBSERVERS: usize = 3;
-/// Maximum number of observers that a member accepts. There are more than three while members disagree on the ring.
+/// Maximum number of observers that a member accepts. There are more than three while members
+/// disagree on the ring.
 pub(in crate::node) const OBSERVERS_MAX: usize = 8;
-/// Number of probe intervals by which a heartbeat may be late before an observer connects again. The subject has probably
-/// lost the connection without closing it, or UDP is blocked.
+/// Number of probe intervals by which a heartbeat may be late before an observer connects again.
+/// The subject has probably lost the connection without closing it, or UDP is blocked.
 const RECONNECT_AFTER: u32 = 4;
 
-/// Number of probe intervals after the last mark in which more members of the same partition may still be found.
+/// Number of probe intervals after the last mark in which more members of the same partition may
+/// still be found.
 const PARTITION_INTERVALS: u32 = 30;
 
 /// Both roles of this node: it observes its subjects, and sends heartbeats to its own observers.
@@ -63,9 +68,11 @@ struct Subject {
     /// The round-trip time, measured on that connection.
     rtt: Duration,
     expected: Option<Expected>,
-    /// Whether the end of the last accepted connection suggests that the process is gone. `None` if none was accepted.
+    /// Whether the end of the last accepted connection suggests that the process is gone. `None` if
+    /// none was accepted.
     has_exited: Option<bool>,
-    /// Whether the subject has announced its shutdown, so that the end of the connection is no sign of a crash.
+    /// Whether the subject has announced its shutdown, so that the end of the connection is no sign
+    /// of a crash.
     is_stopping: bool,
 }
 
@@ -77,7 +84,8 @@ struct Expected {
     last: Time,
 }
 
-/// A member's position on the ring. Similar names have similar digests, so the bits are mixed once more.
+/// A member's position on the ring. Similar names have similar digests, so the bits are mixed once
+/// more.
 fn position(name: &str) -> u64 {
     let hash = digest(name.as_bytes());
     (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -93,7 +101,8 @@ fn nearest(mut distances: Vec<(u64, MemberId)>) -> Vec<MemberId> {
     distances.iter().map(|(_, id)| *id).collect()
 }
 
-/// Returns the members that observe a subject according to this node's ring, which may include this node.
+/// Returns the members that observe a subject according to this node's ring, which may include this
+/// node.
 pub(super) fn observers_of(cx: &Context, subject: MemberId) -> Vec<MemberId> {
     if !cx.observes() || !cx.is_observer(subject) {
         return Vec::new();
@@ -160,8 +169,8 @@ impl Observation {
 
     /// Returns whether a member's refusals may count toward a verdict by this node.
     ///
-    /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member has observers, only they
-    /// can tell the difference.
+    /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member
+    /// has observers, only they can tell the difference.
     pub(super) fn trusts_refusals(&self, cx: &Context, id: MemberId) -> bool {
         if let Some(has_exited) = self
             .subjects
@@ -170,7 +179,8 @@ impl Observation {
         {
             return has_exited;
         }
-        // Failures in a partition change the ring, so the new subjects may be behind the same firewall.
+        // Failures in a partition change the ring, so the new subjects may be behind the same
+        // firewall.
         let is_calm = cx.marks.is_empty() && cx.now >= self.partition_until;
         let observers = observers_of(cx, id);
         observers.is_empty() || observers.contains(&cx.own) && is_calm
@@ -202,7 +212,8 @@ impl Observation {
         }
     }
 
-    /// Moves at most one connection, so that a mass join does not make every member dial constantly.
+    /// Moves at most one connection, so that a mass join does not make every member dial
+    /// constantly.
     fn move_connection(&mut self, cx: &mut Context) {
         let former = self.subjects.keys().find(|id| !self.before.contains(id));
         if let Some(&id) = former {
@@ -213,7 +224,8 @@ impl Observation {
                 .get(id)
                 .is_none_or(|it| !cx.streams.contains_key(&it.stream))
         };
-        // The oldest attempt goes first, so that a member that always refuses cannot block the other two.
+        // The oldest attempt goes first, so that a member that always refuses cannot block the
+        // other two.
         let unconnected = self.before.iter().copied().filter(is_unconnected);
         let Some(id) = unconnected.min_by_key(|id| self.subjects.get(id).map(|it| it.dialed))
         else {
@@ -254,8 +266,8 @@ impl Observation {
         }
     }
 
-    /// Sends a heartbeat to the last observer in the queue. New observers join behind it, so its next heartbeat can
-    /// only come earlier than announced.
+    /// Sends a heartbeat to the last observer in the queue. New observers join behind it, so its
+    /// next heartbeat can only come earlier than announced.
     fn send_heartbeat(&self, cx: &mut Context) {
         let Some(&(id, _)) = self.observers.back() else {
             return;
@@ -311,7 +323,8 @@ impl Observation {
 }
 
 impl FailureDetector {
-    /// Runs with every probe, so that the ring and every second heartbeat cost no additional wake-up.
+    /// Runs with every probe, so that the ring and every second heartbeat cost no additional
+    /// wake-up.
     pub(in crate::node) fn observation_tick(&mut self, cx: &mut Context) {
         if !cx.observes() {
             return;
@@ -407,8 +420,8 @@ impl FailureDetector {
         let Some((&id, subject)) = subject else {
             return;
         };
-        // A firewall can forge a reset. And a member behind a firewall closes the connection once it has declared this
-        // node failed, but by then it is marked.
+        // A firewall can forge a reset. And a member behind a firewall closes the connection once
+        // it has declared this node failed, but by then it is marked.
         if cx.marks.contains_key(&id) {
             return;
         }
@@ -421,8 +434,9 @@ impl FailureDetector {
 }
 
 impl Node {
-    /// Reports that the driver is about to drop this node without a leave. The node notifies its observers, which would
-    /// otherwise declare it failed within milliseconds, even during a quick restart.
+    /// Reports that the driver is about to drop this node without a leave. The node notifies its
+    /// observers, which would otherwise declare it failed within milliseconds, even during a quick
+    /// restart.
     pub fn handle_stopping(&mut self, now: Time) {
         self.input(now, |node| {
             let own = node.cx.own;

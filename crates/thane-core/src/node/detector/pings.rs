@@ -19,9 +19,10 @@ pub(in crate::node) const RELAYED_PINGS_MAX: usize = 4096;
 
 /// Fraction of the probe timeout after which a relay sends a nack (Lifeguard, section 4.1: 80%).
 ///
-/// Differs from Serf: it waits for the full timeout. With typical settings, the requester has used half of the probe's
-/// time before it contacts a relay. A nack sent after the full timeout uses up the other half and is always too late,
-/// so every failed probe counts against the requester's own health.
+/// Differs from Serf: it waits for the full timeout. With typical settings, the requester has used
+/// half of the probe's time before it contacts a relay. A nack sent after the full timeout uses up
+/// the other half and is always too late, so every failed probe counts against the requester's own
+/// health.
 const NACK_AFTER: f64 = 0.8;
 
 /// A ping that is relayed for another member.
@@ -102,7 +103,8 @@ impl FailureDetector {
         if self.relayed_pings.len() >= RELAYED_PINGS_MAX {
             cx.drop_message(Subsystem::Memberlist, "relay_limit", || {
                 format!(
-                    "{from} requested a probe, but {RELAYED_PINGS_MAX} relayed probes are already in progress"
+                    "{from} requested a probe, but {RELAYED_PINGS_MAX} relayed probes are already \
+                     in progress"
                 )
             });
             return;
@@ -149,7 +151,8 @@ impl FailureDetector {
         }
     }
 
-    /// Sends the nack while it can still arrive in time, then keeps waiting for the ack until the full probe timeout.
+    /// Sends the nack while it can still arrive in time, then keeps waiting for the ack until the
+    /// full probe timeout.
     pub(in crate::node) fn relay_expired(&mut self, cx: &mut Context, seq: u32) {
         let Some(relayed) = self.relayed_pings.get_mut(&seq) else {
             return;
@@ -166,8 +169,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns the reply address: the member and address named in the request if present, otherwise the packet's
-    /// source, which is known to work.
+    /// Returns the reply address: the member and address named in the request if present, otherwise
+    /// the packet's source, which is known to work.
     pub(in crate::node) fn way_back(
         cx: &Context,
         name: &str,
@@ -191,7 +194,7 @@ impl FailureDetector {
                 seq: relayed.seq,
                 payload: None,
             }
-            .encode(out)
+            .encode(out);
         });
         relayed.reply(cx, message);
         true

@@ -1,9 +1,10 @@
 //! SWIM's probes.
 //!
-//! Each interval probes one member from a ring that is shuffled after every round (SWIM, section 4.3). A probe starts
-//! with a ping. If no ack arrives in time, the node sends indirect pings through relays and another ping over TCP. A
-//! member that stays silent until the deadline becomes suspect. Lifeguard extends the deadline if this node's own
-//! health is poor, and has relays send nacks. Source: memberlist `state.go`, probeNode.
+//! Each interval probes one member from a ring that is shuffled after every round (SWIM, section
+//! 4.3). A probe starts with a ping. If no ack arrives in time, the node sends indirect pings
+//! through relays and another ping over TCP. A member that stays silent until the deadline becomes
+//! suspect. Lifeguard extends the deadline if this node's own health is poor, and has relays send
+//! nacks. Source: memberlist `state.go`, probeNode.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -164,7 +165,8 @@ impl FailureDetector {
         };
         let checksum = cx.checksum_for(id);
         if state == State::Suspect && cx.config.detector.buddy {
-            // Lifeguard's Buddy System: send the accusation with the ping, so that the suspect can refute immediately.
+            // Lifeguard's Buddy System: send the accusation with the ping, so that the suspect can
+            // refute immediately.
             let own = cx.own_name();
             let accusation = encoded(|out| {
                 Suspect {
@@ -172,7 +174,7 @@ impl FailureDetector {
                     node: &name,
                     from: &own,
                 }
-                .encode(out)
+                .encode(out);
             });
             cx.send(addr, Receiver::Member(id), checksum, &[ping, accusation]);
         } else {
@@ -180,8 +182,8 @@ impl FailureDetector {
         }
     }
 
-    /// Tries TCP once the ack has taken more than a few round trips. A connection shows immediately if the process is
-    /// gone.
+    /// Tries TCP once the ack has taken more than a few round trips. A connection shows immediately
+    /// if the process is gone.
     pub(in crate::node) fn probe_look(&mut self, cx: &mut Context, seq: u32) {
         let Some(probe) = self
             .prober
@@ -200,8 +202,8 @@ impl FailureDetector {
         }
     }
 
-    /// Handles the timeout of the direct ping. Relays cannot be contacted while packets cannot be sent, and a ping that
-    /// was sent late gets its full timeout.
+    /// Handles the timeout of the direct ping. Relays cannot be contacted while packets cannot be
+    /// sent, and a ping that was sent late gets its full timeout.
     pub(in crate::node) fn probe_timeout(&mut self, cx: &mut Context, seq: u32) {
         if let Some(probe) = &self.prober.current
             && probe.seq == seq
@@ -224,8 +226,8 @@ impl FailureDetector {
             .is_some_and(|probe| probe.deadline <= cx.now)
     }
 
-    /// Resumes the current probe once packets can be sent again. Sending has been blocked since `held`. The wait does
-    /// not extend the probe's deadline.
+    /// Resumes the current probe once packets can be sent again. Sending has been blocked since
+    /// `held`. The wait does not extend the probe's deadline.
     pub(in crate::node) fn resume_probe(&mut self, cx: &mut Context, held: Time) {
         let now = cx.now;
         let Some(probe) = &mut self.prober.current else {
@@ -363,8 +365,8 @@ impl FailureDetector {
         self.probe_over(cx, &probe);
     }
 
-    /// Handles a nack, which shows that this node's own network works. Only the probe's relays count, and each only
-    /// once.
+    /// Handles a nack, which shows that this node's own network works. Only the probe's relays
+    /// count, and each only once.
     pub(in crate::node) fn nack_arrived(&mut self, from: SocketAddr, seq: u32) {
         if let Some(probe) = &mut self.prober.current
             && probe.seq == seq
@@ -418,8 +420,8 @@ impl FailureDetector {
 
     pub(in crate::node) fn probe_deadline(&mut self, cx: &mut Context, seq: u32) {
         if cx.held.is_some() {
-            // Defer the verdict until packets can be sent again: the ping may not have left, and no relay could be
-            // contacted.
+            // Defer the verdict until packets can be sent again: the ping may not have left, and no
+            // relay could be contacted.
             return;
         }
         let Some(probe) = self.prober.current.take_if(|probe| probe.seq == seq) else {
@@ -435,7 +437,8 @@ impl FailureDetector {
             cx.note_answer(&target, probe.sent, AnswerWay::TcpOnly);
             cx.notice(Level::Warn, Subsystem::Memberlist, "udp_failing", Some(target.clone()), || {
                 format!(
-                    "{target} responds over TCP but not over UDP; check that UDP port {} is open in both directions",
+                    "{target} responds over TCP but not over UDP; check that UDP port {} is open \
+                     in both directions",
                     probe.addr.port()
                 )
             });

@@ -1,7 +1,8 @@
 //! Whether other members can reach this node at its advertised address.
 //!
-//! Behind NAT, a node can join a cluster although nothing arrives at the address that it advertises. It misses acks and refutations, so
-//! it would declare healthy members failed. Until it has been reached once, it therefore neither raises nor adopts suspicions.
+//! Behind NAT, a node can join a cluster although nothing arrives at the address that it
+//! advertises. It misses acks and refutations, so it would declare healthy members failed. Until it
+//! has been reached once, it therefore neither raises nor adopts suspicions.
 
 use std::net::SocketAddr;
 
@@ -14,8 +15,8 @@ use crate::context::Context;
 use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
 
-/// Number of consecutive probes without any response after which a node accuses members even if it was never reached. Its peers may all
-/// have died right after the join.
+/// Number of consecutive probes without any response after which a node accuses members even if it
+/// was never reached. Its peers may all have died right after the join.
 const SILENT_PROBES_MAX: u32 = 60;
 /// The warning is repeated after this many probes.
 const PROBES_PER_WARNING: u64 = 60;
@@ -30,7 +31,8 @@ pub(in crate::node) struct Reach {
 }
 
 impl Reach {
-    /// Looks for a message that a peer has sent to the advertised address, rather than to the source of an earlier packet.
+    /// Looks for a message that a peer has sent to the advertised address, rather than to the
+    /// source of an earlier packet.
     pub(in crate::node) fn packet_arrived(
         &mut self,
         cx: &Context,
@@ -55,22 +57,24 @@ impl Reach {
 }
 
 impl FailureDetector {
-    /// Whether this node still waits to be reached. Its pings then ask for the ack at the advertised address.
+    /// Whether this node still waits to be reached. Its pings then ask for the ack at the
+    /// advertised address.
     pub(in crate::node) fn awaits_reach(&self, cx: &Context) -> bool {
         cx.config.detector.pause_doubt
             && cx.config.abilities.has(Capabilities::REACH_CHECK)
             && !self.reach.is_reached
     }
 
-    /// Whether to ignore a suspicion of another member. A refused connection counts, because it arrives over this node's own connection.
+    /// Whether to ignore a suspicion of another member. A refused connection counts, because it
+    /// arrives over this node's own connection.
     pub(in crate::node) fn withholds(&self, cx: &Context, cause: Option<&Cause>) -> bool {
         let is_refusal =
             matches!(cause, Some(Cause::ProbeFailed(failure)) if failure.tcp == TcpProbe::Refused);
         self.awaits_reach(cx) && self.reach.silent_probes < SILENT_PROBES_MAX && !is_refusal
     }
 
-    /// Handles a probe that got no ack over UDP. Returns true if no member has ever reached this node, in which case
-    /// the missing ack says nothing about the target.
+    /// Handles a probe that got no ack over UDP. Returns true if no member has ever reached this
+    /// node, in which case the missing ack says nothing about the target.
     pub(in crate::node) fn blames_own_address(
         &mut self,
         cx: &mut Context,
@@ -88,8 +92,9 @@ impl FailureDetector {
             let addr = cx.config.advertise;
             cx.notice(Level::Warn, Subsystem::Memberlist, "not_reached", None, || {
             format!(
-                "no member has reached this node at its advertised address {addr}; if it is behind NAT or a firewall, forward TCP and UDP \
-                 port {} to it, and advertise an address that the other members can reach",
+                "no member has reached this node at its advertised address {addr}; if it is behind \
+                 NAT or a firewall, forward TCP and UDP port {} to it, and advertise an address \
+                 that the other members can reach",
                 addr.port()
             )
         });

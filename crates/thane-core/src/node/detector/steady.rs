@@ -1,32 +1,37 @@
-//! Detection of members that respond only intermittently, because they lose most of their packets or receive nothing
-//! half of the time.
+//! Detection of members that respond only intermittently, because they lose most of their packets
+//! or receive nothing half of the time.
 //!
-//! Suspicion alone never fails such a member, because every accusation eventually reaches it and is refuted. This
-//! module therefore counts the share of lost pings instead of accusations. (The model is Rapid's edge detector: Suresh
-//! et al., ATC 2018, section 6.)
+//! Suspicion alone never fails such a member, because every accusation eventually reaches it and is
+//! refuted. This module therefore counts the share of lost pings instead of accusations. (The model
+//! is Rapid's edge detector: Suresh et al., ATC 2018, section 6.)
 //!
-//! A **trial** is five pings in quick succession, without relays or TCP. A node runs a trial on any member that its
-//! probe did not reach directly, and a few nodes in the cluster run a trial on a member that is accused or complained
-//! about. If four pings are lost while the member is known to be alive (it acknowledged a ping, responded to other
-//! members, or has just sent a refutation or an accusation), the node **complains**. Silence without any sign of life
-//! is left to the normal suspicion mechanism, so that a paused member is treated no worse than usual.
+//! A **trial** is five pings in quick succession, without relays or TCP. A node runs a trial on any
+//! member that its probe did not reach directly, and a few nodes in the cluster run a trial on a
+//! member that is accused or complained about. If four pings are lost while the member is known to
+//! be alive (it acknowledged a ping, responded to other members, or has just sent a refutation or
+//! an accusation), the node **complains**. Silence without any sign of life is left to the normal
+//! suspicion mechanism, so that a paused member is treated no worse than usual.
 //!
-//! A member is **unsteady** once five other members have complained about it within 30 probe intervals and a local
-//! trial has lost three of five pings (or two, if eight members complain). The application is notified that the member
-//! failed, but the detector keeps it alive, so it is still probed and can draw more complaints. The member recovers
-//! after 60 intervals with fewer than two complainers, so a fault that comes and goes every 20 s does not make it flap.
-//! A dead member is not judged, but if five members are complaining about it when it comes back, it stays failed. (A
-//! join intent does not restore the member, because members that were never away also send join intents.)
+//! A member is **unsteady** once five other members have complained about it within 30 probe
+//! intervals and a local trial has lost three of five pings (or two, if eight members complain).
+//! The application is notified that the member failed, but the detector keeps it alive, so it is
+//! still probed and can draw more complaints. The member recovers after 60 intervals with fewer
+//! than two complainers, so a fault that comes and goes every 20 s does not make it flap. A dead
+//! member is not judged, but if five members are complaining about it when it comes back, it stays
+//! failed. (A join intent does not restore the member, because members that were never away also
+//! send join intents.)
 //!
-//! No node takes complaints on faith: after the second complaint, each node runs its own trial. Nodes with poor
-//! reception complain about every member, and several of them may coincidentally pick the same target. A node with good
-//! reception finds that the target responds.
+//! No node takes complaints on faith: after the second complaint, each node runs its own trial.
+//! Nodes with poor reception complain about every member, and several of them may coincidentally
+//! pick the same target. A node with good reception finds that the target responds.
 //!
-//! A complaint is sent as an accusation with incarnation 0, which every other implementation drops as outdated.
+//! A complaint is sent as an accusation with incarnation 0, which every other implementation drops
+//! as outdated.
 //!
-//! An unsteady member would complain about all the others. A node therefore stops complaining once it has lost more
-//! than three of its own last ten pings, and complaints from members that are themselves complained about are ignored.
-//! Death notices from an unsteady member are ignored too, since it may have missed the refutation.
+//! An unsteady member would complain about all the others. A node therefore stops complaining once
+//! it has lost more than three of its own last ten pings, and complaints from members that are
+//! themselves complained about are ignored. Death notices from an unsteady member are ignored too,
+//! since it may have missed the refutation.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -46,15 +51,16 @@ use crate::util::time::Time;
 
 /// Number of pings in a trial.
 const PINGS: usize = 5;
-/// Number of probe intervals to wait for late acks after the last ping, so that a slow member is not penalized.
+/// Number of probe intervals to wait for late acks after the last ping, so that a slow member is
+/// not penalized.
 const LATE_ACK_INTERVALS: u32 = 2;
 /// Number of lost pings that triggers a complaint.
 const LOST: usize = 4;
 /// Number of distinct members that must complain.
 const COMPLAINTS: usize = 5;
-/// Number of recent complaints beyond which further complaints add no information. A complaint is recent during the
-/// first third of its lifetime. At this number, members stop running trials on the target and stop forwarding
-/// complaints.
+/// Number of recent complaints beyond which further complaints add no information. A complaint is
+/// recent during the first third of its lifetime. At this number, members stop running trials on
+/// the target and stop forwarding complaints.
 const ENOUGH: usize = 8;
 /// An unsteady member recovers once it has fewer complaints than this.
 const QUIET: usize = 2;
@@ -62,24 +68,27 @@ const QUIET: usize = 2;
 const WINDOW: u32 = 30;
 /// Number of windows without complaints after which an unsteady member recovers.
 const BACK_AFTER: u32 = 2;
-/// How long a sign of life stays valid, in probe intervals. It must be about as recent as the trial.
+/// How long a sign of life stays valid, in probe intervals. It must be about as recent as the
+/// trial.
 const LIFE: u32 = 3;
-/// Number of pings that a local trial must lose for this node to believe other members' complaints. To send its own
-/// complaint, this node must lose one more ping. A member that acknowledges one ping in five passes one trial in
-/// seventeen, and is then tried again.
+/// Number of pings that a local trial must lose for this node to believe other members' complaints.
+/// To send its own complaint, this node must lose one more ping. A member that acknowledges one
+/// ping in five passes one trial in seventeen, and is then tried again.
 const BELIEVED: usize = 3;
-/// The number of pings that a local trial must lose when there are [`ENOUGH`] complaints. That many members are
-/// unlikely to all be wrong about a healthy member. Among a thousand nodes, some nodes would otherwise need five
-/// trials, or half a minute, to lose three pings.
+/// The number of pings that a local trial must lose when there are [`ENOUGH`] complaints. That many
+/// members are unlikely to all be wrong about a healthy member. Among a thousand nodes, some nodes
+/// would otherwise need five trials, or half a minute, to lose three pings.
 const BELIEVED_OF_MANY: usize = 2;
 /// Number of complaints at which each node runs its own trial.
 const DOUBTED: usize = 2;
-/// Number of probe intervals before a member that passed a trial is tried again for the same complaints.
+/// Number of probe intervals before a member that passed a trial is tried again for the same
+/// complaints.
 const REST: u32 = 4;
-/// Number of extra probe intervals that a suspect gets if all of its accusers are themselves complained about. This
-/// node runs a trial on the suspect during that time.
+/// Number of extra probe intervals that a suspect gets if all of its accusers are themselves
+/// complained about. This node runs a trial on the suspect during that time.
 const LAST_CHANCE: u32 = 4;
-/// Maximum number of nodes across the cluster that start their own trial of a member in one probe interval.
+/// Maximum number of nodes across the cluster that start their own trial of a member in one probe
+/// interval.
 const CHECKS: f64 = 1000.0;
 /// Expected number of nodes across the cluster that run a trial after an accusation or a complaint.
 const HEARSAY_TRIALS: f64 = 6.0;
@@ -95,8 +104,8 @@ pub(in crate::node) const WATCHED_MAX: usize = 256;
 const COMPLAINTS_PER_MEMBER_MAX: usize = 32;
 /// Maximum number of complaints forwarded per probe interval.
 const PASSED_ON_MAX: u32 = 64;
-/// Maximum number of complaints queued for gossip, in addition to one statement per member. More would only pile up
-/// while packets cannot be sent.
+/// Maximum number of complaints queued for gossip, in addition to one statement per member. More
+/// would only pile up while packets cannot be sent.
 const WAITING_MAX: usize = 64;
 
 /// Size of the cache of counted complaints. Must be a power of two.
@@ -105,12 +114,13 @@ const AT_A_GLANCE: usize = 256;
 /// Members under observation, running trials, and the packet loss of this node itself.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Steadiness {
-    /// Indexed by the keyed hash of the name, since they are looked up for every packet and most messages.
+    /// Indexed by the keyed hash of the name, since they are looked up for every packet and most
+    /// messages.
     watched: BTreeMap<u64, Watched>,
     /// Maps an address, encoded by [`place`], to the hash of the member's name.
     speakers: BTreeMap<u128, u64>,
-    /// The keyed hash and expiry time of complaints already counted. Gossip delivers each complaint about a dozen
-    /// times.
+    /// The keyed hash and expiry time of complaints already counted. Gossip delivers each complaint
+    /// about a dozen times.
     counted: Vec<(u64, Time)>,
     trials: BTreeMap<u32, Trial>,
     /// One bit for each of this node's last ten direct pings, set if the ping was not acknowledged.
@@ -307,8 +317,8 @@ impl FailureDetector {
         }
     }
 
-    /// Records a packet from this address. A member that sends while it is suspect has not received the accusation, so
-    /// it gets a trial.
+    /// Records a packet from this address. A member that sends while it is suspect has not received
+    /// the accusation, so it gets a trial.
     pub(in crate::node) fn speaks(&mut self, cx: &mut Context, from: SocketAddr) {
         if self.steadiness.speakers.is_empty() {
             return;
@@ -344,8 +354,9 @@ impl FailureDetector {
         }
     }
 
-    /// Handles an accusation if it is a complaint, which other implementations ignore. Returns whether it was a
-    /// complaint. Complaints in a peer's list name no accuser, so they do not count.
+    /// Handles an accusation if it is a complaint, which other implementations ignore. Returns
+    /// whether it was a complaint. Complaints in a peer's list name no accuser, so they do not
+    /// count.
     pub(in crate::node) fn is_complaint(
         &mut self,
         cx: &mut Context,
@@ -483,7 +494,8 @@ impl FailureDetector {
         }
     }
 
-    /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger their trials.
+    /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger
+    /// their trials.
     fn check_member(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
         let checked = self
@@ -497,8 +509,8 @@ impl FailureDetector {
         }
     }
 
-    /// Returns whether a complaint from this node would add information: its last complaint has expired, and there are
-    /// not yet enough from other members.
+    /// Returns whether a complaint from this node would add information: its last complaint has
+    /// expired, and there are not yet enough from other members.
     fn has_news(&self, cx: &Context, name: &str) -> bool {
         let Some(watched) = self.watched(cx, name) else {
             return true;
@@ -622,7 +634,8 @@ impl FailureDetector {
         }
     }
 
-    /// Abandons all trials, since packets lost while this node was paused or unable to send prove nothing.
+    /// Abandons all trials, since packets lost while this node was paused or unable to send prove
+    /// nothing.
     pub(in crate::node) fn abandon_trials(&mut self) {
         self.steadiness.trials.clear();
     }
@@ -634,8 +647,8 @@ impl FailureDetector {
         dead.node != dead.from && !self.is_trusted(cx, dead.from)
     }
 
-    /// Returns whether a member is neither unsteady nor complained about. Complaints from a member that fails this test
-    /// are unreliable, since that member may be losing the packets itself.
+    /// Returns whether a member is neither unsteady nor complained about. Complaints from a member
+    /// that fails this test are unreliable, since that member may be losing the packets itself.
     fn is_trusted(&self, cx: &Context, name: &str) -> bool {
         self.steadiness.watched.is_empty() || self.is_trusted_hash(cx, cx.table.hash_of(name))
     }
@@ -649,8 +662,8 @@ impl FailureDetector {
         })
     }
 
-    /// Returns whether to extend an expired suspicion, because all accusers are themselves complained about and this
-    /// node has not found the suspect silent.
+    /// Returns whether to extend an expired suspicion, because all accusers are themselves
+    /// complained about and this node has not found the suspect silent.
     pub(in crate::node) fn accusers_are_unsteady(
         &mut self,
         cx: &mut Context,
@@ -758,7 +771,8 @@ impl FailureDetector {
         cx.counters.unsteady_verdicts += 1;
         cx.notice(Level::Info, Subsystem::Memberlist, "unsteady", Some(name.clone()), || {
             format!(
-                "{name} responds to few pings, according to {} members; it is considered failed until it responds reliably",
+                "{name} responds to few pings, according to {} members; it is considered failed \
+                 until it responds reliably",
                 by.len()
             )
         });
@@ -768,8 +782,8 @@ impl FailureDetector {
         cx.emit(id, Event::Failed, cause);
     }
 
-    /// Handles the return of a dead member. Returns true if it stays failed, because it was unsteady before it died or
-    /// five members are complaining about it.
+    /// Handles the return of a dead member. Returns true if it stays failed, because it was
+    /// unsteady before it died or five members are complaining about it.
     pub(in crate::node) fn unsteady_returns(&mut self, cx: &mut Context, id: MemberId) -> bool {
         let now = cx.now;
         let name = cx.table[id].name.clone();
@@ -795,8 +809,8 @@ impl FailureDetector {
         is_failed && (was_unsteady || judged)
     }
 
-    /// Runs once per interval while members are watched. Restores members that are steady again, and forgets members
-    /// without complaints.
+    /// Runs once per interval while members are watched. Restores members that are steady again,
+    /// and forgets members without complaints.
     pub(in crate::node) fn steady_tick(&mut self, cx: &mut Context) {
         self.steadiness.ticking = false;
         self.steadiness.passed_on = 0;

@@ -1,7 +1,7 @@
 //! Verification: how an observer finds out what a closed connection or a missing heartbeat means.
 //!
-//! The observer works in rounds. In each round it pings the subject, opens a new connection, and asks some *witnesses*
-//! to do the same. There are three results:
+//! The observer works in rounds. In each round it pings the subject, opens a new connection, and
+//! asks some *witnesses* to do the same. There are three results:
 //!
 //! | Evidence | Result |
 //! | --- | --- |
@@ -9,7 +9,8 @@
 //! | The subject closed its connection, and now refuses this node and a witness | The subject has failed. |
 //! | Six rounds in which a witness responded, but the subject did not | The subject is [marked](super::marks). |
 //!
-//! Rounds count only if a witness responds, so an observer that is paused or isolated concludes nothing.
+//! Rounds count only if a witness responds, so an observer that is paused or isolated concludes
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,14 +33,15 @@ use crate::util::time::Time;
 pub(in crate::node) const VERIFICATIONS_MAX: usize = 32;
 /// Number of silent rounds that make a subject unreachable.
 const SILENT_ROUNDS: u32 = 6;
-/// The length of a round, as a fraction of the probe interval. The last silent round begins just over one interval after
-/// the missing heartbeat, so a shorter outage raises no mark.
+/// The length of a round, as a fraction of the probe interval. The last silent round begins just
+/// over one interval after the missing heartbeat, so a shorter outage raises no mark.
 const ROUND_SHARE: f64 = 0.185;
 /// Maximum number of rounds. The next missing heartbeat starts a new verification.
 const ROUNDS_MAX: u32 = 12;
 /// Maximum number of witnesses of one verification, and of observers that wait for one witness.
 const WITNESSES_MAX: usize = 5;
-/// Maximum number of connections that a dying process may accept and reset before the observer waits for the next round.
+/// Maximum number of connections that a dying process may accept and reset before the observer
+/// waits for the next round.
 const REDIALS_MAX: u32 = 4;
 
 /// How a connection ended.
@@ -116,8 +118,8 @@ impl Verification {
         cx.test_port(id);
     }
 
-    /// Whether the process may be dying. Its listener can then outlive its connections and its last packets, so only a
-    /// response to this verification is a sign of life.
+    /// Whether the process may be dying. Its listener can then outlive its connections and its last
+    /// packets, so only a response to this verification is a sign of life.
     fn expects_crash(&self) -> bool {
         self.rounds
             .as_ref()
@@ -152,7 +154,8 @@ impl FailureDetector {
 
     // ---- as an observer ----
 
-    /// Starts to verify a subject, because its connection has ended or, without `ending`, its heartbeat is missing.
+    /// Starts to verify a subject, because its connection has ended or, without `ending`, its
+    /// heartbeat is missing.
     pub(super) fn verify(&mut self, cx: &mut Context, id: MemberId, ending: Option<Ending>) {
         let is_running = self
             .verifications
@@ -192,7 +195,8 @@ impl FailureDetector {
         }
     }
 
-    /// Verifies a member whose probe has failed, in case it has no observers yet or they have failed with it.
+    /// Verifies a member whose probe has failed, in case it has no observers yet or they have
+    /// failed with it.
     pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
         let has_room = cx.observes() && self.verifications.len() < VERIFICATIONS_MAX;
         let target = cx
@@ -241,7 +245,8 @@ impl FailureDetector {
             return;
         };
         if rounds.started > 0 {
-            // The subject's other observers may have failed with it, or be behind the same broken link.
+            // The subject's other observers may have failed with it, or be behind the same broken
+            // link.
             if rounds.witnesses.len() >= WITNESSES_MAX {
                 rounds.witnesses.retain(|_, finding| finding.is_some());
             }
@@ -283,8 +288,8 @@ impl FailureDetector {
             return;
         };
         let accusers = verification.reporters(cx, |finding| finding == Finding::Refused);
-        // A peer behind a rejecting firewall closes the connection too, once it has declared this node failed. But then its
-        // responses have stopped well before.
+        // A peer behind a rejecting firewall closes the connection too, once it has declared this
+        // node failed. But then its responses have stopped well before.
         let was_quiet = since.since(cx.last_response) > cx.config.probe_interval * QUIET_INTERVALS;
         let is_confirmed = accusers.len() > 1 || cx.table.live() == 2 && !was_quiet;
         if !is_confirmed || cx.now.since(since) < self.proof_time(cx, id) || self.too_many_crash(cx)
@@ -313,8 +318,8 @@ impl FailureDetector {
         self.dead(cx, &dead, cause, Path::Local);
     }
 
-    /// Applies the guard against mass refusals. An observer sees only three members itself, so the crashes that other
-    /// observers have just reported count too.
+    /// Applies the guard against mass refusals. An observer sees only three members itself, so the
+    /// crashes that other observers have just reported count too.
     fn too_many_crash(&self, cx: &Context) -> bool {
         let refusing = self
             .verifications

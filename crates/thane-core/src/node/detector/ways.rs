@@ -1,10 +1,12 @@
-//! Members with two addresses: the announced address, and an address on a network that this node is also on by name.
+//! Members with two addresses: the announced address, and an address on a network that this node is
+//! also on by name.
 //!
-//! Two sites may give their networks the same name, for example by copying a configuration. The address on that network
-//! then leads nowhere or to the wrong machine, while the announced address works. A member that is silent at the
-//! address in use is therefore pinged at its other address before it is accused, and an ack from there counts as a sign
-//! of life. If the address in use has never worked, or has failed for several probes, the other address replaces it for
-//! as long as it works.
+//! Two sites may give their networks the same name, for example by copying a configuration. The
+//! address on that network then leads nowhere or to the wrong machine, while the announced address
+//! works. A member that is silent at the address in use is therefore pinged at its other address
+//! before it is accused, and an ack from there counts as a sign of life. If the address in use has
+//! never worked, or has failed for several probes, the other address replaces it for as long as it
+//! works.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,8 +22,8 @@ use crate::membership::networks;
 use crate::node::detector::FailureDetector;
 use crate::util::member_id::MemberId;
 
-/// Number of consecutive probes acknowledged only at the other address before a previously working address is
-/// abandoned. It is more than one to tolerate packet loss.
+/// Number of consecutive probes acknowledged only at the other address before a previously working
+/// address is abandoned. It is more than one to tolerate packet loss.
 const MISSED_MAX: u32 = 3;
 /// Maximum number of outstanding pings to alternate addresses.
 pub(in crate::node) const ASKED_ELSEWHERE_MAX: usize = 64;
@@ -78,8 +80,8 @@ impl FailureDetector {
         cx.send_to_member(id, to, &[ping]);
     }
 
-    /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is alive regardless of
-    /// the probe's result.
+    /// Returns whether an ack belongs to a ping to a member's other address. If so, the member is
+    /// alive regardless of the probe's result.
     pub(in crate::node) fn answered_elsewhere(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some((name, there)) = self.ways.asked.remove(&seq) else {
             return false;
@@ -121,7 +123,8 @@ impl FailureDetector {
         cx.counters.ways_changed += 1;
         cx.notice(Level::Warn, Subsystem::Memberlist, "member_route", Some(name.clone()), || {
             format!(
-                "reaching {name} at {to} because it does not respond at {silent}; do two networks have the same name?"
+                "reaching {name} at {to} because it does not respond at {silent}; do two networks \
+                 have the same name?"
             )
         });
         cx.record(id, &Cause::Rerouted { silent, to });

@@ -18,11 +18,12 @@ use crate::timers::Timer;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// The gossip schedule. No timer is set while there is nothing to send, so an idle node does not wake five times a
-/// second. Rounds keep their phase across idle periods.
+/// The gossip schedule. No timer is set while there is nothing to send, so an idle node does not
+/// wake five times a second. Rounds keep their phase across idle periods.
 #[derive(Debug, Default)]
 pub(in crate::node) struct GossipClock {
-    /// When the next round is due, which may be in the past while gossip is idle. `None` if gossip is disabled.
+    /// When the next round is due, which may be in the past while gossip is idle. `None` if gossip
+    /// is disabled.
     next: Option<Time>,
     /// Whether a timer is set for the next round.
     awake: bool,
@@ -67,8 +68,8 @@ impl Dissemination {
         self.clock.next.is_some() && !self.clock.awake
     }
 
-    /// Returns whether gossip rounds are needed. Rounds are always needed while there is a suspect, because a late
-    /// round reveals that this node was paused and must extend its suspicions.
+    /// Returns whether gossip rounds are needed. Rounds are always needed while there is a suspect,
+    /// because a late round reveals that this node was paused and must extend its suspicions.
     pub(in crate::node) fn gossip_is_wanted(cx: &Context, layers: &Layers) -> bool {
         cx.table.known() > 1 && !Self::is_silent(cx, layers) || cx.table.suspect() > 0
     }
@@ -107,8 +108,8 @@ impl Dissemination {
         }
     }
 
-    /// Sends queued messages to a few random members. Recently dead members are eligible too, so that they can refute.
-    /// (memberlist: `state.go`, gossip.)
+    /// Sends queued messages to a few random members. Recently dead members are eligible too, so
+    /// that they can refute. (memberlist: `state.go`, gossip.)
     pub(in crate::node) fn gossip_round(cx: &mut Context, layers: &mut Layers) {
         cx.counters.gossip_rounds += 1;
         Self::gossip_once(cx, layers);
@@ -133,10 +134,12 @@ impl Dissemination {
         Self::gossip_to(cx, layers, &receivers);
     }
 
-    /// Sends queued messages to each of these members, reusing the encoded packet while the messages stay the same.
+    /// Sends queued messages to each of these members, reusing the encoded packet while the
+    /// messages stay the same.
     ///
-    /// A dead member receives only its own death notice, so that it can refute. Differs from Serf: there, it receives
-    /// everything, so two clusters merge if a member of another cluster has taken over the address.
+    /// A dead member receives only its own death notice, so that it can refute. Differs from Serf:
+    /// there, it receives everything, so two clusters merge if a member of another cluster has
+    /// taken over the address.
     pub(in crate::node) fn gossip_to(
         cx: &mut Context,
         layers: &mut Layers,
@@ -204,7 +207,8 @@ impl Dissemination {
             if depth >= cx.config.queue_depth_warning {
                 cx.notice(Level::Warn, Subsystem::Serf, "queue_depth", None, || {
                     format!(
-                        "the {name} queue holds {depth} messages; dropped {dropped} that exceeded the limit"
+                        "the {name} queue holds {depth} messages; dropped {dropped} that exceeded \
+                         the limit"
                     )
                 });
             }

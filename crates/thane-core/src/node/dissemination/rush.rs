@@ -1,18 +1,19 @@
 //! Rushes: handling more user events and queries than regular gossip rounds can carry.
 //!
-//! Members remember the last [`crate::Config::event_buffer_size`] Lamport times (512 everywhere, as in Serf) and reject
-//! anything older. A message must therefore reach every member before the clock advances that far. Three mechanisms
-//! ensure this:
+//! Members remember the last [`crate::Config::event_buffer_size`] Lamport times (512 everywhere, as
+//! in Serf) and reject anything older. A message must therefore reach every member before the clock
+//! advances that far. Three mechanisms ensure this:
 //!
-//! - **Rushes.** While more than [`CALM_MAX`] messages are queued, packets are sent ten times per gossip interval: this
-//!   node's own messages first, then the oldest. Each packet goes to many members, and its messages then leave the
-//!   queue. Serf sends the newest first, so the oldest would wait until no member accepts them.
-//! - **Rate limiting.** In the time a message takes to reach every member, the cluster's user events may together
-//!   advance the clock by half of the remembered range. A member that tries to send more must wait, as must a member
-//!   with too many unsent messages.
-//! - **Repair.** A member that takes part in a rush compares a digest of its events with another member's. If the peer
-//!   does not support digests, the member requests its full state, which includes all remembered events, but only if
-//!   some Lamport time has no event.
+//! - **Rushes.** While more than [`CALM_MAX`] messages are queued, packets are sent ten times per
+//!   gossip interval: this node's own messages first, then the oldest. Each packet goes to many
+//!   members, and its messages then leave the queue. Serf sends the newest first, so the oldest
+//!   would wait until no member accepts them.
+//! - **Rate limiting.** In the time a message takes to reach every member, the cluster's user
+//!   events may together advance the clock by half of the remembered range. A member that tries to
+//!   send more must wait, as must a member with too many unsent messages.
+//! - **Repair.** A member that takes part in a rush compares a digest of its events with another
+//!   member's. If the peer does not support digests, the member requests its full state, which
+//!   includes all remembered events, but only if some Lamport time has no event.
 //!
 //! Differs from Serf: it accepts any number of events from the application, and loses most of them.
 
@@ -32,8 +33,8 @@ use crate::util::time::Time;
 const PACKETS_MAX: usize = 8;
 /// Maximum number of packets sent per rush and queue, across all receivers.
 const SENDS_MAX: usize = 64;
-/// Maximum number of members to which this node sends its own messages directly. In larger clusters, those members
-/// forward them.
+/// Maximum number of members to which this node sends its own messages directly. In larger
+/// clusters, those members forward them.
 const OWN_RECEIVERS_MAX: usize = 32;
 
 /// The rush schedule.
@@ -51,7 +52,8 @@ impl Dissemination {
         if cx.events.len() > CALM_MAX || cx.queries.len() > CALM_MAX {
             cx.send_rate.crowded = Some(cx.now);
         }
-        // Keep rushing until the queues are empty, so that the clock does not leave the remaining messages behind.
+        // Keep rushing until the queues are empty, so that the clock does not leave the remaining
+        // messages behind.
         let is_needed = cx
             .send_rate
             .crowded
@@ -89,8 +91,8 @@ impl Dissemination {
         }
     }
 
-    /// Sends the oldest messages to `members` members and removes them from the queue. Returns the number of packets
-    /// sent, capped at `sends_max`.
+    /// Sends the oldest messages to `members` members and removes them from the queue. Returns the
+    /// number of packets sent, capped at `sends_max`.
     fn send_oldest(
         cx: &mut Context,
         queue: Queue,

@@ -1,9 +1,10 @@
 //! Waves: forwarding updates immediately instead of waiting for the next gossip round.
 //!
-//! A member that receives an update sends it to a few members immediately, and to others a moment later. An update
-//! therefore crosses the cluster in a few network delays. Regular gossip rounds reach the remaining members and make up
-//! for lost packets. Waves and rounds share the same queues, so no message is sent more often than with rounds alone.
-//! Updates that arrive between two waves share the packets of the next wave.
+//! A member that receives an update sends it to a few members immediately, and to others a moment
+//! later. An update therefore crosses the cluster in a few network delays. Regular gossip rounds
+//! reach the remaining members and make up for lost packets. Waves and rounds share the same
+//! queues, so no message is sent more often than with rounds alone. Updates that arrive between two
+//! waves share the packets of the next wave.
 //!
 //! Accusations are excluded, since the accused needs time to refute.
 
@@ -19,10 +20,11 @@ use crate::util::time::Time;
 
 /// Time between waves, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
-/// The same for urgent updates. It does not apply to a backlog, for which fuller packets matter more.
+/// The same for urgent updates. It does not apply to a backlog, for which fuller packets matter
+/// more.
 const URGENT_GAP: f64 = 0.02;
-/// Share of a message's transmissions that waves may use, in eighths. The rest are left to the regular rounds, which
-/// come late enough to make up for a brief outage.
+/// Share of a message's transmissions that waves may use, in eighths. The rest are left to the
+/// regular rounds, which come late enough to make up for a brief outage.
 const WAVES_SHARE: u32 = 5;
 
 impl Dissemination {
@@ -53,7 +55,8 @@ impl Dissemination {
             Self::wave(cx, layers);
         }
         cx.spread.is_wanted = Self::is_behind(cx, layers);
-        // Urgency ends when no member is left to send to, as with a mark among members that do not understand it.
+        // Urgency ends when no member is left to send to, as with a mark among members that do not
+        // understand it.
         cx.spread.is_urgent &= cx.spread.is_wanted && cx.spread.knowing.len() + 1 < cx.table.live();
         if cx.spread.is_wanted {
             cx.spread.is_set = true;

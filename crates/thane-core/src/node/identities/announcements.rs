@@ -1,7 +1,8 @@
 //! Decides which announcements reach the failure detector.
 //!
-//! If identities are required, only a member itself can set its address, tags and incarnation. Any other member can
-//! still accuse that member or replay one of its earlier announcements, and the member then refutes as usual.
+//! If identities are required, only a member itself can set its address, tags and incarnation. Any
+//! other member can still accuse that member or replay one of its earlier announcements, and the
+//! member then refutes as usual.
 
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use crate::util::time::Time;
 
 /// Maximum number of announcements that wait for the record of their join token.
 pub(in crate::node) const HELD_MAX: usize = 1024;
-/// How long an announcement waits. After that, a state exchange delivers it together with the record.
+/// How long an announcement waits. After that, a state exchange delivers it together with the
+/// record.
 const HELD_TIME: Duration = Duration::from_secs(30);
-/// Maximum size of an announcement that waits for its token's record. Genuine announcements are smaller.
+/// Maximum size of an announcement that waits for its token's record. Genuine announcements are
+/// smaller.
 const HELD_BYTES_MAX: usize = 1400;
 
 /// An announcement that gossip delivered ahead of its join token's record.
@@ -84,7 +87,8 @@ impl Node {
         None
     }
 
-    /// Checks the record of a member that a peer considers suspect, dead or left. Returns false if it must be dropped.
+    /// Checks the record of a member that a peer considers suspect, dead or left. Returns false if
+    /// it must be dropped.
     pub(in crate::node) fn vouch_for_departed(&mut self, record: &Alive<'_>, via: Path) -> bool {
         let Some(identities) = &self.cx.identities else {
             return true;
@@ -114,7 +118,8 @@ impl Node {
         true
     }
 
-    /// Returns whether this node acts on a statement about its own name, by refuting it or by looking for its holder.
+    /// Returns whether this node acts on a statement about its own name, by refuting it or by
+    /// looking for its holder.
     fn heeds_own_name(&mut self, alive: &Alive<'_>) -> bool {
         let Some(identities) = self.cx.identities.as_ref().filter(|it| it.is_required) else {
             return true;
@@ -185,7 +190,8 @@ impl Node {
         );
     }
 
-    /// Handles the announcements whose token has arrived, and drops those that have waited too long.
+    /// Handles the announcements whose token has arrived, and drops those that have waited too
+    /// long.
     pub(super) fn release_held_announcements(&mut self) {
         for (name, held) in std::mem::take(&mut self.gatekeeper.held) {
             let is_known = self

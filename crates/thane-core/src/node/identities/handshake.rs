@@ -108,8 +108,8 @@ impl Node {
         }
         state.peer = Some(peer.clone());
         state.owes_records = theirs.records != identities.directory.digest();
-        // A member with a new key may repeat the announcement of its previous run, which this node would mistake for a
-        // duplicate.
+        // A member with a new key may repeat the announcement of its previous run, which this node
+        // would mistake for a duplicate.
         let has_new_key = identities
             .proofs
             .get(&peer.name)
@@ -183,7 +183,8 @@ impl Node {
         };
         self.report_refusal(stream.peer, hello, reason);
         self.cx.write_sealed(id, Hello::Refused(reason).frame());
-        // Only a credential of this operator gets as far as a ban. Its holder must also learn who else is banned.
+        // Only a credential of this operator gets as far as a ban. Its holder must also learn who
+        // else is banned.
         if let Some(identities) = self.cx.identities.as_ref().filter(|_| is_ban(reason)) {
             self.send_pages(
                 id,
@@ -246,7 +247,8 @@ impl Node {
         true
     }
 
-    /// Reads the records that follow a refusal. The acceptor has not authenticated, so nothing else is accepted.
+    /// Reads the records that follow a refusal. The acceptor has not authenticated, so nothing else
+    /// is accepted.
     fn read_bans(&mut self, id: StreamId, mut bytes: &[u8]) {
         while let Some((decoder, codec)) = self.cx.decoder_of(id) {
             match decoder.push(codec, std::mem::take(&mut bytes)) {
@@ -311,7 +313,8 @@ impl Node {
             .stream_state(id)
             .and_then(|state| state.expected.clone())
         {
-            // A layer chooses a member by its announced role, and a token with a lower role may cover the same name.
+            // A layer chooses a member by its announced role, and a token with a lower role may
+            // cover the same name.
             if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
                 self.cx
                     .count_identity(|counters| &mut counters.handshakes_failed);
@@ -343,7 +346,8 @@ impl Node {
             at: self.cx.now,
             reason,
         });
-        // A layer may have called another cell, whose settings say nothing about this node's own cell.
+        // A layer may have called another cell, whose settings say nothing about this node's own
+        // cell.
         if is_ban(reason) || !is_layer {
             identities.refusals.unresolved = identities.last_refusal;
         }
@@ -369,8 +373,8 @@ impl Node {
         }
     }
 
-    /// Dials a stream again with TLS, if this reply says that the peer requires TLS. Returns whether the stream was
-    /// redialed.
+    /// Dials a stream again with TLS, if this reply says that the peer requires TLS. Returns
+    /// whether the stream was redialed.
     pub(in crate::node) fn retries_with_tls(
         &mut self,
         id: StreamId,
@@ -383,7 +387,8 @@ impl Node {
             .is_some_and(|state| state.transport == Transport::Plain);
         let text = match reply {
             Ok(Some(StreamMessage::Error(text))) => text.as_bytes(),
-            // The peer may no longer have a gossip key, in which case the decoder rejects its reply.
+            // The peer may no longer have a gossip key, in which case the decoder rejects its
+            // reply.
             Err(StreamError::Encryption(_)) => bytes,
             _ => return false,
         };
@@ -437,7 +442,8 @@ impl Node {
             return;
         };
         let reply = encoded(secure::encode_identities_required);
-        // The peer can read the reason only if the reply is encrypted, or unencrypted, like the peer's own request.
+        // The peer can read the reason only if the reply is encrypted, or unencrypted, like the
+        // peer's own request.
         if self.cx.codec.seals() && secure::uses_gossip_key(start) {
             self.cx.write(id, Role::Acceptor, &reply);
         } else {
@@ -461,8 +467,8 @@ impl Node {
 
     // ---- operator records ----
 
-    /// Sends this node's records ahead of its state, if the peer's records differ. The peer then knows every revocation
-    /// and every join token before it reads the first announcement.
+    /// Sends this node's records ahead of its state, if the peer's records differ. The peer then
+    /// knows every revocation and every join token before it reads the first announcement.
     pub(in crate::node) fn send_records_first(&mut self, id: StreamId) {
         if !self
             .cx
@@ -485,8 +491,8 @@ impl Node {
         }
     }
 
-    /// Ends a stream that was dialed only for its keys. An empty page of records shows the acceptor that this node has
-    /// the keys.
+    /// Ends a stream that was dialed only for its keys. An empty page of records shows the acceptor
+    /// that this node has the keys.
     pub(in crate::node) fn finish_handshake(&mut self, id: StreamId) {
         if self.cx.is_secure(id) {
             self.send_page(id, &[]);
@@ -507,12 +513,13 @@ impl Node {
         self.cx.write(id, Role::Acceptor, &message);
     }
 
-    /// Handles operator records that precede a message. The records may revoke the member that sent them, which closes
-    /// the stream.
+    /// Handles operator records that precede a message. The records may revoke the member that sent
+    /// them, which closes the stream.
     pub(in crate::node) fn records_arrived(&mut self, id: StreamId, page: &Bytes) {
         match wire::decode(page) {
             Ok(Page { records }) => {
-                // A member that wants only keys has already joined, so this node may have missed its announcement.
+                // A member that wants only keys has already joined, so this node may have missed
+                // its announcement.
                 let is_unknown = self
                     .cx
                     .sender()
@@ -521,7 +528,8 @@ impl Node {
                     self.exchange_soon();
                 }
                 if let Some(stream) = self.cx.streams.get_mut(&id) {
-                    // The peer may now close the stream without an error, since its message has not begun.
+                    // The peer may now close the stream without an error, since its message has not
+                    // begun.
                     stream.bytes_received = 0;
                 }
                 self.merge_records(&records);

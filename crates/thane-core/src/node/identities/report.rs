@@ -27,7 +27,8 @@ pub struct IdentityReport {
     pub own: Credential,
     /// The reason that credential is invalid, according to the node's own records.
     pub own_refusal: Option<Refusal>,
-    /// The most recent refusal of the node by a peer, unless a peer has admitted the node since then.
+    /// The most recent refusal of the node by a peer, unless a peer has admitted the node since
+    /// then.
     pub last_refusal: Option<LastRefusal>,
     /// The hosts that the node has refused in the last two minutes, and has not admitted since.
     pub refused_peers: Vec<RefusedPeer>,
@@ -73,7 +74,8 @@ pub enum Standing {
         /// Why it is not accepted.
         reason: Refusal,
     },
-    /// The member announces an identity, but its signature has not arrived. The node fetches it in the background.
+    /// The member announces an identity, but its signature has not arrived. The node fetches it in
+    /// the background.
     Unsigned,
     /// The member has no identity.
     Missing,
@@ -107,7 +109,8 @@ impl Node {
         self.cx.identity_mode()
     }
 
-    /// Returns the role of a member, in any status, whose announcement is signed with a valid credential.
+    /// Returns the role of a member, in any status, whose announcement is signed with a valid
+    /// credential.
     pub fn role_of(&self, name: &str) -> Option<Role> {
         self.cx.role_of(name)
     }
@@ -130,7 +133,8 @@ impl Node {
             .map_or(0, |identities| identities.revision)
     }
 
-    /// Returns the reason if the cluster has shut this node out, so that its changes would reach no member.
+    /// Returns the reason if the cluster has shut this node out, so that its changes would reach no
+    /// member.
     pub fn exclusion(&self) -> Option<Exclusion> {
         self.cx
             .identities

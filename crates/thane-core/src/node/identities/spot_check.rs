@@ -1,8 +1,8 @@
 //! Routine state exchanges that begin with one packet in each direction.
 //!
-//! A TLS handshake is several times the size of an exchange that finds no difference, and in an idle cluster no exchange
-//! finds one. So members that share datagram keys compare their digests by packet first. Anything but a prompt
-//! confirmation leads to the usual exchange on a stream.
+//! A TLS handshake is several times the size of an exchange that finds no difference, and in an
+//! idle cluster no exchange finds one. So members that share datagram keys compare their digests by
+//! packet first. Anything but a prompt confirmation leads to the usual exchange on a stream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ struct Pending {
 }
 
 impl Node {
-    /// Sends this node's digests to a member. Returns false if the exchange needs a stream from the start.
+    /// Sends this node's digests to a member. Returns false if the exchange needs a stream from the
+    /// start.
     pub(in crate::node) fn begin_spot_check(&mut self, id: MemberId) -> bool {
         let Some(identities) = &self.cx.identities else {
             return false;
@@ -113,7 +114,7 @@ impl Node {
                 self.digests_confirmed(from, turn);
             }
             Ok(SpotCheck::Differs { seq }) if self.awaits_spot_check(seq) => {
-                self.abandon_spot_check()
+                self.abandon_spot_check();
             }
             // The response is late, and a stream has taken over.
             Ok(_) => {}
@@ -153,7 +154,8 @@ impl Node {
     fn digests_confirmed(&mut self, from: SocketAddr, Turn { body, sections }: Turn) {
         let is_over = matches!(body, Body::Same(_))
             && self.go_on_comparing(from, body).is_ok()
-            // A layer that has more to say starts over on the stream, as it would after a broken connection.
+            // A layer that has more to say starts over on the stream, as it would after a broken
+            // connection.
             && self.layers.answer_sections(&mut self.cx, &sections).is_empty();
         if !is_over {
             self.abandon_spot_check();

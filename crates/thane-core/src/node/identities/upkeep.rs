@@ -1,5 +1,5 @@
-//! Handshakes in the background, so that packets rarely wait for keys, and the removal of state that is no longer
-//! needed.
+//! Handshakes in the background, so that packets rarely wait for keys, and the removal of state
+//! that is no longer needed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,22 +18,26 @@ use crate::util::member_id::MEMBERS_MAX;
 
 /// Time between two background handshakes.
 const GREETING_GAP: Duration = Duration::from_millis(20);
-/// Maximum number of recent handshakes in progress at which the next one starts. Slow peers thus slow down the rest.
+/// Maximum number of recent handshakes in progress at which the next one starts. Slow peers thus
+/// slow down the rest.
 const CONCURRENT_GREETINGS_MAX: usize = 2;
-/// The number of probe intervals after another member's join during which only one handshake starts per interval.
+/// The number of probe intervals after another member's join during which only one handshake starts
+/// per interval.
 const QUIET_INTERVALS: u32 = 2;
-/// The number of probe intervals after a crowd without background handshakes, since other members may still be
-/// completing their lists.
+/// The number of probe intervals after a crowd without background handshakes, since other members
+/// may still be completing their lists.
 const CROWD_INTERVALS: u32 = 5;
 /// Time between two passes over all members.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// The age at which datagram keys are replaced, and the age at which they are dropped even without a replacement.
+/// The age at which datagram keys are replaced, and the age at which they are dropped even without
+/// a replacement.
 const KEYS_RENEWED: Duration = Duration::from_secs(24 * 3600);
 const KEYS_EXPIRED: Duration = Duration::from_secs(25 * 3600);
-/// Minimum time between two state exchanges for missing signatures. One exchange usually brings all of the signatures.
+/// Minimum time between two state exchanges for missing signatures. One exchange usually brings all
+/// of the signatures.
 const REPAIR_GAP: Duration = Duration::from_secs(1);
-/// Minimum age of a member's keys before a packet with an unknown key causes them to be replaced. Such a packet is
-/// unauthenticated, and may simply be late.
+/// Minimum age of a member's keys before a packet with an unknown key causes them to be replaced.
+/// Such a packet is unauthenticated, and may simply be late.
 const SUSPECT_KEYS_AGE: Duration = Duration::from_secs(2);
 
 impl Node {
@@ -56,8 +60,8 @@ impl Node {
             .proofs
             .retain(|name, _| table.find(name).is_some());
         identities.revision += u64::from(identities.proofs.len() < proofs);
-        // A busy member may have closed a stream before its handshake, which looks as if the member did not support
-        // TLS.
+        // A busy member may have closed a stream before its handshake, which looks as if the member
+        // did not support TLS.
         identities
             .hints
             .retain(|_, transport| *transport == Transport::Secure);
@@ -101,8 +105,8 @@ impl Node {
         }
     }
 
-    /// Starts the next background handshake. Half of the handshake limit is reserved for packets that are waiting for
-    /// keys.
+    /// Starts the next background handshake. Half of the handshake limit is reserved for packets
+    /// that are waiting for keys.
     pub(in crate::node) fn greet_next(&mut self) {
         let now = self.cx.now;
         let interval = self.cx.config.probe_interval;
@@ -132,7 +136,8 @@ impl Node {
         }
         self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
         if self.gatekeeper.is_greeting {
-            // When many members start together, completing their member lists is more urgent than keys for every pair.
+            // When many members start together, completing their member lists is more urgent than
+            // keys for every pair.
             let is_busy = self
                 .gatekeeper
                 .last_newcomer
@@ -177,7 +182,8 @@ impl Node {
             .last_repair
             .is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
         if may_repair && cx.is_proof_outdated(id) {
-            // The member sends its signature, or refutes an announcement that it made with a previous key.
+            // The member sends its signature, or refutes an announcement that it made with a
+            // previous key.
             self.gatekeeper.last_repair = Some(cx.now);
             cx.dial(
                 to,
@@ -198,7 +204,8 @@ impl Node {
         true
     }
 
-    /// Starts a handshake with the member at this address, because it uses keys that this node does not have.
+    /// Starts a handshake with the member at this address, because it uses keys that this node does
+    /// not have.
     pub(super) fn replace_unknown_keys(&mut self, from: SocketAddr) {
         let cx = &mut self.cx;
         if self

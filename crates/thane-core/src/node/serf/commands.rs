@@ -1,5 +1,5 @@
-//! Asynchronous commands: join, leave, force-leave and setting tags. Each is an [`Op`] that completes with
-//! [`Output::Done`].
+//! Asynchronous commands: join, leave, force-leave and setting tags. Each is an [`Op`] that
+//! completes with [`Output::Done`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -103,9 +103,11 @@ enum Past {
     Wanted,
     /// The joined cluster's earlier events are skipped.
     Declined {
-        /// Whether this node was already in a cluster. Events from that cluster's members are not history.
+        /// Whether this node was already in a cluster. Events from that cluster's members are not
+        /// history.
         has_cluster: bool,
-        /// Members discovered since the join began, other than through a member of the original cluster.
+        /// Members discovered since the join began, other than through a member of the original
+        /// cluster.
         met: BTreeSet<Arc<str>>,
     },
 }
@@ -166,8 +168,8 @@ impl Node {
 
     /// Stops waiting for broadcasts if no other member is left to receive them.
     ///
-    /// Differs from Serf: there, when a whole cluster leaves together, the last member waits for the full broadcast
-    /// timeout.
+    /// Differs from Serf: there, when a whole cluster leaves together, the last member waits for
+    /// the full broadcast timeout.
     pub(in crate::node) fn release_without_audience(&mut self) {
         if self.ops.is_empty() || self.cx.detector_has_company() {
             return;
@@ -205,7 +207,7 @@ impl Node {
                 self.finish(id, Outcome::Leave);
             }
             Some(Stage::ForceLeave) => {
-                self.finish(id, Outcome::ForceLeave(Err(BroadcastTimeout(limit))))
+                self.finish(id, Outcome::ForceLeave(Err(BroadcastTimeout(limit))));
             }
             Some(Stage::SetTags) => self.finish(id, Outcome::SetTags(Err(BroadcastTimeout(limit)))),
             Some(Stage::Joining(_) | Stage::Keys) | None => {}
@@ -226,7 +228,8 @@ impl Node {
         self.begin_join(targets.collect(), replay)
     }
 
-    /// Joins the peers that are still at their known addresses, and delivers the events missed in the meantime.
+    /// Joins the peers that are still at their known addresses, and delivers the events missed in
+    /// the meantime.
     pub(in crate::node) fn start_rejoin(&mut self, peers: &[Peer]) -> Result<OpId, CommandError> {
         self.begin_join(peers.iter().map(Target::from).collect(), Replay::Old)
     }
@@ -244,8 +247,8 @@ impl Node {
         self.begin_join(targets.collect(), Replay::Old)
     }
 
-    /// Joins the local cell's contacts by name. Earlier events are always delivered if this node already knows other
-    /// members.
+    /// Joins the local cell's contacts by name. Earlier events are always delivered if this node
+    /// already knows other members.
     pub(in crate::node) fn start_join_by_name(
         &mut self,
         peers: &[Peer],
@@ -376,22 +379,24 @@ impl Node {
         self.join_step(id);
     }
 
-    /// Returns whether a peer's events are history that a join in progress should skip. `part_of` is the command that
-    /// started the exchange, if any.
+    /// Returns whether a peer's events are history that a join in progress should skip. `part_of`
+    /// is the command that started the exchange, if any.
     ///
-    /// A join can keep running long after it has found the cluster, because another address does not respond. During
-    /// that time, events in unrelated exchanges with members it has already found are not history.
+    /// A join can keep running long after it has found the cluster, because another address does
+    /// not respond. During that time, events in unrelated exchanges with members it has already
+    /// found are not history.
     ///
-    /// Differs from Serf: there, every exchange that is part of a join skips events, even with a member of this node's
-    /// own cluster, so that member's latest event is never delivered. An exchange that the peer starts does not skip
-    /// them.
+    /// Differs from Serf: there, every exchange that is part of a join skips events, even with a
+    /// member of this node's own cluster, so that member's latest event is never delivered. An
+    /// exchange that the peer starts does not skip them.
     pub(in crate::node) fn declines_history_of(
         &self,
         remote: &PushPull,
         part_of: Option<OpId>,
     ) -> bool {
         let own = self.cx.own_name();
-        // An exchange with this node itself brings nothing. It can happen when all machines have the same seed list.
+        // An exchange with this node itself brings nothing. It can happen when all machines have
+        // the same seed list.
         let mut names = remote
             .nodes()
             .flatten()
@@ -416,9 +421,10 @@ impl Node {
         })
     }
 
-    /// Returns whether a join in progress is skipping a cluster's history but does not yet know where that history
-    /// ends. Gossip can overtake the state exchange that would show it. A new event dropped at this point arrives
-    /// again, from other members or in the exchange that follows the join.
+    /// Returns whether a join in progress is skipping a cluster's history but does not yet know
+    /// where that history ends. Gossip can overtake the state exchange that would show it. A new
+    /// event dropped at this point arrives again, from other members or in the exchange that
+    /// follows the join.
     pub(in crate::node) fn history_may_come(&self) -> bool {
         let waits = |op: &Op| {
             matches!(
@@ -436,8 +442,8 @@ impl Node {
         !self.cx.has_cluster && !self.is_owed_events() && self.ops.values().any(waits)
     }
 
-    /// Returns whether the peer belongs to this node's cluster: it lists a member that this node knows, from this run
-    /// or a previous run, and that is not in `met`.
+    /// Returns whether the peer belongs to this node's cluster: it lists a member that this node
+    /// knows, from this run or a previous run, and that is not in `met`.
     pub(in crate::node) fn shares_member(
         &self,
         remote: &PushPull,
@@ -452,7 +458,8 @@ impl Node {
                 let Some(ip) = ip_from_bytes(record.addr) else {
                     return false;
                 };
-                // Canonicalize to match the table, whichever form of an IPv4 address the record uses.
+                // Canonicalize to match the table, whichever form of an IPv4 address the record
+                // uses.
                 let addr = SocketAddr::new(ip.to_canonical(), self.cx.port_of(record.port));
                 let entry = self.cx.table.find(record.name).map(|id| &self.cx.table[id]);
                 let is_ours = entry.is_some_and(|entry| {
@@ -460,8 +467,8 @@ impl Node {
                         && entry.addr() == addr
                         && !met.contains(record.name)
                 });
-                // A Serf snapshot stores the addresses at which members were reached, which may differ from the announced
-                // addresses.
+                // A Serf snapshot stores the addresses at which members were reached, which may
+                // differ from the announced addresses.
                 let route =
                     networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
                 is_ours
@@ -470,8 +477,9 @@ impl Node {
             })
     }
 
-    /// Records a newly discovered member during a join. If a member of this node's cluster introduced it, it belongs to
-    /// that cluster rather than the one being joined, so its events are not history.
+    /// Records a newly discovered member during a join. If a member of this node's cluster
+    /// introduced it, it belongs to that cluster rather than the one being joined, so its events
+    /// are not history.
     pub(in crate::node) fn joins_meet(&mut self, name: &str, via: Path) {
         let joins_others = |op: &Op| {
             matches!(
@@ -485,8 +493,8 @@ impl Node {
                 })
             )
         };
-        // A node that had no cluster does not need to distinguish its own cluster's members from the joined cluster's
-        // members.
+        // A node that had no cluster does not need to distinguish its own cluster's members from
+        // the joined cluster's members.
         if !self.ops.values().any(joins_others) {
             return;
         }
@@ -526,8 +534,8 @@ impl Node {
 
     // ---- leave ----
 
-    /// Starts a leave, which has three stages: intent, leave message, lingering (Serf `serf.go`, Leave). If a stage
-    /// times out, that is logged and the leave continues.
+    /// Starts a leave, which has three stages: intent, leave message, lingering (Serf `serf.go`,
+    /// Leave). If a stage times out, that is logged and the leave continues.
     pub(in crate::node) fn start_leave(&mut self) -> Result<OpId, CommandError> {
         match self.cx.life {
             LifeState::Alive => {}
@@ -555,7 +563,8 @@ impl Node {
         Ok(id)
     }
 
-    /// Creates a leave intent with the next Lamport time, applies it locally, and returns the encoded message.
+    /// Creates a leave intent with the next Lamport time, applies it locally, and returns the
+    /// encoded message.
     fn own_leave_intent(&mut self, node: &str, prune: bool) -> Vec<u8> {
         let leave = Leave {
             ltime: self.serf.clock.time(),

@@ -1,4 +1,5 @@
-//! The vote on this node's name. When another node claims it, each member reports the address it has for that name.
+//! The vote on this node's name. When another node claims it, each member reports the address it
+//! has for that name.
 //!
 //! Source: Serf `serf.go` (`resolveNodeConflict`), `internal_query.go` (`handleConflict`).
 
@@ -58,7 +59,8 @@ impl Node {
         }
     }
 
-    /// Queries all members for the address they have for this node's name. Only one vote runs at a time.
+    /// Queries all members for the address they have for this node's name. Only one vote runs at a
+    /// time.
     pub(in crate::node) fn start_vote(&mut self, rival: SocketAddr, rival_incarnation: u32) {
         if !self.cx.config.name_conflict_resolution
             || self.detector.sent_leave
@@ -89,9 +91,10 @@ impl Node {
         }
     }
 
-    /// Applies the result of a vote: the node with the majority keeps the name. Differs from Serf: there, a node gives
-    /// up if it gets no ballots, so two nodes with the same name and no other members both stop. Here, the node with
-    /// the higher incarnation survives, with ties going to the lower address.
+    /// Applies the result of a vote: the node with the majority keeps the name. Differs from Serf:
+    /// there, a node gives up if it gets no ballots, so two nodes with the same name and no other
+    /// members both stop. Here, the node with the higher incarnation survives, with ties going to
+    /// the lower address.
     pub(in crate::node) fn vote_over(&mut self, vote: &Vote) {
         let own = &self.cx.table[self.cx.own];
         let survives = if vote.responses == 0 {

@@ -1,4 +1,5 @@
-//! Cluster-wide key management: requesting keyring changes from all members, and applying other members' requests.
+//! Cluster-wide key management: requesting keyring changes from all members, and applying other
+//! members' requests.
 //!
 //! Source: Serf `keymanager.go`, `internal_query.go` (handleInstallKey and the related handlers).
 
@@ -18,7 +19,8 @@ use crate::node::serf::questions::{Matter, QUERY_PROTOCOL_MIN};
 use crate::node::{Node, OpId};
 use crate::util::encoded;
 
-/// Minimum size of a base64-encoded key in a list, in bytes. (Serf: `internal_query.go`, minEncodedKeyLength.)
+/// Minimum size of a base64-encoded key in a list, in bytes. (Serf: `internal_query.go`,
+/// minEncodedKeyLength.)
 const KEY_TEXT_BYTES_MIN: usize = 25;
 /// Maximum number of keyring changes waiting to be persisted.
 pub(in crate::node) const PERSISTING_MAX: usize = 64;
@@ -57,7 +59,8 @@ enum Ring {
     Unreported(String),
 }
 
-/// Where to reply for each change that has been applied and is waiting to be persisted, by the token that the driver passes back.
+/// Where to reply for each change that has been applied and is waiting to be persisted, by the
+/// token that the driver passes back.
 pub(in crate::node) type PersistingTable = BTreeMap<u64, ReplyTo>;
 
 impl KeyRound {
@@ -66,7 +69,8 @@ impl KeyRound {
         self.report.responses += 1;
         let Ok(SerfMessage::KeyResponse(response)) = SerfMessage::decode(payload) else {
             self.report.errors += 1;
-            let remark = "cannot decode the member's response; check its version with 'thane members -detailed'";
+            let remark = "cannot decode the member's response; check its version with 'thane \
+                          members -detailed'";
             self.report.messages.insert(from.to_string(), remark.into());
             if self.is_check {
                 self.rings
@@ -85,7 +89,8 @@ impl KeyRound {
         for key in response.keys.iter().flatten() {
             *self.report.keys.entry((*key).to_owned()).or_default() += 1;
         }
-        // Differs from Serf: the empty string that other commands send is not counted as a primary key.
+        // Differs from Serf: the empty string that other commands send is not counted as a primary
+        // key.
         if !response.primary_key.is_empty() {
             *self
                 .report
@@ -99,8 +104,9 @@ impl KeyRound {
         }
     }
 
-    /// Returns a report of the members that the change would lock out, or might lock out because they did not respond.
-    /// Returns `None` if there are none. `live` is the set of currently live members.
+    /// Returns a report of the members that the change would lock out, or might lock out because
+    /// they did not respond. Returns `None` if there are none. `live` is the set of currently live
+    /// members.
     ///
     /// Differs from Serf: it makes the change anyway, leaving those members unreachable.
     fn who_would_be_locked_out(&self, live: BTreeSet<Arc<str>>) -> Option<KeyReport> {
@@ -109,7 +115,8 @@ impl KeyRound {
             .iter()
             .filter_map(|(name, ring)| Some((name.to_string(), ring.complaint(&self.command)?)))
             .collect();
-        // A member that has failed in the meantime counts as silent, since it may be back at any moment.
+        // A member that has failed in the meantime counts as silent, since it may be back at any
+        // moment.
         let mut silent = live;
         silent.extend(self.asked.iter().cloned());
         silent.retain(|name| !self.rings.contains_key(name));
@@ -173,7 +180,8 @@ impl Ring {
             }
             // Without the key, the member could not decrypt what other members send.
             KeyCommand::Use(key) if !keys.contains(&key.to_base64()) => {
-                // The key may be in the truncated part of the list, but a guess must not lock a member out.
+                // The key may be in the truncated part of the list, but a guess must not lock a
+                // member out.
                 Some(if is_cut {
                     NOT_SHOWN.to_owned()
                 } else {
@@ -292,8 +300,8 @@ fn requested_key<'a>(query: &Query<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Encodes the key list, truncating it until the whole response fits the limit. (Serf: `internal_query.go`,
-/// keyListResponseWithCorrectSize.)
+/// Encodes the key list, truncating it until the whole response fits the limit. (Serf:
+/// `internal_query.go`, keyListResponseWithCorrectSize.)
 fn fit_key_list(
     keys: &[String],
     primary: &str,
@@ -373,7 +381,8 @@ impl Serf {
                 }
             }
         }
-        // Without a keyring file, a restart reverts to the old keys, as if the member had been down during a rotation.
+        // Without a keyring file, a restart reverts to the old keys, as if the member had been down
+        // during a rotation.
         let durability = if cx.config.persist_keyring {
             ""
         } else {
@@ -389,7 +398,8 @@ impl Serf {
         Ok(())
     }
 
-    /// Persists a change that has been applied. The response is deferred until the keyring is on disk.
+    /// Persists a change that has been applied. The response is deferred until the keyring is on
+    /// disk.
     fn persist_keyring(&mut self, cx: &mut Context, query: &Query<'_>) {
         if self.persisting.len() >= PERSISTING_MAX {
             let text = "too many keyring changes are waiting to be written";
@@ -453,10 +463,21 @@ impl Serf {
         let primary = keys.first().map_or("", String::as_str);
         let limit = cx.config.query_response_size_limit;
         match fit_key_list(&keys, primary, query, &cx.own_name(), limit) {
-            Some(payload) => self.queries.reply(cx, &ReplyTo::new(query), 0, Some(&payload)),
-            None => cx.notice(Level::Error, Subsystem::Serf, "key_list_too_large", None, || {
-                format!("the key list was not sent: not even one key fits in a response of {limit} bytes")
-            }),
+            Some(payload) => self
+                .queries
+                .reply(cx, &ReplyTo::new(query), 0, Some(&payload)),
+            None => cx.notice(
+                Level::Error,
+                Subsystem::Serf,
+                "key_list_too_large",
+                None,
+                || {
+                    format!(
+                        "the key list was not sent: not even one key fits in a response of {limit} \
+                         bytes"
+                    )
+                },
+            ),
         }
     }
 }

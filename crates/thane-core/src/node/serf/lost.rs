@@ -1,4 +1,5 @@
-//! Members that failed and were reaped. They are still pinged occasionally, because even a long partition can heal.
+//! Members that failed and were reaped. They are still pinged occasionally, because even a long
+//! partition can heal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,8 +20,8 @@ use crate::util::time::Time;
 
 /// The factor by which a lost member is retried less often than a failed member.
 const LOST_INTERVALS: u32 = 4;
-/// Time after which a lost member is retried even less often. Retries never stop, since a partition can last
-/// indefinitely.
+/// Time after which a lost member is retried even less often. Retries never stop, since a partition
+/// can last indefinitely.
 const LONG_LOST_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The additional factor by which retries slow down for a long-lost member.
 const LONG_LOST_RARITY: usize = 16;
@@ -67,7 +68,8 @@ impl LostMembers {
         self.asked.contains_key(&seq)
     }
 
-    /// Remembers a failed member that is about to be reaped, since it may be healthy on the other side of a partition.
+    /// Remembers a failed member that is about to be reaped, since it may be healthy on the other
+    /// side of a partition.
     pub(in crate::node) fn remember(&mut self, cx: &mut Context, name: Arc<str>, addr: SocketAddr) {
         if name.is_empty() {
             return;
@@ -109,7 +111,8 @@ impl LostMembers {
         cx.counters.lost_given_up += u64::from(self.members.remove(name).is_some());
     }
 
-    /// Pings some lost members. As with failed members, the cluster as a whole pings each about once per interval.
+    /// Pings some lost members. As with failed members, the cluster as a whole pings each about
+    /// once per interval.
     pub(in crate::node) fn tick(&mut self, cx: &mut Context) {
         self.drop_found(cx);
         self.asked.clear();
@@ -134,8 +137,9 @@ impl LostMembers {
         }
     }
 
-    /// Removes members that are back in the list, and members whose address now belongs to another member. A member in
-    /// the second group was replaced, so there is no point in pinging the new machine under the old name.
+    /// Removes members that are back in the list, and members whose address now belongs to another
+    /// member. A member in the second group was replaced, so there is no point in pinging the new
+    /// machine under the old name.
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
         let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();
@@ -149,8 +153,8 @@ impl LostMembers {
         cx.counters.lost_given_up += (before - found - self.members.len()) as u64;
     }
 
-    /// Pings a lost member by name, since its address may now belong to another cluster that must not merge with this
-    /// one.
+    /// Pings a lost member by name, since its address may now belong to another cluster that must
+    /// not merge with this one.
     fn ask(&mut self, cx: &mut Context, at: usize) {
         let Some((name, lost)) = self.members.iter().nth(at) else {
             return;
@@ -166,8 +170,8 @@ impl LostMembers {
         self.asked.insert(seq, name);
     }
 
-    /// Handles an ack from a lost member by starting a reconnection, which reunites the two sides of the cluster.
-    /// Returns whether the ack came from a lost member.
+    /// Handles an ack from a lost member by starting a reconnection, which reunites the two sides
+    /// of the cluster. Returns whether the ack came from a lost member.
     pub(in crate::node) fn answered(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(name) = self.asked.remove(&seq) else {
             return false;

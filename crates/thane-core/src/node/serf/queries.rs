@@ -1,4 +1,5 @@
-//! Queries: deduplicating, acknowledging and delivering incoming queries, and sending this node's own.
+//! Queries: deduplicating, acknowledging and delivering incoming queries, and sending this node's
+//! own.
 //!
 //! Source: Serf `serf.go` (`handleQuery`), `query.go` (`respond`), `internal_query.go`.
 
@@ -89,7 +90,8 @@ impl Queries {
         self.buffer.newest()
     }
 
-    /// The number of remembered queries, outgoing queries in progress, and queries awaiting the application's response.
+    /// The number of remembered queries, outgoing queries in progress, and queries awaiting the
+    /// application's response.
     pub(crate) fn held(&self) -> [usize; 3] {
         [
             self.buffer.remembered(),
@@ -115,8 +117,10 @@ impl Queries {
                 let name = query.name;
                 let ltime = query.ltime;
                 cx.notice(Level::Debug, Subsystem::Serf, "query_too_old", None, || {
-                    format!("dropped query {name:?} with Lamport time {ltime}: it predates the join, or is too far \
-                        behind this node's clock ({clock})")
+                    format!(
+                        "dropped query {name:?} with Lamport time {ltime}: it predates the \
+                             join, or is too far behind this node's clock ({clock})"
+                    )
                 });
                 return Verdict::default();
             }
@@ -149,9 +153,9 @@ impl Queries {
 }
 
 impl Queries {
-    /// Returns whether a member matches all of a query's filters. As in Serf, this node is matched against its
-    /// configured tags, because below protocol 3 it announces only the `role` tag. The networks tag is not a configured
-    /// tag, so it is read from the announcement.
+    /// Returns whether a member matches all of a query's filters. As in Serf, this node is matched
+    /// against its configured tags, because below protocol 3 it announces only the `role` tag. The
+    /// networks tag is not a configured tag, so it is read from the announcement.
     fn is_meant(&mut self, cx: &Context, query: &Query<'_>, id: MemberId) -> bool {
         let entry = &cx.table[id];
         let own_tags = (id == cx.own).then_some(&cx.config.tags);
@@ -178,8 +182,8 @@ impl Queries {
     }
 }
 
-/// Returns whether a query is well-formed: its filters, and the payload of a key query, must start with a type byte.
-/// Differs from Serf: a malformed query is not forwarded.
+/// Returns whether a query is well-formed: its filters, and the payload of a key query, must start
+/// with a type byte. Differs from Serf: a malformed query is not forwarded.
 fn is_whole(query: &Query<'_>) -> bool {
     let needs_payload = matches!(
         asked_of_the_core(query),

@@ -108,10 +108,11 @@ impl Node {
         Ok(())
     }
 
-    /// Delivers a query to this node, which is a member like any other, and queues it for the rest of the cluster.
+    /// Delivers a query to this node, which is a member like any other, and queues it for the rest
+    /// of the cluster.
     ///
-    /// Differs from Serf: a query sent while this node is alone is not left queued for a member that joins after it has
-    /// ended.
+    /// Differs from Serf: a query sent while this node is alone is not left queued for a member
+    /// that joins after it has ended.
     fn tell_question(&mut self, message: &[u8], others_hear: bool) {
         if let Ok(SerfMessage::Query(query)) = SerfMessage::decode(message) {
             self.serf.query_arrived(&mut self.cx, &query);
@@ -157,8 +158,8 @@ impl Serf {
                 let name = query.name;
                 cx.notice(Level::Warn, Subsystem::Serf, "internal_query_unknown", None, || {
                     format!(
-                        "ignored the internal query {name:?}, which this version does not support; compare versions \
-                         with 'thane members -detailed'"
+                        "ignored the internal query {name:?}, which this version does not support; \
+                         compare versions with 'thane members -detailed'"
                     )
                 });
             }
@@ -167,11 +168,11 @@ impl Serf {
 
     /// Relays a response for another member.
     ///
-    /// Differs from Serf: it relays any message to any address. Here, the message must be a response addressed to a
-    /// member.
+    /// Differs from Serf: it relays any message to any address. Here, the message must be a
+    /// response addressed to a member.
     pub(in crate::node) fn relay_arrived(cx: &mut Context, relay: &Relay<'_>) {
-        // If this node relayed a response that bears its own name, the receiver would accept the response as authentic
-        // and count it as this node's ballot.
+        // If this node relayed a response that bears its own name, the receiver would accept the
+        // response as authentic and count it as this node's ballot.
         if cx.requires_identities() {
             let Ok(SerfMessage::QueryResponse(response)) = SerfMessage::decode(relay.inner) else {
                 return cx.drop_message(Subsystem::Serf, "relay_refused", || {
@@ -199,7 +200,8 @@ impl Serf {
                 let name: Arc<str> = relay.dest_name.into();
                 cx.notice(Level::Warn, Subsystem::Serf, "relay_refused", None, || {
                     format!(
-                        "refused to relay a message to {name:?}: it is not a response to a member's query"
+                        "refused to relay a message to {name:?}: it is not a response to a \
+                         member's query"
                     )
                 });
             }

@@ -1,6 +1,8 @@
-//! Finding the cluster again after a restart, or after a partition that lasted longer than members are remembered.
+//! Finding the cluster again after a restart, or after a partition that lasted longer than members
+//! are remembered.
 //!
-//! Source: Serf `serf.go` (handleRejoin). Differs from Serf: it tries each known member once and gives up.
+//! Source: Serf `serf.go` (handleRejoin). Differs from Serf: it tries each known member once and
+//! gives up.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,11 +29,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 /// The search for members known from a previous run.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Rejoin {
-    /// The members from the previous run, with those that were alive first. Cleared once another member is found.
+    /// The members from the previous run, with those that were alive first. Cleared once another
+    /// member is found.
     known: Vec<Peer>,
     failed_from: usize,
-    /// The names and addresses from the previous run, kept for this entire run. A peer that knows one of them belongs
-    /// to this node's cluster.
+    /// The names and addresses from the previous run, kept for this entire run. A peer that knows
+    /// one of them belongs to this node's cluster.
     earlier: BTreeMap<Arc<str>, SocketAddr>,
     next: usize,
     pause: Duration,
@@ -43,8 +46,9 @@ pub(in crate::node) struct Rejoin {
 }
 
 impl Node {
-    /// Restores a previous run's state into a newly started node. The clocks and incarnation continue where they left
-    /// off, known events are not delivered again, and the node retries its former members until it reaches one.
+    /// Restores a previous run's state into a newly started node. The clocks and incarnation
+    /// continue where they left off, known events are not delivered again, and the node retries its
+    /// former members until it reaches one.
     ///
     /// Implausibly large Lamport times are ignored, with a notice.
     pub fn restore(&mut self, now: Time, restored: Restored) {
@@ -120,8 +124,8 @@ impl Node {
                 .collect::<Vec<Peer>>()
         };
         let mut alive = peers(|status| matches!(status, Status::Alive | Status::Leaving));
-        // Members from the previous run that have not been found yet must stay in the next snapshot. (The members that
-        // had failed are among the lost members.)
+        // Members from the previous run that have not been found yet must stay in the next
+        // snapshot. (The members that had failed are among the lost members.)
         let sought = &self.rejoin.known[..self.rejoin.failed_from.min(self.rejoin.known.len())];
         alive.extend(
             sought
@@ -169,11 +173,18 @@ impl Node {
             .into_iter()
             .any(|mark| mark > LAMPORT_JUMP_MAX)
         {
-            self.cx.notice(Level::Warn, Subsystem::Serf, "restored_absurd", None, || {
-                format!(
-                    "ignoring the snapshot's clocks ({member}, {event}, {query}): they are implausibly large"
-                )
-            });
+            self.cx.notice(
+                Level::Warn,
+                Subsystem::Serf,
+                "restored_absurd",
+                None,
+                || {
+                    format!(
+                        "ignoring the snapshot's clocks ({member}, {event}, {query}): they are \
+                     implausibly large"
+                    )
+                },
+            );
         } else {
             // These cannot fail, since they repeat the check above.
             _ = self.serf.clock.witness(member);
@@ -183,8 +194,8 @@ impl Node {
             self.serf.queries.ignore_before(query + 1);
         }
         if incarnation >= self.detector.own_incarnation {
-            // The new incarnation overrides every statement about the previous run, so no member keeps treating this
-            // node as dead.
+            // The new incarnation overrides every statement about the previous run, so no member
+            // keeps treating this node as dead.
             self.detector.own_incarnation = incarnation;
             self.detector.announce_update(&mut self.cx, None);
         }
@@ -196,16 +207,17 @@ impl Node {
         self.cx.rng.shuffle(failed);
     }
 
-    /// Returns whether the events that a join would skip as history were sent while this node was a member, and must
-    /// therefore be delivered. Events that it has already seen fall before the time set by `restore`.
+    /// Returns whether the events that a join would skip as history were sent while this node was a
+    /// member, and must therefore be delivered. Events that it has already seen fall before the
+    /// time set by `restore`.
     ///
     /// Differs from Serf: there, a join at startup skips them if it happens before the rejoin.
     pub(in crate::node) fn is_owed_events(&self) -> bool {
         self.cx.now < self.rejoin.missed_until
     }
 
-    /// Notes that a peer has sent its full state. Another peer may still know more, such as an event that is just
-    /// spreading.
+    /// Notes that a peer has sent its full state. Another peer may still know more, such as an
+    /// event that is just spreading.
     pub(in crate::node) fn caught_up(&mut self) {
         if self.rejoin.missed_until == Time::NEVER {
             self.rejoin.missed_until = self.cx.now + self.cx.config.broadcast_timeout;
@@ -214,7 +226,8 @@ impl Node {
 
     // ---- members from the previous run ----
 
-    /// Tries the next few members, or backs off before starting over. The search ends once another member is live.
+    /// Tries the next few members, or backs off before starting over. The search ends once another
+    /// member is live.
     pub(in crate::node) fn rejoin_step(&mut self) {
         if self.cx.life != LifeState::Alive || self.cx.detector_has_company() {
             self.rejoin.known = Vec::new();
@@ -257,7 +270,8 @@ impl Node {
         }
     }
 
-    /// Restarts the search immediately, with the members that have failed if no others are being sought.
+    /// Restarts the search immediately, with the members that have failed if no others are being
+    /// sought.
     pub(in crate::node) fn rejoin_failed_members(&mut self) {
         if self.rejoin.known.is_empty() {
             self.rejoin.known = self.to_restore().failed;
@@ -269,7 +283,8 @@ impl Node {
         self.rejoin_step();
     }
 
-    /// Stops looking for a member that was removed on purpose. Without this, the last member of a cluster would stay stale.
+    /// Stops looking for a member that was removed on purpose. Without this, the last member of a
+    /// cluster would stay stale.
     pub(in crate::node) fn stop_seeking(&mut self, name: &str) {
         self.cx.search.former.remove(name);
         let Some(at) = self
@@ -317,7 +332,8 @@ impl Node {
         self.rejoin.trying = None;
         let tried = std::mem::take(&mut self.rejoin.tried);
         match outcome {
-            // This node may have taken over another member's former address, and exchanged state only with itself.
+            // This node may have taken over another member's former address, and exchanged state
+            // only with itself.
             Outcome::Join {
                 contacted: 1..,
                 failed,

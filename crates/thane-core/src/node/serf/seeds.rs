@@ -1,9 +1,11 @@
 //! The search for other members through the seeds.
 //!
-//! Failed members are retried at their old addresses. That does not help if the cluster has moved, or if two groups formed
-//! before they could reach each other; only the seeds lead anywhere then. A node that is alone therefore keeps joining them.
-//! The members of a cluster take turns to *visit* the seeds that are not members, and merge with them if
-//! [`reconnect_guard`](crate::node::reconnect_guard) allows it. The core decides when, and the driver resolves the names.
+//! Failed members are retried at their old addresses. That does not help if the cluster has moved,
+//! or if two groups formed before they could reach each other; only the seeds lead anywhere then. A
+//! node that is alone therefore keeps joining them. The members of a cluster take turns to *visit*
+//! the seeds that are not members, and merge with them if
+//! [`reconnect_guard`](crate::node::reconnect_guard) allows it. The core decides when, and the
+//! driver resolves the names.
 //!
 //! Differs from Serf, which forgets its seeds once it has joined.
 
@@ -26,8 +28,8 @@ use crate::util::formulas::backoff;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
-/// Time between checks that a seed is still alive. The check costs a healthy cluster nothing, and a node that is cut
-/// off takes longer than this to declare the last of its peers failed anyway.
+/// Time between checks that a seed is still alive. The check costs a healthy cluster nothing, and a
+/// node that is cut off takes longer than this to declare the last of its peers failed anyway.
 const COMPANY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff after an attempt that found no member.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -42,8 +44,8 @@ const LOOKUP_LIFETIME: Duration = Duration::from_secs(30);
 const REVISIT_DELAY: Duration = Duration::from_millis(500);
 /// How long an alias is trusted to lead to this node's cluster.
 const ALIAS_LIFETIME: Duration = Duration::from_secs(600);
-/// Interval at which one member of a cell contacts the seeds. They may be in other cells, so their absence from the
-/// member list means nothing.
+/// Interval at which one member of a cell contacts the seeds. They may be in other cells, so their
+/// absence from the member list means nothing.
 const CELL_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum number of seed addresses remembered.
 pub(in crate::node) const PLACES_MAX: usize = 256;
@@ -63,8 +65,8 @@ pub(in crate::node) struct Seeds {
     seen: Option<MemberId>,
     /// When the last lookup ended, and whether it found any address.
     last_lookup: Option<(Time, bool)>,
-    /// Seed addresses that lead to this cluster although no member announces them, such as a load balancer's, and when
-    /// each expires.
+    /// Seed addresses that lead to this cluster although no member announces them, such as a load
+    /// balancer's, and when each expires.
     aliases: BTreeMap<SocketAddr, Time>,
     /// The seeds that responded to the last visit but were not merged with, and why.
     foreign: BTreeMap<SocketAddr, String>,
@@ -87,8 +89,8 @@ enum Standing {
     Seeded,
 }
 
-/// When this node next visits the seeds. The wait is proportional to the number of members, so the load on the seeds and on
-/// the source of their addresses is the same at any size.
+/// When this node next visits the seeds. The wait is proportional to the number of members, so the
+/// load on the seeds and on the source of their addresses is the same at any size.
 #[derive(Debug, Clone, Copy, Default)]
 struct Turn {
     since: Time,
@@ -106,15 +108,17 @@ enum Step {
 }
 
 impl Node {
-    /// Sets the number of seed names that the driver can resolve. From then on, this node requests the seeds' addresses with
-    /// [`Output::LookUpSeeds`], and tries the seeds that are not live members. A node that is alone does so immediately,
-    /// then backs off. The members of a cluster take turns.
+    /// Sets the number of seed names that the driver can resolve. From then on, this node requests
+    /// the seeds' addresses with [`Output::LookUpSeeds`], and tries the seeds that are not live
+    /// members. A node that is alone does so immediately, then backs off. The members of a cluster
+    /// take turns.
     pub fn seeds_changed(&mut self, now: Time, count: usize) {
         self.advance(now);
         self.cx.has_seeds = count > 0;
         if count > 0 {
             self.cx.search.seeds.begin(self.cx.now + SEARCH_MAX);
-            // The new names may resolve to other nodes, so this node no longer counts as the only seed.
+            // The new names may resolve to other nodes, so this node no longer counts as the only
+            // seed.
             let Self { seeds, cx, .. } = self;
             seeds.places.retain(|addr| !cx.is_own_address(*addr));
         }
@@ -140,8 +144,8 @@ impl Node {
         }
     }
 
-    /// Visits the seeds now, unless their addresses are still current. [`Node::foreign_seeds`] has the result once
-    /// [`Node::is_visiting_seeds`] is false.
+    /// Visits the seeds now, unless their addresses are still current. [`Node::foreign_seeds`] has
+    /// the result once [`Node::is_visiting_seeds`] is false.
     pub fn visit_seeds(&mut self, now: Time) {
         self.input(now, |node| {
             if node.cx.detector_has_company() {
@@ -168,7 +172,8 @@ impl Node {
             .collect()
     }
 
-    /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a lookup.
+    /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a
+    /// lookup.
     pub(in crate::node) fn refresh_seeds(&mut self) -> Option<Vec<SocketAddr>> {
         if !self.cx.has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
             return Some(Vec::new());
@@ -207,8 +212,9 @@ impl Node {
             .any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
     }
 
-    /// Returns whether there are addresses, and all are this node's own. A node that looks up or joins such addresses starts a
-    /// new cluster, so a driver must withhold them if other names did not resolve.
+    /// Returns whether there are addresses, and all are this node's own. A node that looks up or
+    /// joins such addresses starts a new cluster, so a driver must withhold them if other names did
+    /// not resolve.
     pub fn is_only_seed<'a>(&self, addrs: impl IntoIterator<Item = &'a SocketAddr>) -> bool {
         let mut addrs = addrs.into_iter().peekable();
         addrs.peek().is_some() && addrs.all(|addr| self.cx.is_own_address(*addr))
@@ -286,16 +292,18 @@ impl Node {
         self.seeds.step = begun.map_or(Step::Off, Step::Joining);
     }
 
-    /// Returns whether this node is in a cluster: another member has responded, and any layers have exchanged their
-    /// state too. A node that is the only seed bootstraps the cluster, and does not wait for another member.
+    /// Returns whether this node is in a cluster: another member has responded, and any layers have
+    /// exchanged their state too. A node that is the only seed bootstraps the cluster, and does not
+    /// wait for another member.
     pub fn has_joined(&self) -> bool {
         self.is_only_seed(&self.seeds.places)
             || self.cx.fleet.has_met_other_cell && self.cx.fleet.is_placed
             || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
     }
 
-    /// Returns whether this node has layers that can exchange state with a known member. Serf members have no layers,
-    /// and a delegate forces full exchanges, which do not include the layers.
+    /// Returns whether this node has layers that can exchange state with a known member. Serf
+    /// members have no layers, and a delegate forces full exchanges, which do not include the
+    /// layers.
     fn layers_can_compare(&self) -> bool {
         let is_peer = |(id, entry): (MemberId, &Entry)| {
             id != self.cx.own && entry.is_live() && entry.abilities.has(Capabilities::DIGESTS)
@@ -319,14 +327,16 @@ impl Node {
         &self.seeds.failed
     }
 
-    /// Records a successful join by the application. Its address counts as a seed until the names are resolved.
+    /// Records a successful join by the application. Its address counts as a seed until the names
+    /// are resolved.
     pub(in crate::node) fn joined_through(&mut self, addr: SocketAddr) {
         if !self.cx.has_seeds && self.seeds.places.len() < PLACES_MAX {
             self.seeds.places.insert(addr);
         }
     }
 
-    /// Whether the application joined through this address, and no seed names would lead there again.
+    /// Whether the application joined through this address, and no seed names would lead there
+    /// again.
     pub(in crate::node) fn was_joined_through(&self, addr: SocketAddr) -> bool {
         !self.cx.has_seeds && self.seeds.places.contains(&addr)
     }
@@ -388,7 +398,8 @@ impl Node {
         }
     }
 
-    /// Checks whether other members and seeds are alive, and starts the schedule over if that has changed.
+    /// Checks whether other members and seeds are alive, and starts the schedule over if that has
+    /// changed.
     fn update_standing(&mut self) {
         let standing = if !self.cx.detector_has_company() {
             self.seeds.aliases.clear();
@@ -468,15 +479,20 @@ impl Node {
             Some(error) => {
                 let error = match error {
                     ExchangeError::Stream(StreamError::Ended(0)) => {
-                        "it closed the connection without a response, as an agent with another label does"
+                        "it closed the connection without a response, as an agent with another \
+                         label does"
                             .to_owned()
                     }
                     _ => error.to_string(),
                 };
                 if self.seeds.foreign.insert(addr, error.clone()).is_none() {
-                    self.cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
-                        format!("not merging with the seed {addr}: {error}; if the two clusters should be one, join that address")
-                    });
+                    self.cx
+                        .notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+                            format!(
+                                "not merging with the seed {addr}: {error}; if the two clusters \
+                                 should be one, join that address"
+                            )
+                        });
                 }
             }
         }
@@ -488,7 +504,8 @@ impl Node {
             && self.seeds.standing != Standing::Alone
     }
 
-    /// Records the result of joining seeds, whether this search or the application started the join.
+    /// Records the result of joining seeds, whether this search or the application started the
+    /// join.
     pub(in crate::node) fn seeds_tried(&mut self, outcome: &Outcome) {
         let Outcome::Join { contacted, failed } = outcome else {
             return;
@@ -568,7 +585,8 @@ impl Node {
 
     fn seeds_pause(&mut self, reason: &str) {
         let is_astray = self.seeds.standing == Standing::Astray;
-        // Log repeated failures at debug level, so that a node whose seeds are permanently gone does not fill its log.
+        // Log repeated failures at debug level, so that a node whose seeds are permanently gone
+        // does not fill its log.
         let level = match is_astray {
             // It is normal for seeds to leave while the rest of the cluster remains.
             true if self.seeds.pause.is_zero() => Level::Info,
@@ -585,13 +603,17 @@ impl Node {
         let next = self.next_turn();
         self.seeds_wait_until(next);
         let seconds = next.since(self.cx.now).as_secs().max(1);
-        self.cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
-            format!("No members were found through the seeds: {reason}; the next attempt is in {seconds} s")
-        });
+        self.cx
+            .notice(level, Subsystem::Serf, "seeds_failed", None, || {
+                format!(
+                    "No members were found through the seeds: {reason}; the next attempt is in \
+                     {seconds} s"
+                )
+            });
     }
 
-    /// Waits until `next`, checking periodically that other members remain, since a node that is alone need not wait
-    /// its turn.
+    /// Waits until `next`, checking periodically that other members remain, since a node that is
+    /// alone need not wait its turn.
     fn seeds_wait_until(&mut self, next: Time) {
         let check = if self.cx.detector_has_company() {
             next.min(self.cx.now + COMPANY_CHECK_INTERVAL.mul_f64(1.25))
@@ -622,7 +644,8 @@ impl Node {
         }
     }
 
-    /// Joins the seeds that are not live members. Seeds in other cells reject the join, but introduce their fleet.
+    /// Joins the seeds that are not live members. Seeds in other cells reject the join, but
+    /// introduce their fleet.
     fn visit_fleet(&mut self, mut seeds: Vec<SocketAddr>) {
         seeds.retain(|seed| !self.is_member_at(*seed));
         if seeds.is_empty() {

@@ -1,7 +1,7 @@
 //! Serf's view of members: applying the detector's changes, intents, reaping and reconnecting.
 //!
-//! Source: Serf `serf.go` (handleNodeJoin, handleNodeLeave, handleNodeUpdate, handleNodeLeaveIntent, handleNodeJoinIntent,
-//! handlePrune, reap, reconnect).
+//! Source: Serf `serf.go` (handleNodeJoin, handleNodeLeave, handleNodeUpdate,
+//! handleNodeLeaveIntent, handleNodeJoinIntent, handlePrune, reap, reconnect).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,8 @@ impl Node {
                 news.then_some(Queue::Intents)
             }
             SerfMessage::Join(join) => {
-                // In a crowd, state exchanges carry the intents of new members, but a refuted leave is still urgent.
+                // In a crowd, state exchanges carry the intents of new members, but a refuted leave
+                // is still urgent.
                 let status = self
                     .cx
                     .table
@@ -133,9 +134,9 @@ impl Serf {
         };
         let held = cx.table[id].status_ltime;
         if id == cx.own && cx.life == LifeState::Alive {
-            // This node is not leaving, so it refutes the intent instead of forwarding it. Differs from Serf: it
-            // ignores a force-leave with exactly the time of its own join intent, so members that received the leave
-            // first keep showing it as leaving.
+            // This node is not leaving, so it refutes the intent instead of forwarding it. Differs
+            // from Serf: it ignores a force-leave with exactly the time of its own join intent, so
+            // members that received the leave first keep showing it as leaving.
             if leave.ltime >= held && leave.ltime > 0 {
                 self.send_join_intent(cx);
             }
@@ -173,7 +174,8 @@ impl Serf {
         true
     }
 
-    /// Handles a join intent, which means that the member is back or never left. Returns whether to gossip it further.
+    /// Handles a join intent, which means that the member is back or never left. Returns whether to
+    /// gossip it further.
     pub(in crate::node) fn join_intent(
         &mut self,
         cx: &mut Context,
@@ -199,19 +201,21 @@ impl Serf {
                 cx.set_status(id, Some(Status::Alive));
                 cx.record(id, &cause);
             }
-            // A live member was marked as failed (see `steady`) and then force-left, and is now refuting that.
+            // A live member was marked as failed (see `steady`) and then force-left, and is now
+            // refuting that.
             Some(Status::Left) if cx.table[id].is_live() => cx.member_joined(id, cause),
             _ => {}
         }
         true
     }
 
-    /// Handles a member that a peer lists as left with the status time `listed`. The real time of the leave is unknown,
-    /// so it is applied at `listed + 1` to take effect.
+    /// Handles a member that a peer lists as left with the status time `listed`. The real time of
+    /// the leave is unknown, so it is applied at `listed + 1` to take effect.
     ///
-    /// Differs from Serf: if the member is live here, a list that is no newer than this node's state is ignored, since
-    /// the peer does not yet know that the member has returned. And if the member is already leaving or left here, the
-    /// time is not incremented. In Serf, it grows by one with every exchange and overtakes real intents.
+    /// Differs from Serf: if the member is live here, a list that is no newer than this node's
+    /// state is ignored, since the peer does not yet know that the member has returned. And if the
+    /// member is already leaving or left here, the time is not incremented. In Serf, it grows by
+    /// one with every exchange and overtakes real intents.
     pub(in crate::node) fn listed_as_left(
         &mut self,
         cx: &mut Context,
@@ -242,8 +246,9 @@ impl Serf {
         );
     }
 
-    /// Refutes with a join intent if a peer has a later status time for this node than the node itself has. That time
-    /// comes from a previous run or from a leave intent that this node missed, so the peer may show it as leaving.
+    /// Refutes with a join intent if a peer has a later status time for this node than the node
+    /// itself has. That time comes from a previous run or from a leave intent that this node
+    /// missed, so the peer may show it as leaving.
     ///
     /// Differs from Serf: it silently adopts the time, and then has no way to refute.
     pub(in crate::node) fn peer_holds_of_us(&mut self, cx: &mut Context, ltime: u64) {
@@ -275,8 +280,8 @@ impl Serf {
         }
     }
 
-    /// Sends a join intent, after a join or to refute a leave. A node that really is leaving sends none, since it would
-    /// override the leave.
+    /// Sends a join intent, after a join or to refute a leave. A node that really is leaving sends
+    /// none, since it would override the leave.
     pub(in crate::node) fn send_join_intent(&mut self, cx: &mut Context) {
         if cx.life != LifeState::Alive {
             return;
@@ -288,10 +293,11 @@ impl Serf {
         cx.queue_serf(Queue::Intents, &message, None);
     }
 
-    /// Prunes a member after a force-leave. A member that is still leaving gets time to finish first.
+    /// Prunes a member after a force-leave. A member that is still leaving gets time to finish
+    /// first.
     ///
-    /// Differs from Serf: it holds its membership lock while it waits, and then erases the member even if it has
-    /// refuted.
+    /// Differs from Serf: it holds its membership lock while it waits, and then erases the member
+    /// even if it has refuted.
     fn prune(cx: &mut Context, id: MemberId) {
         if cx.table[id].status == Some(Status::Leaving) {
             let wait = cx.config.broadcast_timeout + cx.config.leave_propagate_delay;
@@ -358,9 +364,9 @@ impl Serf {
         }
     }
 
-    /// Sends the leave intent directly to members that have been leaving for longer than any leave takes but still
-    /// acknowledge probes, so that they can refute. They have missed the intent, which is gossiped only a limited
-    /// number of times.
+    /// Sends the leave intent directly to members that have been leaving for longer than any leave
+    /// takes but still acknowledge probes, so that they can refute. They have missed the intent,
+    /// which is gossiped only a limited number of times.
     fn ask_the_leaving(cx: &mut Context) {
         if cx.table.leaving() == 0 {
             return;
@@ -390,10 +396,11 @@ impl Serf {
         }
     }
 
-    /// Occasionally tries to reach one failed member. The cluster as a whole tries each about once per interval.
+    /// Occasionally tries to reach one failed member. The cluster as a whole tries each about once
+    /// per interval.
     ///
-    /// Differs from Serf: the member's name is verified first. Its address may now belong to a member of another
-    /// cluster, and a state exchange would merge the two clusters.
+    /// Differs from Serf: the member's name is verified first. Its address may now belong to a
+    /// member of another cluster, and a state exchange would merge the two clusters.
     pub(in crate::node) fn reconnect_tick(cx: &mut Context) {
         cx.timers
             .set(cx.now + cx.config.reconnect_interval, Timer::ReconnectTick);

@@ -37,9 +37,11 @@ use crate::util::digest::mix;
 const ON_ITS_WAY: f64 = 0.5;
 /// Maximum number of members queried for missing events before giving up.
 const ASKED_MAX: u32 = 3;
-/// During a sustained burst, events are compared each time this fraction (1/n) of the remembered range has arrived.
+/// During a sustained burst, events are compared each time this fraction (1/n) of the remembered
+/// range has arrived.
 const COMPARED_SHARE: u64 = 4;
-/// An event may share other events' Lamport time only if it is in the newest fraction (1/n) of the remembered range.
+/// An event may share other events' Lamport time only if it is in the newest fraction (1/n) of the
+/// remembered range.
 const REMEMBERED_SHARE: u64 = 8;
 
 /// The user events that this member knows.
@@ -154,8 +156,8 @@ impl UserEvents {
         Ok(ltime)
     }
 
-    /// Returns the Lamport time for an event that can be coalesced. It shares the time of concurrent events with the
-    /// same name, as long as all members still accept that time.
+    /// Returns the Lamport time for an event that can be coalesced. It shares the time of
+    /// concurrent events with the same name, as long as all members still accept that time.
     fn time_among_others(&self, cx: &Context, name: &str) -> u64 {
         let clock = self.clock.time();
         let oldest = clock.saturating_sub(cx.config.event_buffer_size as u64 / REMEMBERED_SHARE);
@@ -206,8 +208,8 @@ impl UserEvents {
         heard
     }
 
-    /// Handles an event that another member returned to this node as too old or a duplicate. If this node's clock was
-    /// rolled back, the event is sent again with a new time.
+    /// Handles an event that another member returned to this node as too old or a duplicate. If
+    /// this node's clock was rolled back, the event is sent again with a new time.
     fn came_back(
         &mut self,
         cx: &mut Context,
@@ -242,10 +244,19 @@ impl UserEvents {
         self.take(cx, &event, true);
         self.volleys.sent(ltime);
         cx.counters.user_events_sent_again += 1;
-        cx.notice(Level::Warn, Subsystem::Serf, "user_event_sent_again", None, || {
-            format!("other members mistook the user event {:?} for an old event because this node's event clock was \
-                behind; sent it again with a new Lamport time", event.name)
-        });
+        cx.notice(
+            Level::Warn,
+            Subsystem::Serf,
+            "user_event_sent_again",
+            None,
+            || {
+                format!(
+                    "other members mistook the user event {:?} for an old event because this \
+                     node's event clock was behind; sent it again with a new Lamport time",
+                    event.name
+                )
+            },
+        );
         cx.queue_ours(Queue::Events, &message);
     }
 
@@ -254,7 +265,8 @@ impl UserEvents {
         self.take(cx, event, false)
     }
 
-    /// Processes an event. `is_delivered` means that the application has already received it under a different time.
+    /// Processes an event. `is_delivered` means that the application has already received it under
+    /// a different time.
     fn take(
         &mut self,
         cx: &mut Context,
@@ -314,8 +326,8 @@ impl UserEvents {
                 };
                 cx.notice(level, Subsystem::Serf, "user_event_too_old", None, || {
                     format!(
-                        "dropped user event {name:?} with Lamport time {ltime}: more than {size} behind this \
-                        node's clock ({clock})"
+                        "dropped user event {name:?} with Lamport time {ltime}: more than {size} \
+                         behind this node's clock ({clock})"
                     )
                 });
                 Heard::Again
@@ -363,9 +375,10 @@ impl UserEvents {
         look_soon(cx);
     }
 
-    /// Requests missing events from a member. A member that supports digests is always queried once. That member may
-    /// have missed the same events, so the times before `from` are compared again too. Other members are queried only
-    /// if some time from `from` onward has no event at all. Returns whether such a gap calls for another search.
+    /// Requests missing events from a member. A member that supports digests is always queried
+    /// once. That member may have missed the same events, so the times before `from` are compared
+    /// again too. Other members are queried only if some time from `from` onward has no event at
+    /// all. Returns whether such a gap calls for another search.
     fn ask(&mut self, cx: &mut Context, times: Range<u64>, from: u64, may_compare: bool) -> bool {
         // Not every Lamport time has an event, so a gap that persists is not a real loss.
         if self.missing.asked == ASKED_MAX {
@@ -378,7 +391,8 @@ impl UserEvents {
     }
 }
 
-/// Returns a random event number that differs between clones of a machine, or `None` in a simulation without entropy.
+/// Returns a random event number that differs between clones of a machine, or `None` in a
+/// simulation without entropy.
 fn number_for(cx: &Context, ltime: u64) -> Option<u32> {
     cx.sealing.fresh().map(|fresh| fresh ^ mix(ltime) as u32)
 }
@@ -399,9 +413,9 @@ fn look_soon(cx: &mut Context) {
     cx.timers.set(cx.now + wait, Timer::MissingEvents);
 }
 
-/// Requests the events in a range of times. A member that supports digests is queried if events may be missing. Any
-/// other member sends its full state, so it is queried only if events are definitely missing. Returns whether a request
-/// was sent.
+/// Requests the events in a range of times. A member that supports digests is queried if events may
+/// be missing. Any other member sends its full state, so it is queried only if events are
+/// definitely missing. Returns whether a request was sent.
 fn compare(
     cx: &mut Context,
     times: Range<u64>,

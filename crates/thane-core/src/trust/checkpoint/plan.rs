@@ -15,16 +15,19 @@ use crate::trust::grant::Grant;
 use crate::trust::record::{Record, SigningKey, kind};
 use crate::trust::signature::PublicKey;
 
-/// The usual distance between the horizon and the present. Every record has this long to reach the signer.
+/// The usual distance between the horizon and the present. Every record has this long to reach the
+/// signer.
 pub const RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The horizon never passes this many of the newest records. A replica that has been isolated therefore cannot pass
-/// judgment on the time that it has missed, and a clock that has just jumped ahead cannot expire tokens.
+/// The horizon never passes this many of the newest records. A replica that has been isolated
+/// therefore cannot pass judgment on the time that it has missed, and a clock that has just jumped
+/// ahead cannot expire tokens.
 const NEWEST_RETAINED: usize = 64;
 /// A checkpoint is due when it forgets this fraction of its scope, within the following bounds.
 const DUE_DIVISOR: usize = 20;
 const DUE_MIN: usize = 32;
 const DUE_MAX: usize = 256;
-/// Maximum difference between the clocks that signed a join token and the revocation of one of its members.
+/// Maximum difference between the clocks that signed a join token and the revocation of one of its
+/// members.
 const SKEW_MAX_MS: u64 = 24 * 3600 * 1000;
 
 /// The records that a [`Plan`] covers.
@@ -32,10 +35,12 @@ const SKEW_MAX_MS: u64 = 24 * 3600 * 1000;
 pub enum Scope<'a> {
     /// Forgets expired tokens, and their revocations.
     Tokens,
-    /// Forgets nothing, because a member that returns could revive a policy whose deletion has been forgotten.
+    /// Forgets nothing, because a member that returns could revive a policy whose deletion has been
+    /// forgotten.
     Policies,
-    /// Retires the old join tokens that are not in use, **including those that have never been used**. Forgets their
-    /// records, and the revocations of members that no remaining token admits.
+    /// Retires the old join tokens that are not in use, **including those that have never been
+    /// used**. Forgets their records, and the revocations of members that no remaining token
+    /// admits.
     Identities {
         /// The join tokens of the members of all cells.
         in_use: &'a BTreeSet<PublicKey>,
@@ -51,8 +56,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans a checkpoint from a replica's trusted keys and stored records. `cutoff_ms` is usually the [`RETENTION`] before
-    /// the present, in milliseconds since 1970. To retire join tokens, the replica must have every record from before then.
+    /// Plans a checkpoint from a replica's trusted keys and stored records. `cutoff_ms` is usually
+    /// the [`RETENTION`] before the present, in milliseconds since 1970. To retire join tokens, the
+    /// replica must have every record from before then.
     pub fn new(keys: &[PublicKey], records: &[Record], scope: Scope<'_>, cutoff_ms: u64) -> Self {
         let mut body = Body {
             version: EXPIRY_VERSION,
@@ -107,8 +113,8 @@ impl Plan {
     /// Returns the records to submit, which are none if there is nothing to forget.
     ///
     /// # Errors
-    /// If more than about 10,000 subjects stay, so that their list does not fit in a record, or if a
-    /// record to forget is forged.
+    /// If more than about 10,000 subjects stay, so that their list does not fit in a record, or if
+    /// a record to forget is forged.
     pub fn sign(&self, key: &SigningKey) -> Result<Vec<Record>, Error> {
         // A compromised replica could otherwise provoke a checkpoint whenever it likes.
         if !self
@@ -138,7 +144,8 @@ impl Plan {
     }
 }
 
-/// Returns whether a record is a policy or token that grants something at this time. An unreadable one may.
+/// Returns whether a record is a policy or token that grants something at this time. An unreadable
+/// one may.
 pub fn is_live(record: &Record, at_ms: u64) -> bool {
     match record.kind() {
         kind::TOKEN => wire::decode(record.body()).map_or(true, |TokenBody { expires, .. }| {
@@ -215,7 +222,8 @@ fn join_tokens<'a>(
             ));
         }
     }
-    // The rest are parts, or close tokens that have never been used, whose serials may be after the horizon.
+    // The rest are parts, or close tokens that have never been used, whose serials may be after the
+    // horizon.
     let is_retired = |closing: &Record| retired.iter().any(|id| closing.id().starts_with(id));
     kept.extend(closings.into_values().filter(|it| !is_retired(it)));
     (kept, admitted)

@@ -1,6 +1,7 @@
 //! Character classes: brackets, Perl classes such as `\d`, `[:alpha:]` and `\p{Greek}`.
 //!
-//! All of them are emitted as bracketed ranges. A class nested inside brackets gets its own pair of brackets.
+//! All of them are emitted as bracketed ranges. A class nested inside brackets gets its own pair of
+//! brackets.
 
 use super::PatternError;
 use super::cursor::Cursor;
@@ -88,7 +89,8 @@ fn range(cursor: &mut Cursor<'_>, open: &str, out: &mut String) -> Result<(), Pa
         if high < low {
             return Err(cursor.error(
                 before,
-                "invalid range: the end comes before the start; swap them, or write \\- for a literal dash",
+                "invalid range: the end comes before the start; swap them, or write \\- for a \
+                 literal dash",
             ));
         }
     }
@@ -198,7 +200,7 @@ fn unicode(cursor: &mut Cursor<'_>, out: &mut String) -> Result<(), PatternError
             push_set(out, &format!("\\p{{gc={name}}}"), negated);
         }
         name if SCRIPTS.binary_search(&name).is_ok() => {
-            push_set(out, &format!("\\p{{sc={name}}}"), negated)
+            push_set(out, &format!("\\p{{sc={name}}}"), negated);
         }
         _ => {
             return Err(cursor.error(

@@ -45,7 +45,8 @@ impl<'a> Cursor<'a> {
         taken
     }
 
-    /// Creates an error that spans from `before`, an earlier value of `rest`, to the current position.
+    /// Creates an error that spans from `before`, an earlier value of `rest`, to the current
+    /// position.
     pub(super) fn error(&self, before: &str, what: &'static str) -> PatternError {
         PatternError::between(self.source, before, self.rest, what)
     }

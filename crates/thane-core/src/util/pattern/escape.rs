@@ -3,8 +3,8 @@
 use super::PatternError;
 use super::cursor::Cursor;
 
-/// Parses a single-character escape, starting at the backslash. The result may be a surrogate, which cannot occur in
-/// text.
+/// Parses a single-character escape, starting at the backslash. The result may be a surrogate,
+/// which cannot occur in text.
 pub(super) fn character(cursor: &mut Cursor<'_>) -> Result<u32, PatternError> {
     let before = cursor.rest;
     cursor.eat("\\");

@@ -1,5 +1,5 @@
-//! The names that Go accepts in `\p{..}`, sorted. Go requires exactly these spellings, whereas the `regex` crate
-//! accepts many more.
+//! The names that Go accepts in `\p{..}`, sorted. Go requires exactly these spellings, whereas the
+//! `regex` crate accepts many more.
 
 /// Unicode's general categories, except `C` and `Cs`, which mean something different in Go.
 #[rustfmt::skip]

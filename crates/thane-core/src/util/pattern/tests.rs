@@ -1,5 +1,5 @@
-//! Expressions and what they match in Go. Go's own results are in `tests/vectors/serf/filters.json`, which `filter.rs`
-//! tests.
+//! Expressions and what they match in Go. Go's own results are in
+//! `tests/vectors/serf/filters.json`, which `filter.rs` tests.
 
 use proptest::prelude::*;
 

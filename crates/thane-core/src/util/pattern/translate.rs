@@ -1,8 +1,8 @@
 //! Translation from Go's syntax to the equivalent syntax of the `regex` crate.
 //!
-//! The translation is explicit where Go is implicit. Each part is emitted with its flags, groups capture on request, and
-//! any character that could have a special meaning is emitted as a numeric escape. Nothing is left to the crate's
-//! interpretation.
+//! The translation is explicit where Go is implicit. Each part is emitted with its flags, groups
+//! capture on request, and any character that could have a special meaning is emitted as a numeric
+//! escape. Nothing is left to the crate's interpretation.
 
 use std::collections::BTreeSet;
 
@@ -88,7 +88,8 @@ struct Translator<'a> {
     cursor: Cursor<'a>,
     out: String,
     level: Level,
-    /// The enclosing levels, each with the flags to restore and the position at which its group opened.
+    /// The enclosing levels, each with the flags to restore and the position at which its group
+    /// opened.
     outer: Vec<(Level, u8, &'a str)>,
     flags: u8,
     names: BTreeSet<&'a str>,
@@ -292,7 +293,8 @@ impl<'a> Translator<'a> {
                     return Ok(());
                 }
                 _ => {
-                    let what = "unsupported group syntax; use (?:..), (?P<name>..) or the flags i, m, s and U";
+                    let what = "unsupported group syntax; use (?:..), (?P<name>..) or the flags i, \
+                                m, s and U";
                     return Err(self.cursor.error(before, what));
                 }
             };
@@ -368,7 +370,8 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// Repeats the last part. The cursor is past the operator, except for a `?` that makes it ungreedy.
+    /// Repeats the last part. The cursor is past the operator, except for a `?` that makes it
+    /// ungreedy.
     fn repeat(
         &mut self,
         before: &'a str,
@@ -382,7 +385,8 @@ impl<'a> Translator<'a> {
             return Err(self.cursor.error(last, what));
         }
         let Some(part) = &mut self.level.part else {
-            let what = "nothing to repeat; put the operator after an expression, or escape it with \\ for a literal character";
+            let what = "nothing to repeat; put the operator after an expression, or escape it with \
+                        \\ for a literal character";
             return Err(self.cursor.error(before, what));
         };
         // A flag group can separate two repetitions, in which case the second repeats the first.
@@ -406,7 +410,8 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// Parses `{3}`, `{3,}` or `{3,5}` into a minimum and maximum. Anything else is not a repetition, and is not consumed.
+/// Parses `{3}`, `{3,}` or `{3,5}` into a minimum and maximum. Anything else is not a repetition,
+/// and is not consumed.
 fn counts(cursor: &mut Cursor<'_>) -> Option<(u32, Option<u32>)> {
     let mut ahead = *cursor;
     ahead.eat("{");

@@ -12,7 +12,8 @@ pub(in crate::agent) enum Protection {
     AccessControl,
 }
 
-/// A Consul setting that protects an agent, and that Thane ignores because it is in a definition file.
+/// A Consul setting that protects an agent, and that Thane ignores because it is in a definition
+/// file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::agent) struct Ignored {
     pub(in crate::agent) protection: Protection,
@@ -59,7 +60,8 @@ fn protection(entry: &Entry) -> Option<Protection> {
     (!is_off(&entry.tree)).then_some(protection)
 }
 
-/// Whether a value in a Consul file turns its feature off: false, empty or zero, or a block that is not `enabled`.
+/// Whether a value in a Consul file turns its feature off: false, empty or zero, or a block that is
+/// not `enabled`.
 pub fn is_off(tree: &Tree) -> bool {
     match &tree.value {
         Value::Null => true,
@@ -75,8 +77,8 @@ pub fn is_off(tree: &Tree) -> bool {
     }
 }
 
-/// Whether a file that Thane rejects was written for Consul. A file with only one Consul key is more likely a Thane
-/// file with a mistake.
+/// Whether a file that Thane rejects was written for Consul. A file with only one Consul key is
+/// more likely a Thane file with a mistake.
 pub(super) fn is_agent_configuration(tree: &Tree) -> bool {
     let is_only_consuls = |entry: &&Entry| {
         CONSUL_SETTINGS.contains(&&*entry.name) && KEYS.iter().all(|key| key.name != entry.name)

@@ -1,5 +1,5 @@
-//! Decodes a parsed file into configuration keys, and reports invalid keys with Serf's messages. (Serf: `config.go`,
-//! `DecodeConfig`, whose messages come from the mapstructure package.)
+//! Decodes a parsed file into configuration keys, and reports invalid keys with Serf's messages.
+//! (Serf: `config.go`, `DecodeConfig`, whose messages come from the mapstructure package.)
 
 use std::collections::BTreeMap;
 
@@ -59,8 +59,8 @@ pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
                 message: format!("'' expected a map, got '{}'", other.kind_name()),
                 remedies: vec![(
                     tree.at,
-                    "the file must be one JSON object, { \"KEY\": VALUE, ... }; if it is a keyring file, move it to a \
-                     different directory and use -keyring-file"
+                    "the file must be one JSON object, { \"KEY\": VALUE, ... }; if it is a keyring \
+                     file, move it to a different directory and use -keyring-file"
                         .to_owned(),
                 )],
             }));
@@ -78,7 +78,8 @@ pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
 
 struct Decoder {
     found: Decoded,
-    /// A TOML table extends to the next header, so a top-level key can easily end up inside it by accident.
+    /// A TOML table extends to the next header, so a top-level key can easily end up inside it by
+    /// accident.
     is_toml: bool,
     faults: Vec<Fault>,
     /// Errors in values that have the right type.
@@ -136,8 +137,8 @@ impl Decoder {
         });
     }
 
-    /// Checks for a duplicate key. The last occurrence wins, as in Serf, except that a duplicate secret is an error
-    /// because we cannot tell which value is right.
+    /// Checks for a duplicate key. The last occurrence wins, as in Serf, except that a duplicate
+    /// secret is an error because we cannot tell which value is right.
     fn repeated(&mut self, key: &'static Key, last: &Entry, entries: &[Entry]) {
         let Some(first) = entries
             .iter()
@@ -209,7 +210,8 @@ impl Decoder {
     fn text(&mut self, key: &Key, path: &str, tree: &Tree) -> Option<String> {
         match &tree.value {
             Value::Text(text) => Some(text.clone()),
-            // This is an element of a list or map. A key whose whole value is null was skipped earlier.
+            // This is an element of a list or map. A key whose whole value is null was skipped
+            // earlier.
             Value::Null => Some(String::new()),
             _ => self.wrong_type(key, path, tree, "string"),
         }
@@ -286,11 +288,13 @@ impl Decoder {
             });
             return;
         }
-        // Only TOML is checked, since JSON's braces make the nesting obvious. `role` really is a tag.
+        // Only TOML is checked, since JSON's braces make the nesting obvious. `role` really is a
+        // tag.
         let is_setting = |key: &&Key| key.name == entry.name && key.name != "role";
         if self.is_toml && KEYS.iter().any(|key| is_setting(&key)) {
             let note = format!(
-                "{} is a tag here, because it appears below [tags]; if you mean the setting, write it {place}",
+                "{} is a tag here, because it appears below [tags]; if you mean the setting, write \
+                 it {place}",
                 entry.name
             );
             match &entry.tree.value {
@@ -320,7 +324,8 @@ impl Decoder {
             _ => "a quoted string",
         };
         let message = format!(
-            "'{path}' expected type '{expected}', got unconvertible type '{found}', value: '{value}'"
+            "'{path}' expected type '{expected}', got unconvertible type '{found}', value: \
+             '{value}'"
         );
         self.wrong(tree, message, wanted);
         None
@@ -338,8 +343,8 @@ fn is_about_secrets(key: &Key) -> bool {
     key.kind == Kind::Secret || ENCRYPTION.contains(&key.name)
 }
 
-/// If this tag was probably meant to be a secret setting, returns that setting. The setting's exact name always
-/// matches. An alias such as `encrypt` matches only if the value is an encryption key.
+/// If this tag was probably meant to be a secret setting, returns that setting. The setting's exact
+/// name always matches. An alias such as `encrypt` matches only if the value is an encryption key.
 pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
     let key = meant::key_called(name).filter(|key| key.kind == Kind::Secret)?;
     let is_key = || match value {
@@ -369,7 +374,8 @@ fn groups() -> Vec<&'static str> {
     groups
 }
 
-/// Finds the entry for a key, preferring an exact match to a case-insensitive one. The last match wins.
+/// Finds the entry for a key, preferring an exact match to a case-insensitive one. The last match
+/// wins.
 fn choose<'a>(entries: &'a [Entry], name: &str) -> Option<&'a Entry> {
     let exact = entries.iter().rfind(|entry| entry.name == name);
     exact.or_else(|| {
@@ -462,7 +468,8 @@ mod tests {
             messages(r#"{"zz": 1, "node_name": 5, "aa": 2, "bind": [], "mdns": {"x": 1}}"#),
             [
                 "'' has invalid keys: aa, zz",
-                "'bind' expected type 'string', got unconvertible type '[]interface {}', value: '[]'",
+                "'bind' expected type 'string', got unconvertible type '[]interface {}', value: \
+                 '[]'",
                 "'mdns' has invalid keys: x",
                 "'node_name' expected type 'string', got unconvertible type 'float64', value: '5'",
             ]
@@ -478,7 +485,8 @@ mod tests {
         assert_eq!(
             messages(r#"{"rpc_auth": 12345}"#),
             [
-                "'rpc_auth' expected type 'string', got unconvertible type 'float64', value: '(not shown)'"
+                "'rpc_auth' expected type 'string', got unconvertible type 'float64', value: '(not \
+                 shown)'"
             ]
         );
     }

@@ -1,4 +1,5 @@
-//! Loading of the files given by `-config-file` and `-config-dir`. (Serf: `config.go`, `ReadConfigPaths`.)
+//! Loading of the files given by `-config-file` and `-config-dir`. (Serf: `config.go`,
+//! `ReadConfigPaths`.)
 
 use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
@@ -25,7 +26,8 @@ pub(in crate::agent) enum Rejected {
         file: String,
         problems: Vec<Problem>,
     },
-    /// The file cannot be read or parsed, or its settings are invalid. The message includes the file name.
+    /// The file cannot be read or parsed, or its settings are invalid. The message includes the
+    /// file name.
     Other(String),
 }
 
@@ -59,7 +61,8 @@ impl fmt::Display for Rejected {
 /// The contents of a file: either settings or definitions, never both.
 type Contents = (Layer, Specs);
 
-/// Reads files and the files in directories, in the given order. Returns their settings, and the services and checks that they define.
+/// Reads files and the files in directories, in the given order. Returns their settings, and the
+/// services and checks that they define.
 ///
 /// # Errors
 /// The message for the first file that cannot be used.
@@ -96,7 +99,8 @@ fn combine(
         let first = first.display();
         let second = second.display();
         bail!(
-            "Error: {first} and {second} both set join_token; keep only the file that is meant for this host"
+            "Error: {first} and {second} both set join_token; keep only the file that is meant for \
+             this host"
         );
     }
     let mut defined = Specs::merged(defined);
@@ -164,10 +168,12 @@ fn read_file(path: &Path) -> Result<Contents, Rejected> {
     Ok((layer, definitions))
 }
 
-/// Decodes a file that contains either settings or definitions. The format is JSON unless the extension says otherwise.
+/// Decodes a file that contains either settings or definitions. The format is JSON unless the
+/// extension says otherwise.
 ///
 /// # Errors
-/// The first error with its position, formatted for display. For a definition file, all errors are reported.
+/// The first error with its position, formatted for display. For a definition file, all errors are
+/// reported.
 pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents, Rejected> {
     let text =
         &*text::decode(file).map_err(|reason| format!("Error decoding '{shown}': {reason}"))?;

@@ -1,4 +1,5 @@
-//! The values from one configuration source, and the merging of sources. (Serf: `config.go`, `MergeConfig`.)
+//! The values from one configuration source, and the merging of sources. (Serf: `config.go`,
+//! `MergeConfig`.)
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -34,8 +35,8 @@ impl Setting {
     }
 }
 
-/// Keys and their values, from one source or merged from several. The getters panic if the key is unknown or has a
-/// different kind.
+/// Keys and their values, from one source or merged from several. The getters panic if the key is
+/// unknown or has a different kind.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(in crate::agent) struct Layer {
     settings: BTreeMap<&'static str, Setting>,
@@ -58,7 +59,8 @@ pub(in crate::agent) struct Override {
     key: &'static str,
     loser: PathBuf,
     winner: PathBuf,
-    /// Whether the winner has a join token, like the files from `thane init`. That is hardly ever intended.
+    /// Whether the winner has a join token, like the files from `thane init`. That is hardly ever
+    /// intended.
     pub(in crate::agent) is_by_generated_file: bool,
 }
 
@@ -79,7 +81,8 @@ impl Override {
                 self.key
             ),
             remedy: format!(
-                "The file that is read last wins. To use the value in {loser}, {reversal}. Otherwise remove the setting."
+                "The file that is read last wins. To use the value in {loser}, {reversal}. \
+                 Otherwise remove the setting."
             ),
         }
     }
@@ -115,8 +118,8 @@ impl Layer {
         self.settings.insert(name, setting);
     }
 
-    /// Describes the Consul security settings that Thane ignores, except those for which an equivalent Thane setting is
-    /// set.
+    /// Describes the Consul security settings that Thane ignores, except those for which an
+    /// equivalent Thane setting is set.
     pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
         let is_lost = |ignored: &&Ignored| match ignored.protection {
             Protection::Encryption => {
@@ -189,7 +192,8 @@ impl Layer {
         }
     }
 
-    /// Returns the place where encryption was requested with an empty key, unless another source supplies a key.
+    /// Returns the place where encryption was requested with an empty key, unless another source
+    /// supplies a key.
     pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
         let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
         self.asked_in_vain

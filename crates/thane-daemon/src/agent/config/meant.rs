@@ -1,4 +1,5 @@
-//! Suggestions for unknown keys, which may be a flag name, a different spelling, a key from a similar tool, or a typo.
+//! Suggestions for unknown keys, which may be a flag name, a different spelling, a key from a
+//! similar tool, or a typo.
 
 use thane_term::goflags::nearest;
 
@@ -7,8 +8,8 @@ use super::keys::{Flag, Form, KEYS, Key};
 /// Flags that name configuration files, and therefore cannot appear in one.
 const FLAGS_ONLY: [&str; 2] = ["configfile", "configdir"];
 
-/// Finds a key by its name, flag or alias, ignoring case and punctuation: `rpcAddr`, `rpc-addr` and `RPC_ADDR` all
-/// match.
+/// Finds a key by its name, flag or alias, ignoring case and punctuation: `rpcAddr`, `rpc-addr` and
+/// `RPC_ADDR` all match.
 pub(super) fn key_called(name: &str) -> Option<&'static Key> {
     let name = plain(name);
     let is = |spelling: &str| plain(spelling) == name;

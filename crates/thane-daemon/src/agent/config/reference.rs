@@ -59,11 +59,13 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "operator_public_keys",
-        "At most 16. Adding the first key or removing the last requires a restart. See [Policies](policies.md).",
+        "At most 16. Adding the first key or removing the last requires a restart. See \
+         [Policies](policies.md).",
     ),
     (
         "identity",
-        "A reload switches between `optional` and `required`. See [Member identities](../operations/identities.md).",
+        "A reload switches between `optional` and `required`. See [Member \
+         identities](../operations/identities.md).",
     ),
     (
         "mdns.interface",
@@ -71,7 +73,8 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "snapshot_path",
-        "It lets the agent rejoin its cluster without a seed. Defaults to `members.snapshot` in `data_dir`.",
+        "It lets the agent rejoin its cluster without a seed. Defaults to `members.snapshot` in \
+         `data_dir`.",
     ),
     (
         "label",
@@ -111,7 +114,8 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "http_addr",
-        "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth`, `acl` or `http_trusted_network`.",
+        "HTTP and the web UI are off without it. A non-loopback address requires `rpc_auth`, `acl` \
+         or `http_trusted_network`.",
     ),
     (
         "http_trusted_network",
@@ -173,7 +177,8 @@ fn section(key: &Key) -> Topic {
 fn description(key: &Key) -> String {
     // The help describes the flag, which has the opposite sense.
     if key.name == "enable_compression" {
-        return "Compress outgoing traffic, except large topic messages. The flag turns compression off."
+        return "Compress outgoing traffic, except large topic messages. The flag turns compression \
+                off."
             .to_owned();
     }
     let note = NOTES
@@ -220,7 +225,8 @@ fn tables() -> String {
     }
     let mut text = String::from("\n");
     for (topic, rows) in sections {
-        let header = "| Key | Flag | Type | Default | Reload | Description |\n| --- | --- | --- | --- | --- | --- |";
+        let header = "| Key | Flag | Type | Default | Reload | Description |\n| --- | --- | --- | \
+                      --- | --- | --- |";
         writeln!(text, "### {}\n\n{header}\n{rows}", topic.heading()).unwrap();
     }
     text

@@ -123,8 +123,15 @@ fn a_setting_that_loses_to_another_file_is_reported() {
 
 #[test]
 fn toml_has_the_same_keys_and_types() {
-    let toml = "node_name = \"t\"\nprotocol = 4\nretry_interval = \"1m\"\nstart_join = [\"a\", \"b\"]\n\
-                enable_compression = false\n[tags]\nrole = \"web\"\n[mdns]\ndisable_ipv6 = true\n";
+    let toml = "node_name = \"t\"\n\
+                protocol = 4\n\
+                retry_interval = \"1m\"\n\
+                start_join = [\"a\", \"b\"]\n\
+                enable_compression = false\n\
+                [tags]\n\
+                role = \"web\"\n\
+                [mdns]\n\
+                disable_ipv6 = true\n";
     let json = r#"{"node_name": "t", "protocol": 4, "retry_interval": "1m", "start_join": ["a", "b"],
                    "enable_compression": false, "tags": {"role": "web"}, "mdns": {"disable_ipv6": true}}"#;
     let from_toml = layered(&[("c.toml", toml)], &["c.toml"], &[]).unwrap();
@@ -146,8 +153,8 @@ fn problems_are_reported_with_their_position_and_a_fix() {
         (
             "c.json",
             "{\"node_name\":\n }",
-            "Error decoding 'c.json': invalid character '}' looking for beginning of value; at c.json:2:2: the value is \
-             missing\n     }\n     ^",
+            "Error decoding 'c.json': invalid character '}' looking for beginning of value; at \
+             c.json:2:2: the value is missing\n     }\n     ^",
         ),
         (
             "c.json",
@@ -161,8 +168,8 @@ fn problems_are_reported_with_their_position_and_a_fix() {
         (
             "c.json",
             "{\"retry_interval\": \"5\"}",
-            "Error decoding 'c.json': time: missing unit in duration \"5\"; at c.json:1:20: write a number with its \
-             unit, such as 30s, 1m30s or 24h",
+            "Error decoding 'c.json': time: missing unit in duration \"5\"; at c.json:1:20: write \
+             a number with its unit, such as 30s, 1m30s or 24h",
         ),
         (
             "c.toml",
@@ -192,7 +199,8 @@ fn invalid_flags_are_reported_before_files_are_read() {
         ("-tag=x", "Error: Invalid tag: 'x'; write KEY=VALUE"),
         (
             "-retry-interval=5",
-            "Error: time: missing unit in duration \"5\"; write -retry-interval with a unit, such as 30s or 1m30s",
+            "Error: time: missing unit in duration \"5\"; write -retry-interval with a unit, such \
+             as 30s or 1m30s",
         ),
     ] {
         assert_eq!(
@@ -394,7 +402,10 @@ fn suspicious_settings_are_reported_by_name() {
     let toml = "[tags]\nrole = \"a\"\nlog_level = \"debug\"\n";
     let found = layered(&[("c.toml", toml)], &["c.toml"], &[]).unwrap();
     assert_eq!(found.warnings.len(), 1);
-    assert!(found.warnings[0].ends_with("c.toml:3:1: log_level is a tag here, because it appears below [tags]; if you mean the setting, write it above [tags]"));
+    assert!(found.warnings[0].ends_with(
+        "c.toml:3:1: log_level is a tag here, because it appears below [tags]; if you mean the \
+         setting, write it above [tags]"
+    ));
     let empty = layered(&[("c.toml", " \n")], &["c.toml"], &[]).unwrap();
     assert!(
         empty.warnings[0].ends_with("c.toml' is empty, so it has no effect"),
@@ -474,7 +485,8 @@ fn an_invalid_definition_is_reported_with_file_line_and_key() {
         ),
         (
             ("d/b.hcl", "service {\n  name = b\n}"),
-            "Error decoding 'd/b.hcl': strings must be in double quotes: \"b\"; at d/b.hcl:2:10\n      name = b\n             ^",
+            "Error decoding 'd/b.hcl': strings must be in double quotes: \"b\"; at \
+             d/b.hcl:2:10\n      name = b\n             ^",
         ),
     ] {
         assert_eq!(

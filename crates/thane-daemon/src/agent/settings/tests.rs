@@ -164,7 +164,8 @@ fn positional_arguments_are_ignored_with_a_warning() {
     assert_eq!(
         found.warnings,
         [
-            "Warning: ignoring 'join=10.0.0.1' and the arguments after it: the agent takes only flags"
+            "Warning: ignoring 'join=10.0.0.1' and the arguments after it: the agent takes only \
+             flags"
         ]
     );
     assert!(found.tags.is_empty());
@@ -196,7 +197,8 @@ fn small_durations_are_raised_with_a_warning() {
     assert!(settings(&["-rejoin", "-snapshot=x"]).warnings.is_empty());
 }
 
-/// Serf advertises its default port regardless of the bind port. We do the same, because port mappings rely on it, but print a warning.
+/// Serf advertises its default port regardless of the bind port. We do the same, because port
+/// mappings rely on it, but print a warning.
 #[tokio::test]
 async fn an_advertised_address_without_a_port_gets_serfs_and_a_warning() {
     let place = settings(&["-bind=127.0.0.1:7950", "-advertise=10.1.2.3"])

@@ -1,7 +1,7 @@
 //! A persistent record of the key states that a pattern's handlers have processed.
 //!
-//! The store's own file cannot serve this purpose: a change is written to that file before the handler runs, and the
-//! file does not say which keys were deleted.
+//! The store's own file cannot serve this purpose: a change is written to that file before the
+//! handler runs, and the file does not say which keys were deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -27,7 +27,8 @@ pub(super) const DIRECTORY: &str = "handlers";
 const VERSION: u32 = 1;
 /// Minimum pause between two saves.
 const SAVE_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The pause is this many times as long as the last save, so that a large record does not monopolize the disk.
+/// The pause is this many times as long as the last save, so that a large record does not
+/// monopolize the disk.
 const SAVE_PAUSE_FACTOR: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -36,10 +37,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Fingerprint(u64);
 
 impl Fingerprint {
-    /// The fingerprint saved while a handler is pending, so that the handler runs again after a restart regardless of the key's state.
+    /// The fingerprint saved while a handler is pending, so that the handler runs again after a
+    /// restart regardless of the key's state.
     const PENDING: Self = Self(0);
 
-    /// Unlike [`Entry::version`], the fingerprint does not change when a losing concurrent value is removed.
+    /// Unlike [`Entry::version`], the fingerprint does not change when a losing concurrent value is
+    /// removed.
     pub(super) fn of(entry: &Entry) -> Self {
         let value = store::shown(&store::value(&entry.value));
         Self((digest(&value) ^ entry.time).max(1))
@@ -62,7 +65,8 @@ struct State {
     keys: BTreeMap<Arc<str>, Fingerprint>,
     /// The number of changes to each key whose handlers have not finished.
     pending: BTreeMap<Arc<str>, usize>,
-    /// False until `keys` covers the whole pattern. A partial record would make existing keys look new.
+    /// False until `keys` covers the whole pattern. A partial record would make existing keys look
+    /// new.
     is_complete: bool,
     is_dirty: bool,
 }
@@ -107,7 +111,8 @@ fn file_name(pattern: &str) -> String {
     format!("{:016x}.json", digest(pattern.as_bytes()))
 }
 
-/// Deletes the records of all other patterns. A handler that is added again later starts from the keys at that time.
+/// Deletes the records of all other patterns. A handler that is added again later starts from the
+/// keys at that time.
 pub(super) fn remove_others(directory: &Path, patterns: &BTreeSet<String>) {
     let wanted: BTreeSet<PathBuf> = patterns
         .iter()
@@ -165,7 +170,8 @@ impl HandledKeys {
     fn read(&self) -> bool {
         let keys = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return false,
-            // An unreadable record counts as empty: running a handler again is safer than skipping a change.
+            // An unreadable record counts as empty: running a handler again is safer than skipping
+            // a change.
             read => read
                 .map_err(Into::into)
                 .and_then(|bytes| parse(&bytes, &self.pattern)),
@@ -188,7 +194,8 @@ impl HandledKeys {
         lock(&self.state).keys.keys().cloned().collect()
     }
 
-    /// Records the state of a key, and returns whether it differs from the previous one. `None` means deleted.
+    /// Records the state of a key, and returns whether it differs from the previous one. `None`
+    /// means deleted.
     pub(super) fn observe(&self, key: &Arc<str>, fingerprint: Option<Fingerprint>) -> bool {
         let differs = lock(&self.state).keys.get(key).copied() != fingerprint;
         if differs {

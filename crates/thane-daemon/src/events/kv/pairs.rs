@@ -1,7 +1,8 @@
 //! A watch on consistent keys.
 //!
-//! The replica reports only that something in a scope has changed, so the watch compares the scope with the revisions
-//! that it has already delivered. That also covers a replica that was replaced by a snapshot.
+//! The replica reports only that something in a scope has changed, so the watch compares the scope
+//! with the revisions that it has already delivered. That also covers a replica that was replaced
+//! by a snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use thane::access::{Kind, Principal};
 use thane::consistent::{Changes, ConsistentKv, Pair, Scope};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The pause after a comparison is this many times as long as the comparison, which blocks the replica's updates.
+/// The pause after a comparison is this many times as long as the comparison, which blocks the
+/// replica's updates.
 const PAUSE_FACTOR: u32 = 10;
 /// How often a watch checks whether the replica has been reloaded after a restore.
 const LOADING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,7 +27,8 @@ pub(crate) enum PairUpdate {
     Complete,
 }
 
-/// Delivers the keys in a scope, and then their changes. Of a key that changes often, it delivers only the latest state.
+/// Delivers the keys in a scope, and then their changes. Of a key that changes often, it delivers
+/// only the latest state.
 #[derive(Debug)]
 pub(crate) struct PairWatch {
     kv: ConsistentKv,
@@ -70,7 +73,8 @@ impl PairWatch {
     /// Waits for the next update. Cancel-safe.
     ///
     /// # Errors
-    /// If the replica is no longer current, because silence would then suggest that nothing has changed.
+    /// If the replica is no longer current, because silence would then suggest that nothing has
+    /// changed.
     pub(crate) async fn next(&mut self) -> Result<PairUpdate, Error> {
         loop {
             if let Some(update) = self.pending.pop_front() {
@@ -81,7 +85,8 @@ impl PairWatch {
                     biased;
                     () = self.changes.next() => self.has_changed = true,
                     () = self.kv.not_current(), if !self.accepts_stale => {
-                        return Err(Error::unavailable("this agent has lost contact with the leader, so the watch would miss changes"));
+                        return Err(Error::unavailable("this agent has lost contact with the leader, so the watch would miss \
+                             changes"));
                     }
                 }
             }

@@ -1,8 +1,9 @@
 //! The tasks that watch keys for handlers, one for each pattern.
 //!
-//! A handler runs for each key that changes. If a key changes often, the handler gets its latest state. It does not run
-//! for the keys that exist when it is first configured. If the agent has a data directory, the handler also runs after
-//! a restart, for each key that has changed since the handler last processed it.
+//! A handler runs for each key that changes. If a key changes often, the handler gets its latest
+//! state. It does not run for the keys that exist when it is first configured. If the agent has a
+//! data directory, the handler also runs after a restart, for each key that has changed since the
+//! handler last processed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -40,7 +41,8 @@ pub(crate) struct KeyChange {
 }
 
 impl KeyChange {
-    /// Records that a lane has run its scripts. A change that is dropped without this is repeated after a restart.
+    /// Records that a lane has run its scripts. A change that is dropped without this is repeated
+    /// after a restart.
     pub(crate) fn handler_ran(&self) {
         if let Some(receipt) = &self.held.1 {
             receipt.handler_ran();
@@ -81,7 +83,8 @@ impl Watched {
         word == "consistent" || word == "kv" && self.default_space == Some(KeySpace::Consistent)
     }
 
-    /// Each key space has its own record, so that a change of the setting does not look like the deletion of all keys.
+    /// Each key space has its own record, so that a change of the setting does not look like the
+    /// deletion of all keys.
     fn record_name(&self, pattern: &str) -> String {
         if self.is_consistent(pattern) {
             format!("consistent {pattern}")
@@ -152,12 +155,13 @@ impl Watched {
                 self.by_pattern.insert(pattern.to_owned(), (task, record));
             }
             Err(refused) => {
-                warn!(target: "agent", "The handler of {pattern} will never run: {refused}")
+                warn!(target: "agent", "The handler of {pattern} will never run: {refused}");
             }
         }
     }
 
-    /// Stops watching, and saves which changes were handled. Handlers that finish later run again at the next start.
+    /// Stops watching, and saves which changes were handled. Handlers that finish later run again
+    /// at the next start.
     pub(crate) async fn stop(mut self) {
         self.tasks.shutdown().await;
         for record in self
@@ -178,7 +182,8 @@ fn is_shared(pattern: &str) -> bool {
 /// How often a follower checks whether a replica that it cannot rely on has become current.
 const STALE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// Passes the changes of one pattern to the hub. Its methods return `None` when the node has stopped.
+/// Passes the changes of one pattern to the hub. Its methods return `None` when the node has
+/// stopped.
 struct Follower {
     pattern: Arc<str>,
     node: Node,
@@ -214,8 +219,8 @@ impl Follower {
             {}
             return;
         };
-        // After a restart, the saved record determines which changes are new. On the first run, the store determines
-        // that, since it knows which keys came from its initial copy.
+        // After a restart, the saved record determines which changes are new. On the first run, the
+        // store determines that, since it knows which keys came from its initial copy.
         let changes = if record.load().await {
             None
         } else {
@@ -227,7 +232,8 @@ impl Follower {
         }
     }
 
-    /// Keeps the record in sync with the store. Handlers run for `changes` if given, and otherwise for each difference from the record.
+    /// Keeps the record in sync with the store. Handlers run for `changes` if given, and otherwise
+    /// for each difference from the record.
     async fn track(&self, record: &HandledKeys, mut changes: Option<Watch>) -> Option<()> {
         self.loaded().await?;
         let mut all = match self.kv.watch(self.prefix()) {
@@ -267,7 +273,8 @@ impl Follower {
                     unlisted.remove(&key);
                     [key].into()
                 }
-                // A stale store may have lost its files, so a key that is missing from it was not necessarily deleted.
+                // A stale store may have lost its files, so a key that is missing from it was not
+                // necessarily deleted.
                 KvEvent::Synced
                     if changes.is_none() && self.kv.freshness() != thane::Freshness::Current =>
                 {
@@ -334,7 +341,8 @@ impl Follower {
         }
     }
 
-    /// Runs handlers for each change, and after a restart for each difference between the first listing and the record.
+    /// Runs handlers for each change, and after a restart for each difference between the first
+    /// listing and the record.
     async fn track_consistent(&self, mut watch: PairWatch) -> Option<()> {
         let record = self.record.as_ref();
         let mut is_reported = if let Some(record) = record {
@@ -377,7 +385,8 @@ impl Follower {
         }
     }
 
-    /// Waits for capacity for another change, and for the store to load, since scripts often read other keys.
+    /// Waits for capacity for another change, and for the store to load, since scripts often read
+    /// other keys.
     async fn ready(&self) -> Option<OwnedSemaphorePermit> {
         let place = Arc::clone(&self.places).acquire_owned().await.ok()?;
         self.loaded().await.map(|()| place)

@@ -13,10 +13,12 @@ use tokio::time::sleep;
 use crate::http::stream::{Source, event};
 use crate::operations::Backend;
 
-/// The number of comments per lease. If they stop, the agent has stalled and is not renewing the lease.
+/// The number of comments per lease. If they stop, the agent has stalled and is not renewing the
+/// lease.
 const HEARTBEATS: u32 = 10;
 
-/// Streams the acquisition of a lock, and then its loss. If the client disconnects, the lock is released immediately.
+/// Streams the acquisition of a lock, and then its loss. If the client disconnects, the lock is
+/// released immediately.
 pub(super) struct Holding {
     /// `None` once the client no longer holds the lock.
     pub(super) lock: Option<Lock>,
@@ -28,7 +30,8 @@ pub(super) struct Holding {
 }
 
 impl Holding {
-    /// Releases the lock after a third of the lease, because the client has not had time to stop its work yet.
+    /// Releases the lock after a third of the lease, because the client has not had time to stop
+    /// its work yet.
     fn release_later(&mut self) {
         let lock = self.lock.take();
         let delay = self.lease / 3;

@@ -8,16 +8,26 @@ use thane_http::openapi::schema::{
 pub(super) fn describe(api: &mut Document) {
     api.group(
         "thane-ui",
-        "Data for the web UI. Times are Unix milliseconds, and unknown query parameters are ignored.",
+        "Data for the web UI. Times are Unix milliseconds, and unknown query parameters are \
+         ignored.",
         |operation| _ = operation.params("pretty").errors("forbidden disabled"),
     );
     api.get("/v1/thane/ui/events", "Stream the state of the cluster")
         .details(
-            "The stream has three event types: `all` is a complete snapshot, `change` is one change, and `pulse` has the parts of the \
-             snapshot's summary that have changed. Event IDs are cursors.",
+            "The stream has three event types: `all` is a complete snapshot, `change` is one \
+             change, and `pulse` has the parts of the snapshot's summary that have changed. Event \
+             IDs are cursors.",
         )
-        .query("since", string(), "Resume after this cursor instead of starting with a snapshot, if possible.")
-        .query("wait", string(), "`0` ends the stream once the client is up to date.")
+        .query(
+            "since",
+            string(),
+            "Resume after this cursor instead of starting with a snapshot, if possible.",
+        )
+        .query(
+            "wait",
+            string(),
+            "`0` ends the stream once the client is up to date.",
+        )
         .streams(named("UiState").or(named("UiChange")))
         .errors("overloaded unavailable");
     api.get(
@@ -40,7 +50,8 @@ pub(super) fn describe(api: &mut Document) {
         "List the locks, and the consistent keys and directories under a prefix",
     )
     .details(
-        "The result comes from the agent's replica, and is returned even if the replica is loading or stale.",
+        "The result comes from the agent's replica, and is returned even if the replica is loading \
+         or stale.",
     )
     .query("prefix", string(), "")
     .returns(named("UiConsistent"))
@@ -79,7 +90,10 @@ fn stream(api: &mut Document) {
     api.schema(
         "UiState",
         object()
-            .describe("The data of an `all` or `pulse` event. The nested objects are specific to the web UI.")
+            .describe(
+                "The data of an `all` or `pulse` event. The nested objects are specific to \
+                       the web UI.",
+            )
             .field("now", integer(), "")
             .optional("agent", object(), "The agent whose view this is.")
             .optional(
@@ -87,7 +101,11 @@ fn stream(api: &mut Document) {
                 integer().nullable(),
                 "The number of consistent keys, if it is known.",
             )
-            .optional("places", list(object()), "Groups of members that are close to each other.")
+            .optional(
+                "places",
+                list(object()),
+                "Groups of members that are close to each other.",
+            )
             .optional(
                 "tags",
                 list(map(string())),
@@ -99,15 +117,27 @@ fn stream(api: &mut Document) {
             .optional("known_since", integer(), "When the history starts.")
             .optional("findings", list(named("Finding")), "")
             .optional("order", object().nullable(), "The voters.")
-            .optional("store", object().nullable(), "The size of the key-value store.")
+            .optional(
+                "store",
+                object().nullable(),
+                "The size of the key-value store.",
+            )
             .optional(
                 "catalog",
                 object().nullable(),
                 "The freshness of `services`, which is incomplete while loading.",
             )
             .optional("topics", list(object()), "")
-            .optional("compared", object().nullable(), "The last comparison with another member's view.")
-            .optional("until", integer().nullable(), "When a simulation or recording ended."),
+            .optional(
+                "compared",
+                object().nullable(),
+                "The last comparison with another member's view.",
+            )
+            .optional(
+                "until",
+                integer().nullable(),
+                "When a simulation or recording ended.",
+            ),
     );
     api.schema(
         "UiChange",

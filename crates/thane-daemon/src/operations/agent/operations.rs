@@ -135,9 +135,9 @@ impl Operation for ReadStats {
     }
 }
 
-/// Like [`ReadStats`], but adds a key with the advertised address for as long as no member has reached the agent there.
-/// Clients that did not request the join must not see that key, because every agent is briefly in that state after it
-/// joins.
+/// Like [`ReadStats`], but adds a key with the advertised address for as long as no member has
+/// reached the agent there. Clients that did not request the join must not see that key, because
+/// every agent is briefly in that state after it joins.
 #[derive(Debug)]
 pub(crate) struct ReadStatsAfterJoin;
 

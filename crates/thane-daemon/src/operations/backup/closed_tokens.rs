@@ -1,8 +1,9 @@
 //! Keeps a restore from expelling members, and from keeping revoked ones.
 //!
-//! A closed join token lists the keys of its members. A rebuilt cluster does not know that the token was closed, so it
-//! admits the same machines with new keys, which the record in the backup would then ban. A revocation names a key too,
-//! so it misses a machine that has rejoined with a new key.
+//! A closed join token lists the keys of its members. A rebuilt cluster does not know that the
+//! token was closed, so it admits the same machines with new keys, which the record in the backup
+//! would then ban. A revocation names a key too, so it misses a machine that has rejoined with a
+//! new key.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use thane_wire::rpc::{ListIdentities, MemberIdentity, MemberStatus};
 use crate::operations::Caller;
 
 impl Caller {
-    /// Fails if these records would shut out a member that the operator has not revoked, or the restoring agent.
+    /// Fails if these records would shut out a member that the operator has not revoked, or the
+    /// restoring agent.
     pub(super) async fn ensure_members_stay(
         &mut self,
         node: &Node,
@@ -76,14 +78,16 @@ impl Caller {
             return Ok(());
         }
         Err(Error::conflict(format!(
-            "the backup closes join tokens that this cluster uses: {}. To keep the members, run 'thane identity \
-             close-token' for each of these tokens, check the members that it lists, and repeat the restore",
+            "the backup closes join tokens that this cluster uses: {}. To keep the members, run \
+             'thane identity close-token' for each of these tokens, check the members that it \
+             lists, and repeat the restore",
             problems.join("; ")
         )))
     }
 }
 
-/// Fails if a member has the name of a revoked member, a different key, and a token from before the revocation.
+/// Fails if a member has the name of a revoked member, a different key, and a token from before the
+/// revocation.
 async fn ensure_revoked_stay_out(
     node: &Node,
     known: &Snapshot,
@@ -124,13 +128,15 @@ async fn ensure_revoked_stay_out(
         return Ok(());
     }
     Err(Error::conflict(format!(
-        "the backup has revoked these members, but they have rejoined with new keys and an old join token: {}. Run \
-         'thane identity revoke' for each of them, or restart it with a new token if it is trusted, and repeat the restore",
+        "the backup has revoked these members, but they have rejoined with new keys and an old \
+         join token: {}. Run 'thane identity revoke' for each of them, or restart it with a new \
+         token if it is trusted, and repeat the restore",
         names.join(", ")
     )))
 }
 
-/// Fails if a voter's token in the backup reserves the name of a member whose own token excludes the voters' names.
+/// Fails if a voter's token in the backup reserves the name of a member whose own token excludes
+/// the voters' names.
 async fn ensure_names_stay_free(
     node: &Node,
     known: &Snapshot,
@@ -159,15 +165,17 @@ async fn ensure_names_stay_free(
             && own.any(|it| it.excludes_voters())
         {
             return Err(Error::conflict(format!(
-                "the backup reserves the name {name} for a voter, which would shut out the member {name}; restart it \
-                 with the voter's file or under another name, and repeat the restore"
+                "the backup reserves the name {name} for a voter, which would shut out the member \
+                 {name}; restart it with the voter's file or under another name, and repeat the \
+                 restore"
             )));
         }
     }
     Ok(())
 }
 
-/// Returns whether a closing is for a token that has been used here, and is later than any closing that the cluster has.
+/// Returns whether a closing is for a token that has been used here, and is later than any closing
+/// that the cluster has.
 fn takes_effect(known: &Snapshot, closing: &Record) -> bool {
     let find = |kind| {
         known

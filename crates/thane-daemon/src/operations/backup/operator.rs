@@ -1,4 +1,5 @@
-//! The operator records in a backup. A restore merges them, so it can bring back lost records but never undo a change.
+//! The operator records in a backup. A restore merges them, so it can bring back lost records but
+//! never undo a change.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +53,8 @@ pub(super) fn saved(access: &Access) -> Vec<Record> {
         .collect()
 }
 
-/// Returns the records to submit. A record whose signing key has since been replaced is skipped if the agent has a
-/// record that supersedes it, and is an error otherwise.
+/// Returns the records to submit. A record whose signing key has since been replaced is skipped if
+/// the agent has a record that supersedes it, and is an error otherwise.
 pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
     let known = access.snapshot();
     let present: BTreeSet<_> = known
@@ -77,8 +78,8 @@ pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Reco
         .filter(|it| is_live(it, now) || it.kind() == kind::JOIN_TOKEN);
     if let Some(lost) = valid.find(|record| is_dropped(&checkpoints, record)) {
         return Err(Error::conflict(format!(
-            "a checkpoint in the backup would drop this cluster's {} {:?}; remove it first, or name the other \
-             sections with -only",
+            "a checkpoint in the backup would drop this cluster's {} {:?}; remove it first, or \
+             name the other sections with -only",
             lost.kind(),
             Snapshot::name_in(lost)
         )));
@@ -98,8 +99,8 @@ pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Reco
     }
 }
 
-/// Returns a record's subject. Only a record with the same subject can supersede it. A join token and the record that
-/// closes it share an ID, but have different subjects.
+/// Returns a record's subject. Only a record with the same subject can supersede it. A join token
+/// and the record that closes it share an ID, but have different subjects.
 fn subject(record: &Record) -> (&[u8], bool) {
     (record.id(), record.kind() == kind::CLOSED_TOKEN)
 }

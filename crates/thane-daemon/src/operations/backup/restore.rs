@@ -1,4 +1,5 @@
-//! Restoring a backup. Nothing changes until the file has been verified and the cluster is known to accept every section.
+//! Restoring a backup. Nothing changes until the file has been verified and the cluster is known to
+//! accept every section.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +63,8 @@ impl Upload {
     }
 }
 
-/// A restore in progress. It continues even if this handle is dropped, so a client that disconnects cannot leave it half done.
+/// A restore in progress. It continues even if this handle is dropped, so a client that disconnects
+/// cannot leave it half done.
 #[derive(Debug)]
 pub(crate) struct Restore {
     activity: watch::Receiver<String>,
@@ -105,7 +107,8 @@ struct Plan {
 
 impl Caller {
     pub(crate) async fn begin_upload(&mut self) -> Result<Upload, Error> {
-        // Mark these checks as routine, because the audit log records the restore that follows the upload.
+        // Mark these checks as routine, because the audit log records the restore that follows the
+        // upload.
         let needs: Vec<_> = Need::backup(Level::Write)
             .into_iter()
             .map(Need::routine)
@@ -169,7 +172,8 @@ impl Caller {
         Ok(Restore { activity, task })
     }
 
-    /// If the cluster does not have a section's feature, the section is skipped if it is empty, and is an error otherwise.
+    /// If the cluster does not have a section's feature, the section is skipped if it is empty, and
+    /// is an error otherwise.
     async fn plan(&mut self, backup: Backup) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
@@ -287,22 +291,26 @@ impl Caller {
     }
 }
 
-/// Rejects the backup of another cell, which is more often a mix-up of files or addresses than a migration.
+/// Rejects the backup of another cell, which is more often a mix-up of files or addresses than a
+/// migration.
 fn ensure_same_cell(node: &Node, backup: &Backup) -> Result<(), Error> {
     match (&backup.manifest.cell, node.cells().own()) {
         (Some(saved), Some(own)) if *saved != own.name => Err(Error::conflict(format!(
-            "the backup is of cell {saved}, and would replace the data of cell {}; to confirm, name the sections to replace with -only",
+            "the backup is of cell {saved}, and would replace the data of cell {}; to confirm, \
+             name the sections to replace with -only",
             own.name
         ))),
         _ => Ok(()),
     }
 }
 
-/// Rejects a stale store, because the restore could not delete the keys that only other members have.
+/// Rejects a stale store, because the restore could not delete the keys that only other members
+/// have.
 fn connected(kv: Kv) -> Result<Kv, Error> {
     if matches!(kv.freshness(), thane::Freshness::Stale { .. }) {
         return Err(Error::unavailable(
-            "this agent is cut off from other members, so the restore would be incomplete; use another agent, or remove members that are gone permanently with 'thane force-leave'",
+            "this agent is cut off from other members, so the restore would be incomplete; use \
+             another agent, or remove members that are gone permanently with 'thane force-leave'",
         ));
     }
     Ok(kv)
@@ -310,7 +318,8 @@ fn connected(kv: Kv) -> Result<Kv, Error> {
 
 pub(super) fn unsupported(contents: &str, reason: &str) -> Error {
     Error::conflict(format!(
-        "the backup contains {contents}, but {reason}; fix that, or restore the other sections with -only"
+        "the backup contains {contents}, but {reason}; fix that, or restore the other sections \
+         with -only"
     ))
 }
 
@@ -352,8 +361,8 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
 }
 
 impl Plan {
-    /// Rejects a backup that would delete every key of the cluster, unless the voters recognize it as their own. Clusters
-    /// have no ID, so this is the sign of a mix-up.
+    /// Rejects a backup that would delete every key of the cluster, unless the voters recognize it
+    /// as their own. Clusters have no ID, so this is the sign of a mix-up.
     fn ensure_same_cluster(&self) -> Result<(), Error> {
         let mut present = Vec::new();
         let mut saved = BTreeSet::new();
@@ -374,8 +383,9 @@ impl Plan {
         match present.first() {
             Some(example) if !present.iter().any(|key| saved.contains(&**key)) => {
                 Err(Error::conflict(format!(
-                    "the backup may be of another cluster: it would delete every key of this one ({} in all, such as \
-                 {example:?}); to confirm, name the sections to replace with -only",
+                    "the backup may be of another cluster: it would delete every key of this one \
+                     ({} in all, such as {example:?}); to confirm, name the sections to replace \
+                     with -only",
                     present.len()
                 )))
             }

@@ -31,7 +31,8 @@ pub(crate) struct Download {
 }
 
 impl Caller {
-    /// Takes a backup of everything that the cluster replicates. Fails if any part cannot be read, rather than omitting that part.
+    /// Takes a backup of everything that the cluster replicates. Fails if any part cannot be read,
+    /// rather than omitting that part.
     pub(crate) async fn save_backup(
         &mut self,
         consistency: Consistency,
@@ -70,7 +71,9 @@ impl Caller {
             .any(|freshness| matches!(freshness, Freshness::Stale { .. }));
         if consistency == Consistency::Linearizable && is_stale {
             return Err(Error::unavailable(
-                "this agent is cut off from other members, so its data may be incomplete; use another agent, remove members that are gone permanently with 'thane force-leave', or save what it has with -stale",
+                "this agent is cut off from other members, so its data may be incomplete; use \
+                 another agent, remove members that are gone permanently with 'thane force-leave', \
+                 or save what it has with -stale",
             ));
         }
         if let Some(kv) = &kv {

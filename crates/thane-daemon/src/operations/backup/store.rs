@@ -1,7 +1,8 @@
 //! The store's section of a backup.
 //!
-//! The store has no transactions across members, so a restore merges the backup and then writes what still differs. A marker
-//! key exists meanwhile. If the agent dies halfway, the marker stays, and keeps a half-restored store from being saved as a good backup.
+//! The store has no transactions across members, so a restore merges the backup and then writes
+//! what still differs. A marker key exists meanwhile. If the agent dies halfway, the marker stays,
+//! and keeps a half-restored store from being saved as a good backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The number of keys to compare before yielding to other clients.
 const KEYS_PER_TURN: usize = 1024;
 
-/// Waits briefly for the marker to disappear, so that a backup right after a restore succeeds on every agent.
+/// Waits briefly for the marker to disappear, so that a backup right after a restore succeeds on
+/// every agent.
 pub(super) async fn wait_for_restore(kv: &Kv) -> Result<(), Error> {
     let mut changes = kv.watch(RESTORE_MARKER)?;
     _ = timeout(MARKER_TIMEOUT, async {
@@ -40,7 +42,8 @@ pub(super) async fn saved(
 ) -> Result<Vec<StoreKey>, Error> {
     if entries.contains_key(RESTORE_MARKER) {
         return Err(Error::conflict(format!(
-            "a restore is in progress or was interrupted; let it finish, run it again, or accept the current data with 'thane kv -store delete {RESTORE_MARKER}'"
+            "a restore is in progress or was interrupted; let it finish, run it again, or accept \
+             the current data with 'thane kv -store delete {RESTORE_MARKER}'"
         )));
     }
     let mut keys = Vec::with_capacity(entries.len());
@@ -87,8 +90,8 @@ pub(super) struct Tally {
     pub(super) expired: u64,
 }
 
-/// Makes the keys under `prefix` equal to the section's keys. Keys that already match are not written, so they trigger no
-/// watchers or handlers.
+/// Makes the keys under `prefix` equal to the section's keys. Keys that already match are not
+/// written, so they trigger no watchers or handlers.
 pub(super) async fn restore(
     section: &Section,
     prefix: &str,
@@ -156,7 +159,8 @@ pub(super) async fn restore(
     })
 }
 
-/// Moves expiry times back if the backup seems to be from the future, so that no key gets more time than it had left.
+/// Moves expiry times back if the backup seems to be from the future, so that no key gets more time
+/// than it had left.
 pub(super) fn limit_lifetimes(backup: &mut Backup) {
     let created = backup
         .manifest
@@ -191,8 +195,8 @@ fn matches(entry: &Entry, saved: &StoreKey) -> bool {
         && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
 }
 
-/// Returns the amount that turns a counter into the saved one. Unlike a deletion, adding it cannot collide with a
-/// concurrent increment, even on an earlier release.
+/// Returns the amount that turns a counter into the saved one. Unlike a deletion, adding it cannot
+/// collide with a concurrent increment, even on an earlier release.
 fn difference(entry: &Entry, saved: &StoreKey) -> Option<i64> {
     let (Value::Counter(present), Value::Counter(wanted)) = (&entry.value, &saved.value) else {
         return None;
@@ -244,7 +248,8 @@ struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    /// Adds the edits of one key. They are written together unless there are too many for one batch.
+    /// Adds the edits of one key. They are written together unless there are too many for one
+    /// batch.
     async fn add(&mut self, edits: Vec<Edit>) -> Result<(), Error> {
         if self.edits.len() + edits.len() > BATCH_EDITS_MAX || self.bytes > BATCH_BYTES {
             self.write().await?;
@@ -421,7 +426,8 @@ mod tests {
         assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
     }
 
-    /// The file has an overwritten value, a counter with two parts, and the reset of a deleted counter.
+    /// The file has an overwritten value, a counter with two parts, and the reset of a deleted
+    /// counter.
     #[tokio::test]
     async fn the_first_file_of_format_4_restores_its_writes_and_its_history() {
         let file = concat!(

@@ -1,7 +1,8 @@
 //! The topics' section of a backup.
 //!
-//! A message is numbered and signed by its publisher, so only that process could restore it unchanged. A restore therefore republishes
-//! the payloads in their original order. Deliveries cannot be undone, so a restore never removes or repeats a message.
+//! A message is numbered and signed by its publisher, so only that process could restore it
+//! unchanged. A restore therefore republishes the payloads in their original order. Deliveries
+//! cannot be undone, so a restore never removes or repeats a message.
 
 use bytes::Bytes;
 use thane::topics::{Delivery, Order, Settings, Summary, Topic};
@@ -136,13 +137,15 @@ pub(super) async fn restore(
     Ok(())
 }
 
-/// Returns the saved messages to append to an existing topic, or `None` if the topic has changed since the backup.
+/// Returns the saved messages to append to an existing topic, or `None` if the topic has changed
+/// since the backup.
 fn missing_messages<'a>(
     saved: &'a [Message],
     present: &[Message],
     expired_before: u64,
 ) -> Option<&'a [Message]> {
-    // The topic may be empty because the saved messages were already delivered and have since expired.
+    // The topic may be empty because the saved messages were already delivered and have since
+    // expired.
     if present.is_empty()
         && !saved.is_empty()
         && saved.iter().all(|message| message.time < expired_before)

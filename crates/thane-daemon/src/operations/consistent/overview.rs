@@ -1,4 +1,5 @@
-//! The current contents of the local replica and its freshness, for the web UI and `thane kv status`.
+//! The current contents of the local replica and its freshness, for the web UI and
+//! `thane kv status`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,11 +14,12 @@ use tokio::time::timeout;
 
 use crate::operations::{Agent, Context, Operation, View, order};
 
-/// Maximum time to wait for the replica. A small replica loads within this time, so that the page does not flicker.
+/// Maximum time to wait for the replica. A small replica loads within this time, so that the page
+/// does not flicker.
 const LOADING_WAIT: Duration = Duration::from_millis(300);
 
-/// Reads the replica at a single revision, and starts following the voters if this agent is not doing so yet. The function must hide
-/// the keys that its principal may not read.
+/// Reads the replica at a single revision, and starts following the voters if this agent is not
+/// doing so yet. The function must hide the keys that its principal may not read.
 #[derive(Debug)]
 pub(crate) struct InspectConsistentKeys<F>(pub(crate) F);
 
@@ -33,7 +35,8 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
     for InspectConsistentKeys<F>
 {
     type Output = Inspected<T>;
-    /// The freshness is part of the result, so the gate must not reject a replica that is loading or stale.
+    /// The freshness is part of the result, so the gate must not reject a replica that is loading
+    /// or stale.
     const VIEW: View = View::Topics;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Operator, Level::Read));
 

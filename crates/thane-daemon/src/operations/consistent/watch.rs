@@ -1,4 +1,5 @@
-//! Watches on consistent keys. Unless a watch accepts stale data, its first listing is linearizable.
+//! Watches on consistent keys. Unless a watch accepts stale data, its first listing is
+//! linearizable.
 
 use thane::Error;
 use thane::access::{Kind, Need};

@@ -10,7 +10,8 @@ use super::acl_coverage::Coverage;
 use super::survey::Survey;
 use crate::operations::{Agent, members};
 
-/// Adds the members without ACLs if any member enforces them, and the policies in the settings if this agent does.
+/// Adds the members without ACLs if any member enforces them, and the policies in the settings if
+/// this agent does.
 pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosis) {
     let coverage = Coverage::read(&agent.node, survey).await;
     if coverage.has(Enforcement::Enforced) {
@@ -49,8 +50,8 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         .retain(|_, name| snapshot.policy(name).is_none());
 }
 
-/// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix keeps the shortened
-/// keys distinct.
+/// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix
+/// keeps the shortened keys distinct.
 pub(super) fn redact_gossip_keys(diagnosis: &mut Diagnosis) {
     let keys: BTreeSet<_> = diagnosis
         .keys

@@ -1,5 +1,5 @@
-//! Finds the agents that do not enforce ACLs although others do. Every agent has the cluster's data, so one such agent
-//! is enough to expose all of it.
+//! Finds the agents that do not enforce ACLs although others do. Every agent has the cluster's
+//! data, so one such agent is enough to expose all of it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use super::survey::Survey;
 /// The first pause between two looks at the members. It doubles up to [`POLL_MAX`].
 const POLL_MIN: Duration = Duration::from_millis(250);
 const POLL_MAX: Duration = Duration::from_secs(8);
-/// The interval at which an open agent repeats its log line, or its survey of members that run an earlier release.
+/// The interval at which an open agent repeats its log line, or its survey of members that run an
+/// earlier release.
 const REMINDER: Duration = Duration::from_secs(600);
 
 /// Whether each live member enforces ACLs.
@@ -50,7 +51,8 @@ impl Coverage {
     }
 }
 
-/// Logs an error for as long as other members enforce ACLs. Run it on an agent that does not enforce them.
+/// Logs an error for as long as other members enforce ACLs. Run it on an agent that does not
+/// enforce them.
 pub(crate) async fn warn_if_open(node: Node) {
     let mut pause = POLL_MIN;
     let mut next_survey = Instant::now();
@@ -73,8 +75,8 @@ pub(crate) async fn warn_if_open(node: Node) {
         if let Some(other) = coverage.members(Enforcement::Enforced).next() {
             error!(
                 target: "agent",
-                "this agent does not enforce ACLs, although {other} does, so its clients can read and change the \
-                 cluster's protected data; set acl = true and restart the agent"
+                "this agent does not enforce ACLs, although {other} does, so its clients can read \
+                 and change the cluster's protected data; set acl = true and restart the agent"
             );
             pause = REMINDER;
         }

@@ -17,7 +17,8 @@ use super::survey::{SURVEYED_MAX, clocks_elsewhere, some_peers};
 const SKEW_MAX: Duration = Duration::from_secs(300);
 /// The number of members whose clocks are read for the expiry of tokens.
 const SAMPLED: usize = 5;
-/// The time until the next reading: if the clocks agree, if they do not or no member responds, and without members.
+/// The time until the next reading: if the clocks agree, if they do not or no member responds, and
+/// without members.
 const INTERVAL: Duration = Duration::from_secs(3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 const ALONE_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,16 +29,16 @@ fn median<T: Ord + Copy>(mut values: Vec<T>) -> Option<T> {
     values.get(values.len().checked_sub(1)? / 2).copied()
 }
 
-/// Returns the median of this agent's clock and other agents' clocks, in milliseconds since 1970. Of two clocks, the earlier
-/// one counts, so this is the time by which to forget things.
+/// Returns the median of this agent's clock and other agents' clocks, in milliseconds since 1970.
+/// Of two clocks, the earlier one counts, so this is the time by which to forget things.
 pub(crate) async fn cluster_clock_ms(node: &Node) -> u64 {
     let mut clocks = clocks_elsewhere(node, SURVEYED_MAX).await;
     clocks.push(unix_ms());
     median(clocks).unwrap_or_default()
 }
 
-/// Updates the [time by which tokens expire](thane::access::Access::now). Returns how far this agent's clock is from the
-/// other members', unless none has responded.
+/// Updates the [time by which tokens expire](thane::access::Access::now). Returns how far this
+/// agent's clock is from the other members', unless none has responded.
 async fn read_clocks(node: &Node) -> Option<Duration> {
     let peer_ms = median(clocks_elsewhere(node, SAMPLED).await)?;
     node.access()?
@@ -45,7 +46,8 @@ async fn read_clocks(node: &Node) -> Option<Duration> {
     Some(Duration::from_millis(peer_ms.abs_diff(unix_ms())))
 }
 
-/// Returns how far a time is ahead of the cluster's, if that is more than clocks may differ. Of two clocks, the later one counts.
+/// Returns how far a time is ahead of the cluster's, if that is more than clocks may differ. Of two
+/// clocks, the later one counts.
 pub(crate) async fn excessive_lead(node: &Node, time: SystemTime) -> Option<Duration> {
     let lead_over = |now| {
         time.duration_since(now)
@@ -90,15 +92,16 @@ pub(crate) async fn follow_clocks(node: Node) {
         };
         let is_skewed = skew > SKEW_MAX;
         if is_skewed && !was_skewed {
-            warn!(target: "agent", "this agent's clock is {} away from the other members' clocks, and tokens expire by the \
-                later time; check NTP", span(skew));
+            warn!(target: "agent", "this agent's clock is {} away from the other members' clocks, and tokens expire \
+                 by the later time; check NTP", span(skew));
         }
         was_skewed = is_skewed;
         sleep(if is_skewed { RETRY_INTERVAL } else { INTERVAL }).await;
     }
 }
 
-/// Describes the clocks that are far from the median. `offsets` are relative to the clock of the member named `own`.
+/// Describes the clocks that are far from the median. `offsets` are relative to the clock of the
+/// member named `own`.
 pub(super) fn far_off(own: &str, offsets: &BTreeMap<String, i64>) -> Texts {
     let all = offsets
         .iter()

@@ -30,18 +30,20 @@ use crate::{drop_counters, faults};
 const UNHEALTHY_MAX: usize = 20;
 /// Maximum number of set-aside keys reported.
 const SET_ASIDE_MAX: usize = 5;
-/// Maximum time to wait for members to list their keys. A paused member would otherwise delay the response further.
+/// Maximum time to wait for members to list their keys. A paused member would otherwise delay the
+/// response further.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time to wait for the seeds that are not members. A seed that is down never responds.
 const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// When to query other members for their gossip keys and settings. An unresponsive member delays the result by a few
-/// seconds.
+/// When to query other members for their gossip keys and settings. An unresponsive member delays
+/// the result by a few seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AskForKeys {
     /// Before responding.
     Now,
-    /// In the background, once the last result is older than this. The last result, if any, is used in the meantime.
+    /// In the background, once the last result is older than this. The last result, if any, is used
+    /// in the meantime.
     Later(Duration),
 }
 
@@ -298,7 +300,8 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
     diagnosis.service_failing = failing.take(UNHEALTHY_MAX).collect();
 }
 
-/// Describes a service that has instances with failing checks. Instances on failed members are left out.
+/// Describes a service that has instances with failing checks. Instances on failed members are left
+/// out.
 fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
     let health = |instance: &Instance| Health::worst(&instance.service.checks);
     let is_there = |instance: &&&Instance| Health::worst(&instance.node.checks) != Health::Critical;
@@ -351,7 +354,8 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
         .filter(|topic: &Summary| topic.differs > 0);
     diagnosis.topics_differ = differ.map(|topic| (topic.name, topic.differs)).collect();
     let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();
-    // With identities, the keys of a name's revoked holder stay untrusted after the name has a new holder.
+    // With identities, the keys of a name's revoked holder stay untrusted after the name has a new
+    // holder.
     let is_replaced = |old: &MemberKey| {
         node.identities().is_some()
             && keys.iter().any(|new| {

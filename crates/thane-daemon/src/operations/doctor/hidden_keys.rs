@@ -1,4 +1,5 @@
-//! Finds the keys that exist only in the key space that the agent does not serve, for `doctor` and the log.
+//! Finds the keys that exist only in the key space that the agent does not serve, for `doctor` and
+//! the log.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use crate::operations::Agent;
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// The key space to compare with the other one. An agent that has always served the store by default has none.
+/// The key space to compare with the other one. An agent that has always served the store by
+/// default has none.
 fn served(agent: &Agent) -> Option<KeySpace> {
     let space = agent.served_space().unwrap_or(KeySpace::Store);
     let is_chosen = space == KeySpace::Consistent || agent.key_space.is_some();
@@ -57,7 +59,8 @@ pub(super) async fn count(agent: &Agent) -> Option<HiddenKeys> {
     })
 }
 
-/// Detects a change of key space since the last run, and logs a warning whenever keys become hidden.
+/// Detects a change of key space since the last run, and logs a warning whenever keys become
+/// hidden.
 pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<PathBuf>) {
     let node = &agent.node;
     let space = agent.served_space().unwrap_or(KeySpace::Store);
@@ -77,7 +80,8 @@ pub(crate) async fn warn_of_hidden_keys(agent: Arc<Agent>, data_dir: Option<Path
         let needs_replica =
             space == KeySpace::Consistent || agent.has_switched_space.load(Ordering::Relaxed);
         if needs_replica && matches!(node.authority().await, Ok(Some(_))) {
-            // An agent that may not have a replica stays without one, and its clients get the reason.
+            // An agent that may not have a replica stays without one, and its clients get the
+            // reason.
             _ = node.consistent_kv().await;
         }
         if let Some(hidden) = count(&agent).await {

@@ -28,8 +28,8 @@ impl History {
         readings.push_back((at, reading));
     }
 
-    /// Returns the length of the window and how much each counter grew within it. If `uptime` is shorter than a full
-    /// window, returns the totals since startup.
+    /// Returns the length of the window and how much each counter grew within it. If `uptime` is
+    /// shorter than a full window, returns the totals since startup.
     pub(super) fn recent(
         &self,
         at: Instant,

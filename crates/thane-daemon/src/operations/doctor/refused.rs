@@ -1,4 +1,5 @@
-//! The hosts that an agent refuses. They are not members, so only the agents that they contact know of them.
+//! The hosts that an agent refuses. They are not members, so only the agents that they contact know
+//! of them.
 
 use serde::{Deserialize, Serialize};
 use thane::identity::{IdentityReport, Refusal};

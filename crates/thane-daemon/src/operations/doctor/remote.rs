@@ -1,4 +1,5 @@
-//! Fetches another member's findings over the gossip port, so that the client's token stays at the agent that it chose.
+//! Fetches another member's findings over the gossip port, so that the client's token stays at the
+//! agent that it chose.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +36,8 @@ impl Operation for ExamineMember {
                 wire::decode(&response).map_err(|error| Error::internal(error.to_string()))
             }
             Err(CallError::NoService(_)) => Err(Error::disabled(format!(
-                "{} runs an earlier release, or requires a token although its gossip is unencrypted; run 'thane doctor' on \
-                 its host",
+                "{} runs an earlier release, or requires a token although its gossip is \
+                 unencrypted; run 'thane doctor' on its host",
                 self.member
             ))),
             Err(CallError::NotSent(_)) => Err(Error::not_found(format!(

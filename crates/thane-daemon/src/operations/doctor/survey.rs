@@ -1,8 +1,9 @@
-//! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity` settings, and the usage of the consistent keys.
+//! Queries other agents for facts that only they know: their `-http-kv`, `-acl` and `-identity`
+//! settings, and the usage of the consistent keys.
 //!
-//! A tag could spread these settings to every member, but tags belong to the user. A survey is sent only for a
-//! diagnosis, to read the clocks or to close a join token. Earlier releases reject the request without
-//! logging it, and Serf members never receive it.
+//! A tag could spread these settings to every member, but tags belong to the user. A survey is sent
+//! only for a diagnosis, to read the clocks or to close a join token. Earlier releases reject the
+//! request without logging it, and Serf members never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
@@ -23,11 +24,14 @@ use super::refused::RefusedHost;
 use crate::operations::Agent;
 use crate::replicas::ConsistentUsage;
 
-/// The call service for surveys. The request is empty or a join token's ID, and the response is a [`Response`] in JSON.
+/// The call service for surveys. The request is empty or a join token's ID, and the response is a
+/// [`Response`] in JSON.
 const SERVICE: u8 = 31;
-/// Maximum number of members in one survey. Each takes one of the node's connections for a few seconds, and Raft needs some too.
+/// Maximum number of members in one survey. Each takes one of the node's connections for a few
+/// seconds, and Raft needs some too.
 pub(crate) const SURVEYED_MAX: usize = 32;
-/// Maximum number of members that have left, and of publishers, in one response, so that the response fits in a call.
+/// Maximum number of members that have left, and of publishers, in one response, so that the
+/// response fits in a call.
 const FORMER_MAX: usize = 1024;
 /// Maximum time that a paused member can delay a diagnosis.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -166,10 +170,10 @@ impl Survey {
         for (name, response) in asked.into_iter().zip(responses) {
             match response.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(response)) => survey.add(name, response),
-                // This member does not respond to surveys, so it has no ACLs: ACLs require a data directory, and every
-                // agent with one responds.
+                // This member does not respond to surveys, so it has no ACLs: ACLs require a data
+                // directory, and every agent with one responds.
                 Err(CallError::NoService(_)) => {
-                    _ = survey.acl.insert(name.to_owned(), Enforcement::Open)
+                    _ = survey.acl.insert(name.to_owned(), Enforcement::Open);
                 }
                 _ => {}
             }
@@ -227,8 +231,8 @@ async fn live_peers(node: &Node) -> Vec<String> {
     others.map(|member| member.name.to_string()).collect()
 }
 
-/// Asks other agents for the absent members that joined with a token. An agent that starts after a member has failed or
-/// left never learns of that member.
+/// Asks other agents for the absent members that joined with a token. An agent that starts after a
+/// member has failed or left never learns of that member.
 pub(crate) async fn absent_elsewhere(node: &Node, token: PublicKey) -> Absent {
     let mut all = Absent::default();
     for Response { absent, .. } in ask_some(node, &token, SURVEYED_MAX).await {
@@ -248,7 +252,8 @@ pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
         .collect()
 }
 
-/// Returns up to `count` live members: the voters, which tend to have run the longest, and others at random.
+/// Returns up to `count` live members: the voters, which tend to have run the longest, and others
+/// at random.
 pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
     let voters = node
@@ -322,7 +327,8 @@ async fn absent_here(
     }
 }
 
-/// Picks the voters plus a random sample of other members, so that a disagreement with the voters is always detected.
+/// Picks the voters plus a random sample of other members, so that a disagreement with the voters
+/// is always detected.
 fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
     let random = RandomState::new();
     members.sort_by_cached_key(|name| {

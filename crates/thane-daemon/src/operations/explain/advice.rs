@@ -9,8 +9,8 @@ use thane::{Cause, Evidence, Member, ProbeFailure, State, Status, TcpProbe};
 const START: Duration = Duration::from_secs(30);
 
 /// The consequences of the unreachable mark.
-pub(super) const WHILE_MARKED: &str = "While it is unreachable, discovery prefers other instances of its services. Its \
-    sessions and locks are not affected. The mark ends when it responds again or is declared failed.";
+pub(super) const WHILE_MARKED: &str = "While it is unreachable, discovery prefers other instances of its services. Its sessions and \
+     locks are not affected. The mark ends when it responds again or is declared failed.";
 
 /// Returns short sentences, most useful first. A member that is simply alive needs no advice.
 pub(super) fn advice(
@@ -22,8 +22,8 @@ pub(super) fn advice(
     let mut advice = match (member.status, member.state) {
         (_, State::Suspect) | (Status::Failed, _) => unreachable(member, evidence, own),
         (Status::Leaving, _) => vec![format!(
-            "{} has announced that it is leaving. If this lasts for minutes, its agent stopped before it finished; \
-             run 'thane force-leave {}' to complete the leave.",
+            "{} has announced that it is leaving. If this lasts for minutes, its agent stopped \
+             before it finished; run 'thane force-leave {}' to complete the leave.",
             member.name, member.name
         )],
         (Status::Left, _) => left(member, evidence),
@@ -33,14 +33,15 @@ pub(super) fn advice(
     };
     if health > 0 {
         advice.push(format!(
-            "{own} is itself unhealthy (health score {health}), so the problem may be on this host. Use -rpc-addr to \
-             compare with another agent."
+            "{own} is itself unhealthy (health score {health}), so the problem may be on this \
+             host. Use -rpc-addr to compare with another agent."
         ));
     }
     advice
 }
 
-/// Returns advice for a member that joined from another address, and has been suspected without ever responding at its own.
+/// Returns advice for a member that joined from another address, and has been suspected without
+/// ever responding at its own.
 pub(super) fn behind_nat(
     member: &Member,
     evidence: &[Evidence],
@@ -55,9 +56,10 @@ pub(super) fn behind_nat(
     let addr = member.addr;
     let port = member.addr.port();
     Some(vec![format!(
-        "{name} joined from {source}, but advertises {addr} and has never responded there. It is probably behind NAT, such \
-         as a container on a bridge network. Publish TCP and UDP port {port} on its host, and restart it with -advertise set \
-         to the host's address. Alternatively, run the container on the host's network."
+        "{name} joined from {source}, but advertises {addr} and has never responded there. It is \
+         probably behind NAT, such as a container on a bridge network. Publish TCP and UDP port \
+         {port} on its host, and restart it with -advertise set to the host's address. \
+         Alternatively, run the container on the host's network."
     )])
 }
 
@@ -69,7 +71,8 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
         Some(ref route) => format!("{route} and {}", member.addr),
         None => member.addr.to_string(),
     };
-    // A member is marked failed while the detector considers it alive only if it misses too many pings.
+    // A member is marked failed while the detector considers it alive only if it misses too many
+    // pings.
     let is_there =
         member.status == Status::Failed && matches!(member.state, State::Alive | State::Suspect);
     let found = evidence.iter().rev().find_map(|piece| match &piece.cause {
@@ -78,8 +81,8 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     });
     if let Some(by) = found.filter(|_| is_there) {
         return vec![format!(
-            "{name} is running, but {} reported that most pings to {addr} are lost. Check its network interface, link \
-             and firewall, in both directions.",
+            "{name} is running, but {} reported that most pings to {addr} are lost. Check its \
+             network interface, link and firewall, in both directions.",
             by.join(", ")
         )];
     }
@@ -105,12 +108,13 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     match (probe, accuser) {
         (Some(failure), _) => by_probe(failure, name, &addr),
         (None, Some(by)) => vec![format!(
-            "{own} learned of this from {by}. To see the probe results, run 'thane explain {name}' with -rpc-addr set \
-             to the agent on {by}."
+            "{own} learned of this from {by}. To see the probe results, run 'thane explain {name}' \
+             with -rpc-addr set to the agent on {by}."
         )],
         (None, None) => {
             vec![format!(
-                "Check that the agent on {name} is running, and that {addr} is open for UDP and TCP."
+                "Check that the agent on {name} is running, and that {addr} is open for UDP and \
+                 TCP."
             )]
         }
     }
@@ -123,8 +127,9 @@ fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
         .take_while(|it| it.incarnation == member.incarnation && it.cause != Cause::MarkExpired);
     current.any(|piece| matches!(piece.cause, Cause::Silent { .. })).then(|| {
         format!(
-            "Its observers got no response from {} over UDP or TCP: the host is down, frozen or cut off. A process that is \
-             only paused would still accept connections. Ping the host, and check its power, link and firewall.",
+            "Its observers got no response from {} over UDP or TCP: the host is down, frozen or \
+             cut off. A process that is only paused would still accept connections. Ping the host, \
+             and check its power, link and firewall.",
             member.addr
         )
     })
@@ -132,8 +137,9 @@ fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
 
 fn refused(addr: &str) -> String {
     format!(
-        "TCP to {addr} was refused: the host is up, but nothing is listening on that port. Check the agent's log on \
-         that host, then restart the agent. If it is running, a firewall is rejecting the connections."
+        "TCP to {addr} was refused: the host is up, but nothing is listening on that port. Check \
+         the agent's log on that host, then restart the agent. If it is running, a firewall is \
+         rejecting the connections."
     )
 }
 
@@ -141,13 +147,14 @@ fn by_probe(failure: &ProbeFailure, name: &str, addr: &str) -> Vec<String> {
     let mut advice = vec![match failure.tcp {
         TcpProbe::Refused => refused(addr),
         TcpProbe::NoAnswer => format!(
-            "No response from {addr} over UDP or TCP: the host is down or cut off, or the agent is hung (stopped or \
-             swapped out). Ping the host. If it responds, check the state of the agent's process (T: stopped; D: \
-             waiting for disk)."
+            "No response from {addr} over UDP or TCP: the host is down or cut off, or the agent is \
+             hung (stopped or swapped out). Ping the host. If it responds, check the state of the \
+             agent's process (T: stopped; D: waiting for disk)."
         ),
         TcpProbe::NotTried => {
             format!(
-                "Check that the agent on {name} is running, and that {addr} is open for UDP and TCP."
+                "Check that the agent on {name} is running, and that {addr} is open for UDP and \
+                 TCP."
             )
         }
     }];
@@ -157,8 +164,8 @@ fn by_probe(failure: &ProbeFailure, name: &str, addr: &str) -> Vec<String> {
         .any(|relay| relay.asked_to_nack && !relay.nacked)
     {
         advice.push(
-            "Some relays did not respond either. The network may be losing packets, or those members may also be \
-             unhealthy. Run 'thane doctor' to check the cluster."
+            "Some relays did not respond either. The network may be losing packets, or those \
+             members may also be unhealthy. Run 'thane doctor' to check the cluster."
                 .to_owned(),
         );
     }
@@ -178,7 +185,8 @@ fn left(member: &Member, evidence: &[Evidence]) -> Vec<String> {
         format!("{name} can return only with a new identity, which requires an open join token.")
     } else if forced {
         format!(
-            "{name} was removed with force-leave. It will rejoin automatically if its agent is restarted."
+            "{name} was removed with force-leave. It will rejoin automatically if its agent is \
+             restarted."
         )
     } else {
         format!(
@@ -213,29 +221,30 @@ fn alive(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String> {
                 .any(|piece| matches!(piece.cause, Cause::Silent { .. })) =>
         {
             vec![format!(
-                "{name} was unreachable for a short time. If this keeps happening, check its link, and whether its virtual \
-             machine is being paused or migrated."
+                "{name} was unreachable for a short time. If this keeps happening, check its link, \
+                 and whether its virtual machine is being paused or migrated."
             )]
         }
         (0, 0) => Vec::new(),
         (1, 0) if was_restarted => {
             vec![
-                "This agent refuted an accusation soon after it started, which is normal after a restart. If it was not \
-                 restarted, check this host's load and network."
+                "This agent refuted an accusation soon after it started, which is normal after a \
+                 restart. If it was not restarted, check this host's load and network."
                     .to_owned(),
             ]
         }
         (_, 1..) => vec![format!(
-            "{name} failed and came back. If it was not restarted, check for stalls on its host (load, swapping, a \
-             paused virtual machine) and for packet loss."
+            "{name} failed and came back. If it was not restarted, check for stalls on its host \
+             (load, swapping, a paused virtual machine) and for packet loss."
         )],
         (_, 0) => vec![if *own == **name {
-            "This agent refuted an accusation from other members: its probe responses are late or lost. Check this \
-             host's load and network.".to_owned()
+            "This agent refuted an accusation from other members: its probe responses are late or \
+             lost. Check this host's load and network."
+                .to_owned()
         } else {
             format!(
-                "{name} refuted an accusation: its probe responses were late or lost. If this keeps happening, check \
-                 its load and the network path to it."
+                "{name} refuted an accusation: its probe responses were late or lost. If this \
+                 keeps happening, check its load and the network path to it."
             )
         }],
     }

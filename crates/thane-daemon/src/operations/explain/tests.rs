@@ -124,28 +124,33 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Alive),
             State::Alive,
             "refuted",
-            "b accused it (this agent) with incarnation 3, received in a packet from b (10.0.0.2:7946); it refuted with incarnation 4",
+            "b accused it (this agent) with incarnation 3, received in a packet from b \
+             (10.0.0.2:7946); it refuted with incarnation 4",
         ),
         (
             probe(3, 3, TcpProbe::Refused, 0),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "a's probe failed: no response to a UDP ping; c, d and e got no response to an indirect probe either; TCP was refused",
+            "a's probe failed: no response to a UDP ping; c, d and e got no response to an \
+             indirect probe either; TCP was refused",
         ),
         (
             probe(3, 1, TcpProbe::NoAnswer, 2),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "a's probe failed: no response to a UDP ping; c got no response to an indirect probe either, and d and e did not respond to the request; no response over TCP; a's health score was 2 at the time",
+            "a's probe failed: no response to a UDP ping; c got no response to an indirect probe \
+             either, and d and e did not respond to the request; no response over TCP; a's health \
+             score was 2 at the time",
         ),
         (
             probe(0, 0, TcpProbe::NotTried, 0),
             Some(State::Alive),
             State::Suspect,
             "probe-failed",
-            "a's probe failed: no response to a UDP ping; no other member was available to probe it; TCP was not tried",
+            "a's probe failed: no response to a UDP ping; no other member was available to probe \
+             it; TCP was not tried",
         ),
         (
             Cause::Accused {
@@ -170,14 +175,16 @@ fn each_cause_has_a_sentence_and_a_kind() {
             Some(State::Dead),
             State::Dead,
             "leave-intent",
-            "it was force-left (Lamport time 7; the message does not identify the sender), received in a packet from b (10.0.0.2:7946)",
+            "it was force-left (Lamport time 7; the message does not identify the sender), \
+             received in a packet from b (10.0.0.2:7946)",
         ),
         (
             Cause::LeaveIntent { ltime: 7, via },
             Some(State::Alive),
             State::Alive,
             "leave-intent",
-            "it is leaving or was force-left (Lamport time 7; the message does not say which), received in a packet from b (10.0.0.2:7946)",
+            "it is leaving or was force-left (Lamport time 7; the message does not say which), \
+             received in a packet from b (10.0.0.2:7946)",
         ),
     ] {
         assert_eq!(kind(&cause, before), kind_wanted, "{cause:?}");
@@ -201,7 +208,8 @@ fn a_verdict_by_refusals_names_them_and_the_accusers() {
     verdict.at = Time::from_start(Duration::from_millis(275));
     assert_eq!(
         describe::sentence(&verdict, Some(State::Suspect), &member_names()),
-        "it refused 2 connections within 275ms and did not respond to pings, so a declared it failed; accused by a, b, c"
+        "it refused 2 connections within 275ms and did not respond to pings, so a declared it \
+         failed; accused by a, b, c"
     );
 }
 
@@ -229,8 +237,8 @@ fn a_lossy_member_is_distinguished_from_a_dead_member() {
         describe::sentence(&steady, Some(State::Alive), &member_names()),
         "it responds reliably again, after 40s of intermittent responses"
     );
-    // The member is alive while it is marked failed for packet loss. If its process then exits, the exit takes
-    // precedence.
+    // The member is alive while it is marked failed for packet loss. If its process then exits, the
+    // exit takes precedence.
     let mut member = member("b", "10.0.0.2", &[]);
     member.status = Status::Failed;
     let advice_for =

@@ -1,7 +1,8 @@
 //! The roster: every member that has been admitted and not removed, however long it has been away.
 //!
-//! The member list forgets absent members, but closing their join token must not shut them out. Agents therefore keep the
-//! roster on disk, and copy it from each other so that it outlives any one of them.
+//! The member list forgets absent members, but closing their join token must not shut them out.
+//! Agents therefore keep the roster on disk, and copy it from each other so that it outlives any
+//! one of them.
 
 mod exchange;
 mod file;
@@ -20,9 +21,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::warn;
 
-/// Maximum number of members. Copies from other agents fill only half of that, so they cannot displace a listed member.
+/// Maximum number of members. Copies from other agents fill only half of that, so they cannot
+/// displace a listed member.
 const MEMBERS_MAX: usize = 1 << 19;
-/// Maximum number of hours for which a short-lived member is remembered, not counting the hour in which it was last seen.
+/// Maximum number of hours for which a short-lived member is remembered, not counting the hour in
+/// which it was last seen.
 const HOURS_MAX: u64 = 24;
 /// The pause between two updates is one second, plus this much for each listed member.
 const PAUSE_PER_MEMBER: Duration = Duration::from_millis(5);

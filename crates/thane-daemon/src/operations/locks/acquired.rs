@@ -1,7 +1,7 @@
 //! Renewals that fail if the session has lost a lock.
 //!
-//! A session outlives the deletion of its lock's key, and the replicated state does not record that deletion. A client that
-//! only renews its session would therefore continue to act as the holder.
+//! A session outlives the deletion of its lock's key, and the replicated state does not record that
+//! deletion. A client that only renews its session would therefore continue to act as the holder.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -15,7 +15,8 @@ use thane::{Error, Node};
 use super::RenewSession;
 use crate::operations::{Agent, Context, Operation, View};
 
-/// Maximum number of locks that are remembered. Any further lock is checked only if a renewal names it.
+/// Maximum number of locks that are remembered. Any further lock is checked only if a renewal names
+/// it.
 const LOCKS_MAX: usize = 4 * SESSIONS_MAX;
 
 /// The locks that HTTP clients have acquired through this agent, and have not released through it.
@@ -50,7 +51,8 @@ impl AcquiredLocks {
     }
 }
 
-/// Renews a session, and checks that it holds the named locks. If there are none, checks its [`AcquiredLocks`].
+/// Renews a session, and checks that it holds the named locks. If there are none, checks its
+/// [`AcquiredLocks`].
 #[derive(Debug)]
 pub(crate) struct RenewHolder {
     pub(crate) session: SessionId,
@@ -70,7 +72,8 @@ impl Operation for RenewHolder {
         let Self { session, locks } = self;
         let backend = cx.backend;
         let node = cx.node();
-        // The replica has applied the renewal when this returns, so it also has every earlier change.
+        // The replica has applied the renewal when this returns, so it also has every earlier
+        // change.
         RenewSession(session).run(cx).await?;
         let kv = node.consistent_kv().await?;
         let holder = |name: &str| Some(kv.get(&lock_key(name))?.holder?.session);
@@ -83,7 +86,8 @@ impl Operation for RenewHolder {
             return Ok(());
         }
         Err(Error::conflict(
-            "The session was renewed, but it no longer holds one of its locks. Stop the protected work.",
+            "The session was renewed, but it no longer holds one of its locks. Stop the protected \
+             work.",
         ))
     }
 }

@@ -78,8 +78,9 @@ impl Reports {
         reports
     }
 
-    /// Reconstructs the status of this follower's leader, if that leader has not responded but has a majority of working
-    /// followers. The cluster then works, and only this agent's connection does not.
+    /// Reconstructs the status of this follower's leader, if that leader has not responded but has
+    /// a majority of working followers. The cluster then works, and only this agent's connection
+    /// does not.
     fn infer_leader(&self, follower: &VoterStatus) -> Option<(String, VoterStatus)> {
         let leader = follower
             .leader
@@ -90,7 +91,8 @@ impl Reports {
                 && status.problem.is_none()
         };
         let voter = |voter: &Voter| {
-            // A follower needs seconds to notice that another follower has stopped, so only responses count.
+            // A follower needs seconds to notice that another follower has stopped, so only
+            // responses count.
             let is_reached = voter.name == *leader || self.of(&voter.name).is_some_and(follows);
             Voter {
                 is_reached,
@@ -120,7 +122,8 @@ impl Reports {
             .filter_map(|(name, status)| Some((name.as_str(), status.as_ref()?)))
     }
 
-    /// The leader that can reach a majority. A partitioned leader may not know yet that it has been replaced.
+    /// The leader that can reach a majority. A partitioned leader may not know yet that it has been
+    /// replaced.
     fn leader(&self) -> Option<(&str, &VoterStatus)> {
         let leads = |(name, status): &(&str, &VoterStatus)| {
             status.leader.as_deref() == Some(name)
@@ -132,7 +135,8 @@ impl Reports {
             .max_by_key(|(_, status)| status.term)
     }
 
-    /// Whether there is no leader although a majority could vote. That is an outage only if it lasts.
+    /// Whether there is no leader although a majority could vote. That is an outage only if it
+    /// lasts.
     fn is_electing(&self) -> bool {
         let working = self
             .all()
@@ -140,8 +144,8 @@ impl Reports {
         self.leader().is_none() && working.count() > self.statuses.len() / 2
     }
 
-    /// Whether a voter seems to be up from one side and down from another. That is a broken connection, unless the
-    /// voter has only just stopped or started.
+    /// Whether a voter seems to be up from one side and down from another. That is a broken
+    /// connection, unless the voter has only just stopped or started.
     fn disagree(&self) -> bool {
         let Some((_, leader)) = self.leader() else {
             return false;
@@ -187,7 +191,8 @@ impl Reports {
             .collect()
     }
 
-    /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all reach each other.
+    /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all
+    /// reach each other.
     fn cut_voters(&self) -> BTreeMap<&str, Vec<&str>> {
         let mut links = self.cut_links();
         let mut voters = BTreeMap::new();
@@ -241,7 +246,8 @@ impl Reports {
                     VoterState::Leads,
                     (!has_vote).then(|| "it is being removed".to_owned()),
                 ),
-                // Without a leader, the list may come from a follower, which needs seconds to notice a failure.
+                // Without a leader, the list may come from a follower, which needs seconds to
+                // notice a failure.
                 _ if status.is_none() && (!is_reached || leader.is_none()) => {
                     (VoterState::Unreachable, None)
                 }
@@ -295,7 +301,8 @@ fn reaches(status: &VoterStatus, name: &str) -> bool {
     distinct_voters(&status.voters).any(|it| it.name == name && it.has_vote && it.is_reached)
 }
 
-/// Why a voter could not vote now, according to its own status. Of the disks with its name, it reaches only its own.
+/// Why a voter could not vote now, according to its own status. Of the disks with its name, it
+/// reaches only its own.
 fn problem<'a>(name: &str, status: &'a VoterStatus) -> Option<&'a str> {
     let own = distinct_voters(&status.voters).find(|it| it.name == name);
     status

@@ -6,7 +6,8 @@ use std::sync::Mutex;
 use thane::sync::lock;
 use thane::{IncomingQuery, Time};
 
-/// Maximum number of pending queries per client. Beyond this, the oldest is dropped; Serf has no limit.
+/// Maximum number of pending queries per client. Beyond this, the oldest is dropped; Serf has no
+/// limit.
 const PENDING_MAX: usize = 1024;
 
 /// Pending queries by the ID in their record. IDs count up from 1 on each connection.

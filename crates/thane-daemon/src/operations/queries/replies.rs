@@ -23,8 +23,9 @@ impl VisibleReplies {
         }
     }
 
-    /// Returns the next reply. A hidden member's acknowledgment is dropped, since it holds nothing but the name. The
-    /// caller is entitled to the member's response, which therefore gets a placeholder.
+    /// Returns the next reply. A hidden member's acknowledgment is dropped, since it holds nothing
+    /// but the name. The caller is entitled to the member's response, which therefore gets a
+    /// placeholder.
     pub(crate) async fn next(&mut self) -> Option<Reply> {
         loop {
             match self.replies.next().await? {

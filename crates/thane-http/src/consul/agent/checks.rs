@@ -127,8 +127,9 @@ async fn report(
     Ok(api.registry().report(id, health, output).await?)
 }
 
-/// Returns the permission needed to change a check. If the check is unknown, write access to any service is enough,
-/// because clients must see the "unknown check" error in order to register the check again.
+/// Returns the permission needed to change a check. If the check is unknown, write access to any
+/// service is enough, because clients must see the "unknown check" error in order to register the
+/// check again.
 fn need_to_change(api: &Api, principal: &Principal, id: &str) -> Need<'static> {
     api.registry().need_to_change_check(id).unwrap_or_else(|| {
         if principal.may_some(Kind::Service, Level::Write) {

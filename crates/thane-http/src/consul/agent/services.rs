@@ -137,7 +137,8 @@ struct Hashed<'a> {
     content_hash: &'a str,
 }
 
-/// An unknown ID is treated as a service name, as in [`Registry::need_to_change_service`](thane_services::Registry).
+/// An unknown ID is treated as a service name, as in
+/// [`Registry::need_to_change_service`](thane_services::Registry).
 fn need_to_read<'a>(service: Option<&'a Service>, id: &'a str) -> Need<'a> {
     Need::read(Kind::Service, service.map_or(id, |service| &service.name))
 }

@@ -1,5 +1,5 @@
-//! `/v1/agent/members?wan`: lists each cell's contacts (the members that other cells call) in place of Consul's
-//! servers.
+//! `/v1/agent/members?wan`: lists each cell's contacts (the members that other cells call) in place
+//! of Consul's servers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::{Api, ApiError};
 /// Maximum time to wait for a cell before its contacts are listed as failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so each contact is listed with the status
-/// of its cell.
+/// Lists contacts as `NAME.CELL`. Members of other cells are not monitored, so each contact is
+/// listed with the status of its cell.
 pub(super) async fn members(api: &Api, principal: &Principal) -> Result<Vec<Value>, ApiError> {
     let node = api.node();
     let cells = api.node().cells();

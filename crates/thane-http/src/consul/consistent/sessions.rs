@@ -78,7 +78,8 @@ impl<'a> SessionDocument<'a> {
     }
 }
 
-/// Formats a TTL, always down to seconds: `1h0m0s`, `1m30s`, `0.5s`. A session without a TTL has an empty string.
+/// Formats a TTL, always down to seconds: `1h0m0s`, `1m30s`, `0.5s`. A session without a TTL has an
+/// empty string.
 fn go_duration(millis: u64) -> String {
     match millis {
         0 => String::new(),
@@ -114,7 +115,8 @@ impl Fields {
         }
     }
 
-    /// Returns the IDs in a list of strings, or of objects with an ID. `None` if the list is missing.
+    /// Returns the IDs in a list of strings, or of objects with an ID. `None` if the list is
+    /// missing.
     fn ids(&self, name: &str) -> Result<Option<Vec<String>>, ApiError> {
         let malformed = || {
             ApiError::bad_request(format!(
@@ -132,7 +134,8 @@ impl Fields {
         }
     }
 
-    /// Parses a string such as `15s`, or a number. A small number is in seconds, and a large number in nanoseconds.
+    /// Parses a string such as `15s`, or a number. A small number is in seconds, and a large number
+    /// in nanoseconds.
     fn lock_delay(&self) -> Result<Duration, ApiError> {
         let malformed = || {
             ApiError::bad_request("Request decode failed: LockDelay must be a duration such as 15s")
@@ -148,16 +151,16 @@ impl Fields {
     }
 }
 
-/// Rejects a request between datacenters that creates a session without a `Node`. The default is the caller's node, whose health the other
-/// datacenter cannot observe. Consul rejects this too.
+/// Rejects a request between datacenters that creates a session without a `Node`. The default is
+/// the caller's node, whose health the other datacenter cannot observe. Consul rejects this too.
 pub(in crate::consul) fn ensure_session_names_node(
     path: &str,
     body: &[u8],
 ) -> Result<(), ApiError> {
     if path == CREATE && Fields::read(body)?.text("Node")?.is_empty() {
         return Err(ApiError::internal(
-            "Missing node registration: a session in another datacenter cannot depend on this agent's health; \
-             set Node to a member of that datacenter, and set a TTL",
+            "Missing node registration: a session in another datacenter cannot depend on this \
+             agent's health; set Node to a member of that datacenter, and set a TTL",
         ));
     }
     Ok(())
@@ -178,9 +181,11 @@ async fn create(
     verify()?;
     let kv = keys_of(&api).await?;
     let id = kv.open_session(session.clone()).await.map_err(undecided)?;
-    // Verify again: a check may have failed before the session existed, when the watcher had no session to invalidate.
+    // Verify again: a check may have failed before the session existed, when the watcher had no
+    // session to invalidate.
     if let Err(error) = verify() {
-        // A failure here is harmless: no client knows the session's ID, so the session never holds a lock.
+        // A failure here is harmless: no client knows the session's ID, so the session never holds
+        // a lock.
         _ = kv.end_session(id).await;
         return Err(error);
     }

@@ -8,11 +8,12 @@ use thane::Node;
 use crate::ApiError;
 use crate::consul::blocking;
 
-/// Maximum time to look for the leader. It is short because health checks poll this route. The response after a timeout
-/// is an empty string, as in Consul during an election.
+/// Maximum time to look for the leader. It is short because health checks poll this route. The
+/// response after a timeout is an empty string, as in Consul during an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Responds with the leader's address, or with an empty string if no leader confirms that it has a quorum.
+/// Responds with the leader's address, or with an empty string if no leader confirms that it has a
+/// quorum.
 pub(in crate::consul) async fn leader(node: &Node) -> Result<Response, ApiError> {
     let find = async {
         let kv = node.consistent_kv().await.ok()?;
@@ -28,7 +29,8 @@ pub(in crate::consul) async fn leader(node: &Node) -> Result<Response, ApiError>
     )
 }
 
-/// Responds with the addresses of all voters, including those that are down. A voter whose address is unknown appears by name.
+/// Responds with the addresses of all voters, including those that are down. A voter whose address
+/// is unknown appears by name.
 pub(in crate::consul) async fn peers(node: &Node) -> Result<Response, ApiError> {
     let Some(card) = node.authority().await.map_err(ApiError::internal)? else {
         let reason = node

@@ -1,7 +1,7 @@
 //! `/v1/txn`: several operations on keys, applied atomically.
 //!
-//! A transaction that only reads is evaluated on this member's replica, like any other read. All other transactions go
-//! through the Raft log.
+//! A transaction that only reads is evaluated on this member's replica, like any other read. All
+//! other transactions go through the Raft log.
 
 mod operation;
 mod plan;
@@ -28,7 +28,8 @@ use crate::{Api, ApiError};
 
 /// Maximum size of a request, as in Consul.
 const BODY_BYTES_MAX: usize = 512 << 10;
-/// Maximum number of attempts while other clients keep creating and deleting the keys of a `get-or-empty`.
+/// Maximum number of attempts while other clients keep creating and deleting the keys of a
+/// `get-or-empty`.
 const ATTEMPTS_MAX: usize = 16;
 
 pub(super) fn routes() -> Router<Api> {
@@ -212,8 +213,9 @@ fn read(store: &ConsistentStore, operations: &[Operation]) -> Outcome {
 
 /// Submits a transaction to the voters.
 async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, ApiError> {
-    // Every replica collects the results, so check their size before submitting the transaction. Catch up first only
-    // for a prefix read, because no other result can be much larger than a stale replica suggests.
+    // Every replica collects the results, so check their size before submitting the transaction.
+    // Catch up first only for a prefix read, because no other result can be much larger than a
+    // stale replica suggests.
     if operations
         .iter()
         .any(|operation| matches!(operation, Operation::Step(Step::GetTree(_))))
@@ -231,7 +233,8 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
         {
             Ok(pairs) => {
                 let results = plan.results(pairs);
-                let grown = "The transaction was applied, but concurrent writes made its results too large to return";
+                let grown = "The transaction was applied, but concurrent writes made its results \
+                             too large to return";
                 let read = results.iter().filter(|pair| !pair.value.is_empty());
                 return ensure_fits(read, 0)
                     .map_err(|_too_large| ApiError::internal(grown))
@@ -254,11 +257,13 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
         }
     }
     Err(ApiError::internal(
-        "The transaction was not applied, because the keys of its get-or-empty operations keep changing; try again",
+        "The transaction was not applied, because the keys of its get-or-empty operations keep \
+         changing; try again",
     ))
 }
 
-/// Whether a large transaction was refused as a whole, which replicas report by marking its first step as invalid.
+/// Whether a large transaction was refused as a whole, which replicas report by marking its first
+/// step as invalid.
 fn was_not_admitted(operations: &[Operation], refusals: &[Refusal]) -> bool {
     operations.len() > limits::STEPS_MAX
         && refusals

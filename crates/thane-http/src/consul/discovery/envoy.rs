@@ -1,5 +1,5 @@
-//! Envoy's endpoint discovery over REST: each cluster of type `EDS` gets the instances of the service that has the same
-//! name.
+//! Envoy's endpoint discovery over REST: each cluster of type `EDS` gets the instances of the
+//! service that has the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -127,11 +127,11 @@ pub(super) async fn endpoints(
     Ok(reads::with_age(response, services.catalog()))
 }
 
-/// Lists the instances that may receive traffic. An unknown service gets an empty list, because Envoy would keep
-/// waiting for a cluster that is missing from the response.
+/// Lists the instances that may receive traffic. An unknown service gets an empty list, because
+/// Envoy would keep waiting for a cluster that is missing from the response.
 ///
-/// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy would enter its
-/// panic mode and send traffic to them.
+/// Critical instances are omitted rather than marked as unhealthy. If they were the majority, Envoy
+/// would enter its panic mode and send traffic to them.
 fn assignment(
     index: &Index,
     principal: &Principal,
@@ -168,8 +168,8 @@ fn assignment(
     })
 }
 
-/// Returns `None` if the instance has a hostname instead of an IP address, or has no port. In either case, Envoy would
-/// reject the whole response.
+/// Returns `None` if the instance has a hostname instead of an IP address, or has no port. In
+/// either case, Envoy would reject the whole response.
 fn address(instance: &Instance) -> Option<SocketAddress> {
     let port_value = u16::try_from(instance.service.port)
         .ok()

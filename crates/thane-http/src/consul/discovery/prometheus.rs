@@ -1,5 +1,5 @@
-//! A target list for `http_sd_configs`. It has the labels of `consul_sd_configs`, so existing relabeling rules keep
-//! working.
+//! A target list for `http_sd_configs`. It has the labels of `consul_sd_configs`, so existing
+//! relabeling rules keep working.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,7 +20,8 @@ struct Target {
     labels: BTreeMap<String, String>,
 }
 
-/// The parameters `service` (repeatable), `tag`, `node-meta`, `passing` and `filter` select the instances.
+/// The parameters `service` (repeatable), `tag`, `node-meta`, `passing` and `filter` select the
+/// instances.
 pub(super) async fn targets(
     ApiRequest {
         api,

@@ -40,8 +40,8 @@ struct Log {
 
 #[derive(Debug)]
 struct Logged {
-    /// The index that is derived from the event's ID. If gossip delivered the event out of order, this is just above
-    /// the previous event's index instead.
+    /// The index that is derived from the event's ID. If gossip delivered the event out of order,
+    /// this is just above the previous event's index instead.
     index: u64,
     event: Fired,
 }
@@ -52,7 +52,8 @@ pub(super) enum Progress {
     /// The list has events that are new to the client, or the client has sent no index.
     Advanced,
     Unchanged,
-    /// The index is from an event that has not reached this member, from before a restart, or from an earlier release.
+    /// The index is from an event that has not reached this member, from before a restart, or from
+    /// an earlier release.
     Unknown,
 }
 
@@ -100,8 +101,8 @@ impl Log {
         } else {
             (Progress::Unchanged, known)
         };
-        // A client skips the events that it has already handled only if one of the listed IDs matches its index. If no
-        // ID matches, we must omit those events here.
+        // A client skips the events that it has already handled only if one of the listed IDs
+        // matches its index. If no ID matches, we must omit those events here.
         let omits_handled = progress == Progress::Advanced
             && named().all(|logged| logged.event.id.index() != known);
         let events = named().filter(|logged| !omits_handled || logged.index > known);

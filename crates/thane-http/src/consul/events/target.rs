@@ -1,8 +1,8 @@
 //! Events that target only some members, selected by name or by service.
 //!
-//! Serf delivers events to every member. A targeted event is therefore sent under a special name that no handler knows,
-//! with its details in the payload. Members without this API then ignore it, instead of acting on an event that was not
-//! meant for them.
+//! Serf delivers events to every member. A targeted event is therefore sent under a special name
+//! that no handler knows, with its details in the payload. Members without this API then ignore it,
+//! instead of acting on an event that was not meant for them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,7 +16,8 @@ use super::Fired;
 use super::id::EventId;
 use crate::{ApiError, Params};
 
-/// The target of an event: patterns for node names, services and tags. An empty pattern matches everything.
+/// The target of an event: patterns for node names, services and tags. An empty pattern matches
+/// everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Target {
@@ -110,8 +111,9 @@ impl Target {
     }
 }
 
-/// Returns the event as the member with this name should see it. Most events are unchanged. A targeted event that was fired
-/// over HTTP gets its original name and payload back, or is dropped if this member is not a target.
+/// Returns the event as the member with this name should see it. Most events are unchanged. A
+/// targeted event that was fired over HTTP gets its original name and payload back, or is dropped
+/// if this member is not a target.
 pub fn event_for(member: &str, catalog: &Catalog, event: UserEvent) -> Option<UserEvent> {
     if &*event.name != ENVELOPE_EVENT {
         return Some(event);

@@ -1,8 +1,9 @@
 //! The flags of a key: a number that Consul clients store with its value.
 //!
-//! Flags are stored under a separate key, so that other clients see the unmodified value and every release can
-//! replicate the flags. The separate key also holds a hash of the value. If a different client overwrites the value, or
-//! only one of the two keys has arrived, the flags read as 0. They are never attached to the wrong value.
+//! Flags are stored under a separate key, so that other clients see the unmodified value and every
+//! release can replicate the flags. The separate key also holds a hash of the value. If a different
+//! client overwrites the value, or only one of the two keys has arrived, the flags read as 0. They
+//! are never attached to the wrong value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ pub(super) fn is_companion(key: &str) -> bool {
     key.starts_with(FLAGS_PREFIX)
 }
 
-/// Returns the key that a change applies to. For a key that stores flags, this is the key that the flags belong to.
+/// Returns the key that a change applies to. For a key that stores flags, this is the key that the
+/// flags belong to.
 pub(super) fn owner(key: &str) -> &str {
     key.strip_prefix(FLAGS_PREFIX).unwrap_or(key)
 }
@@ -32,7 +34,8 @@ fn digest(value: &[u8]) -> u64 {
     Fingerprint::new().bytes(value).finish()
 }
 
-/// Returns the companion key and value that attach `flags` to `key` for as long as it has this `value`.
+/// Returns the companion key and value that attach `flags` to `key` for as long as it has this
+/// `value`.
 pub fn flags_entry(key: &str, value: &[u8], flags: u64) -> (String, Vec<u8>) {
     (
         companion(key),

@@ -1,5 +1,5 @@
-//! Tracks when each response last changed. The store does not keep deletion times, so changes are detected by comparing
-//! with the previous response.
+//! Tracks when each response last changed. The store does not keep deletion times, so changes are
+//! detected by comparing with the previous response.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,8 +8,8 @@ use thane::sync::lock;
 
 use crate::consul::blocking;
 
-/// Maximum number of remembered responses. When the limit is exceeded, all responses are forgotten, and blocked clients
-/// repeat their request once.
+/// Maximum number of remembered responses. When the limit is exceeded, all responses are forgotten,
+/// and blocked clients repeat their request once.
 const ANSWERS_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
@@ -38,9 +38,9 @@ impl Indexes {
         }))
     }
 
-    /// Returns the time at which the response to this request changed to this hash, in milliseconds since 1970.
-    /// `written` is the time of the latest write in the response. The result never decreases, even if the written key
-    /// is deleted.
+    /// Returns the time at which the response to this request changed to this hash, in milliseconds
+    /// since 1970. `written` is the time of the latest write in the response. The result never
+    /// decreases, even if the written key is deleted.
     pub(super) fn changed(&self, question: String, hash: u64, written: u64) -> u64 {
         let mut known = lock(&self.0);
         let changed = match known.answers.get(&question) {

@@ -1,5 +1,5 @@
-//! The blocking queries on each prefix. They share one watch, because the number of clients may exceed the store's
-//! limit on watches.
+//! The blocking queries on each prefix. They share one watch, because the number of clients may
+//! exceed the store's limit on watches.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -19,8 +19,8 @@ pub(super) struct Waiting(Mutex<Places>);
 struct Places {
     /// The version of each watched prefix.
     prefixes: BTreeMap<String, watch::Sender<u64>>,
-    /// The number of changes so far. Versions are drawn from this counter, so a prefix that is watched again never
-    /// reuses a version for different contents.
+    /// The number of changes so far. Versions are drawn from this counter, so a prefix that is
+    /// watched again never reuses a version for different contents.
     changes: u64,
     is_followed: bool,
 }
@@ -48,7 +48,8 @@ impl Waiting {
         })
     }
 
-    /// Returns the version of a watched prefix. The version changes shortly after any key with that prefix changes.
+    /// Returns the version of a watched prefix. The version changes shortly after any key with that
+    /// prefix changes.
     pub(super) fn version(&self, prefix: &str) -> Option<u64> {
         lock(&self.0)
             .prefixes

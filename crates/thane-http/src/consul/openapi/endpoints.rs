@@ -298,11 +298,17 @@ fn catalog(api: &mut Document) {
         "List datacenters, one for each cell",
     )
     .returns(list(string()));
-    api.put("/v1/catalog/register", "Register an external node, service or check")
-        .details("Use this for machines that run no agent, or to change the tags of a service with `EnableTagOverride`.")
-        .takes(named("Registration"))
-        .with(required_body)
-        .returns(boolean());
+    api.put(
+        "/v1/catalog/register",
+        "Register an external node, service or check",
+    )
+    .details(
+        "Use this for machines that run no agent, or to change the tags of a service with \
+                  `EnableTagOverride`.",
+    )
+    .takes(named("Registration"))
+    .with(required_body)
+    .returns(boolean());
     api.put(
         "/v1/catalog/deregister",
         "Deregister an external node, service or check",
@@ -417,10 +423,15 @@ fn keys(api: &mut Document) {
         "The request requires `-http-kv=order`, or the agent runs with `disable_kv`.";
     api.group(
         "kv",
-        "The key-value store. With `-http-kv=store` (the default), keys are eventually consistent and always writable. With \
-         `-http-kv=order`, they are replicated with Raft and support check-and-set and locks.",
+        "The key-value store. With `-http-kv=store` (the default), keys are eventually consistent \
+         and always writable. With `-http-kv=order`, they are replicated with Raft and support \
+         check-and-set and locks.",
         |operation| {
-            operation.with(forwarded).path("key", string(), "May be empty when it is used as a prefix.");
+            operation.with(forwarded).path(
+                "key",
+                string(),
+                "May be empty when it is used as a prefix.",
+            );
             operation.fails(501, NO_STORE);
         },
     );
@@ -439,15 +450,33 @@ fn keys(api: &mut Document) {
         .status(404, "No key matches.")
         .with(returns_index);
     api.put("/v1/kv/{key}", "Write a key, or acquire or release a lock")
-        .details("Returns `false` if the condition is not met. `cas=0` requires that the key does not exist.")
-        .query("flags", integer(), "An opaque number to store with the value.")
+        .details(
+            "Returns `false` if the condition is not met. `cas=0` requires that the key does \
+                  not exist.",
+        )
+        .query(
+            "flags",
+            integer(),
+            "An opaque number to store with the value.",
+        )
         .query("cas", integer(), CAS)
-        .query("acquire", string(), "Lock the key with this session. Requires `-http-kv=order`.")
-        .query("release", string(), "Unlock the key if this session holds it. Requires `-http-kv=order`.")
+        .query(
+            "acquire",
+            string(),
+            "Lock the key with this session. Requires `-http-kv=order`.",
+        )
+        .query(
+            "release",
+            string(),
+            "Unlock the key if this session holds it. Requires `-http-kv=order`.",
+        )
         .takes_as(BYTES, any())
         .with(body_limits)
         .returns(boolean())
-        .fails(409, "With `-http-kv=store`, the key holds a counter, set or map.")
+        .fails(
+            409,
+            "With `-http-kv=store`, the key holds a counter, set or map.",
+        )
         .errors("store-full");
     api.delete("/v1/kv/{key}", "Delete a key, or all keys with a prefix")
         .details("Returns `false` if the condition is not met.")
@@ -556,7 +585,8 @@ fn integrations(api: &mut Document) {
 fn service_mesh(api: &mut Document) {
     api.group(
         "unsupported",
-        "Thane has no service mesh or configuration entries. These lists exist for compatibility and are always empty.",
+        "Thane has no service mesh or configuration entries. These lists exist for compatibility \
+         and are always empty.",
         |operation| _ = operation.with(local).returns(list(any())),
     );
     for (path, summary) in [

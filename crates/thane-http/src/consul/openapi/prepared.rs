@@ -33,30 +33,40 @@ pub(super) fn describe(api: &mut Document) {
     )
     .returns(object().field("Query", named("PreparedQuery"), ""))
     .fails(404, NOT_FOUND);
-    api.get("/v1/query/{name}/execute", "Execute a prepared query by its name or ID")
-        .details(
-            "If no instance is found and a failover datacenter is unreachable or loading, the status is 500.",
-        )
-        .query(
-            "near",
-            string(),
-            "Sort by round-trip time from this node, from `_agent`, or from the client's node with `_ip`.",
-        )
-        .query("limit", integer(), "Maximum number of instances.")
-        .query("connect", boolean(), "Return only instances in a service mesh, of which there are none.")
-        .returns(
-            object()
-                .field("Service", string(), "")
-                .field("Nodes", list(named("Instance")), "")
-                .field("DNS", object().field("TTL", string(), ""), "")
-                .field("Datacenter", string(), "The datacenter of the instances.")
-                .field(
-                    "Failovers",
-                    integer(),
-                    "The position of that datacenter in the failover order, or 0 for the local one.",
-                ),
-        )
-        .fails(404, NOT_FOUND);
+    api.get(
+        "/v1/query/{name}/execute",
+        "Execute a prepared query by its name or ID",
+    )
+    .details(
+        "If no instance is found and a failover datacenter is unreachable or loading, the \
+             status is 500.",
+    )
+    .query(
+        "near",
+        string(),
+        "Sort by round-trip time from this node, from `_agent`, or from the client's node with \
+             `_ip`.",
+    )
+    .query("limit", integer(), "Maximum number of instances.")
+    .query(
+        "connect",
+        boolean(),
+        "Return only instances in a service mesh, of which there are none.",
+    )
+    .returns(
+        object()
+            .field("Service", string(), "")
+            .field("Nodes", list(named("Instance")), "")
+            .field("DNS", object().field("TTL", string(), ""), "")
+            .field("Datacenter", string(), "The datacenter of the instances.")
+            .field(
+                "Failovers",
+                integer(),
+                "The position of that datacenter in the failover order, or 0 for the local \
+                     one.",
+            ),
+    )
+    .fails(404, NOT_FOUND);
     define(api);
 }
 

@@ -56,7 +56,8 @@ fn catalog(api: &mut Document) {
                 "Returned only by `/v1/agent/service/{id}`.",
             ),
     );
-    // Generators name an inline object after its place, which here would collide with `CheckDefinition`.
+    // Generators name an inline object after its place, which here would collide with
+    // `CheckDefinition`.
     api.schema(
         "ExternalCheckDefinition",
         object().describe("How to run an external check. Thane only stores it."),
@@ -159,31 +160,62 @@ fn definitions(api: &mut Document) {
     api.schema(
         "CheckDefinition",
         object()
-            .describe("A health check. Set one of `HTTP`, `TCP`, `UDP`, `GRPC`, `H2PING`, `TTL` and `AliasService`.")
+            .describe(
+                "A health check. Set one of `HTTP`, `TCP`, `UDP`, `GRPC`, `H2PING`, `TTL` \
+                       and `AliasService`.",
+            )
             .optional("ID", string(), "")
             .optional("CheckID", string(), "An alternative to `ID`.")
             .optional("Name", string(), "")
             .optional("Notes", string(), "")
-            .optional("ServiceID", string(), "The service to check. Omit it for a node check.")
+            .optional(
+                "ServiceID",
+                string(),
+                "The service to check. Omit it for a node check.",
+            )
             .optional("Status", health(), "The initial status.")
-            .optional("Interval", duration(), "Required except for TTL and alias checks.")
+            .optional(
+                "Interval",
+                duration(),
+                "Required except for TTL and alias checks.",
+            )
             .optional("Timeout", duration(), "")
-            .optional("TTL", duration(), "The check becomes critical unless it is updated within this time.")
+            .optional(
+                "TTL",
+                duration(),
+                "The check becomes critical unless it is updated within this time.",
+            )
             .optional("HTTP", string(), "The URL to request.")
             .optional("Method", string(), "")
             .optional("Header", map(list(string())), "")
             .optional("Body", string(), "")
-            .optional("DisableRedirects", boolean(), "Treat a redirect as the final response.")
-            .optional("TLSServerName", string(), "The name to send and to verify instead of the host.")
+            .optional(
+                "DisableRedirects",
+                boolean(),
+                "Treat a redirect as the final response.",
+            )
+            .optional(
+                "TLSServerName",
+                string(),
+                "The name to send and to verify instead of the host.",
+            )
             .optional("TLSSkipVerify", boolean(), "")
             .optional("TCP", string(), "The address to connect to.")
             .optional("TCPUseTLS", boolean(), "")
             .optional("UDP", string(), "The address to send a datagram to.")
-            .optional("H2PING", string(), "The address to send an HTTP/2 PING frame to.")
+            .optional(
+                "H2PING",
+                string(),
+                "The address to send an HTTP/2 PING frame to.",
+            )
             .optional("H2PingUseTLS", boolean(), "Defaults to true.")
             .optional("GRPC", string(), "The address of a gRPC health service.")
             .optional("GRPCUseTLS", boolean(), "")
-            .optional("AliasService", string(), "The ID of a service whose health this check mirrors.")
+            .optional(
+                "AliasService",
+                string(),
+                "The ID of a service whose health this check mirrors.",
+            )
             .optional("SuccessBeforePassing", integer(), "")
             .optional("FailuresBeforeWarning", integer(), "")
             .optional("FailuresBeforeCritical", integer(), "")
@@ -381,7 +413,8 @@ fn keys(api: &mut Document) {
             )
             .optional("Session", string(), "The session that holds the lock."),
     );
-    let verbs = "set cas lock unlock get get-or-empty get-tree check-index check-session check-not-exists delete delete-cas delete-tree";
+    let verbs = "set cas lock unlock get get-or-empty get-tree check-index check-session \
+                 check-not-exists delete delete-cas delete-tree";
     let operation = object()
         .field("Verb", one_of(verbs), "")
         .optional("Key", string(), "")
@@ -435,17 +468,29 @@ fn sessions(api: &mut Document) {
         object()
             .optional("Name", string(), "")
             .optional("Node", string(), "Defaults to this agent's node.")
-            .optional("TTL", duration(), "From 10s to 24h. The session expires after twice this time without a renewal.")
+            .optional(
+                "TTL",
+                duration(),
+                "From 10s to 24h. The session expires after twice this time without a renewal.",
+            )
             .optional(
                 "LockDelay",
                 duration().or(integer()),
-                "How long locks stay unavailable after the session is invalidated. Defaults to 15s. A number is in seconds if it \
-                 is below 1000, and in nanoseconds otherwise.",
+                "How long locks stay unavailable after the session is invalidated. Defaults to \
+                 15s. A number is in seconds if it is below 1000, and in nanoseconds otherwise.",
             )
             .optional("Behavior", behavior(), "")
-            .optional("NodeChecks", list(string()), "Checks that invalidate the session. Defaults to `serfHealth`.")
+            .optional(
+                "NodeChecks",
+                list(string()),
+                "Checks that invalidate the session. Defaults to `serfHealth`.",
+            )
             .optional("Checks", list(string()), "The older name of `NodeChecks`.")
-            .optional("ServiceChecks", list(object().field("ID", string(), "").or(string())), ""),
+            .optional(
+                "ServiceChecks",
+                list(object().field("ID", string(), "").or(string())),
+                "",
+            ),
     );
     api.schema(
         "Session",

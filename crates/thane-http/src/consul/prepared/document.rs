@@ -214,7 +214,8 @@ impl QueryDocument {
         }
         if token == HIDDEN {
             return Err(invalid(
-                "Bad Token '<hidden>', it looks like a query definition with a redacted token was submitted",
+                "Bad Token '<hidden>', it looks like a query definition with a redacted token was \
+                 submitted",
             ));
         }
         if !token.is_empty() {

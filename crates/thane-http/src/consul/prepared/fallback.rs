@@ -1,4 +1,5 @@
-//! Failover to cells that run a release without prepared queries. They serve `/v1/health/service`, and the caller filters the result.
+//! Failover to cells that run a release without prepared queries. They serve `/v1/health/service`,
+//! and the caller filters the result.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -15,7 +15,8 @@ use super::tls;
 const LOOKUPS_MAX: usize = 32;
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Errors that indicate a local problem: the agent or its host has run out of a resource, or does not support an address family.
+/// Errors that indicate a local problem: the agent or its host has run out of a resource, or does
+/// not support an address family.
 const AGENT_ERRORS: [Errno; 7] = [
     Errno::MFILE,
     Errno::NFILE,
@@ -63,7 +64,8 @@ impl Problem {
         }
     }
 
-    /// Picks the problem to report for a host with several addresses: the first one that concerns the service rather than the agent.
+    /// Picks the problem to report for a host with several addresses: the first one that concerns
+    /// the service rather than the agent.
     pub(super) fn most_relevant(problems: Vec<Self>) -> Self {
         let first = problems
             .into_iter()
@@ -79,7 +81,8 @@ pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// Connects to `host:port`. With `tls`, it also completes a handshake that offers these ALPN `protocols`.
+/// Connects to `host:port`. With `tls`, it also completes a handshake that offers these ALPN
+/// `protocols`.
 pub(super) async fn open(
     address: &str,
     tls: Option<tls::Client<'_>>,
@@ -94,7 +97,8 @@ pub(super) async fn open(
     })
 }
 
-/// Splits an address that must have a port. The port may be a name from `/etc/services`, as in `localhost:ssh`.
+/// Splits an address that must have a port. The port may be a name from `/etc/services`, as in
+/// `localhost:ssh`.
 pub(super) async fn target<'a>(network: &str, address: &'a str) -> Result<(&'a str, u16), Problem> {
     if let Some(target) = host_and_port(address, None) {
         return Ok(target);
@@ -125,8 +129,8 @@ fn named_port(services: &str, name: &str, network: &str) -> Option<u16> {
     })
 }
 
-/// Splits `host:port`. IPv6 addresses must be in brackets, and some clients write IPv4 addresses that way too. As in Go, an empty host is
-/// the local machine.
+/// Splits `host:port`. IPv6 addresses must be in brackets, and some clients write IPv4 addresses
+/// that way too. As in Go, an empty host is the local machine.
 pub(super) fn host_and_port(address: &str, default: Option<u16>) -> Option<(&str, u16)> {
     let (host, port) = match address.rsplit_once(':') {
         Some((host, port))
@@ -176,7 +180,8 @@ pub(super) async fn connect(
     Err(Problem::most_relevant(problems))
 }
 
-/// Returns the addresses of a host. A failed lookup fails the check, as in Consul: clients could not resolve the name either.
+/// Returns the addresses of a host. A failed lookup fails the check, as in Consul: clients could
+/// not resolve the name either.
 pub(super) async fn resolve(
     network: &str,
     host: &str,
@@ -187,7 +192,8 @@ pub(super) async fn resolve(
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
     if host.eq_ignore_ascii_case("localhost") {
-        // This name is common in checks, and RFC 6761 fixes its addresses, so it does not need a resolver thread.
+        // This name is common in checks, and RFC 6761 fixes its addresses, so it does not need a
+        // resolver thread.
         let loopback = [
             IpAddr::V4(Ipv4Addr::LOCALHOST),
             IpAddr::V6(Ipv6Addr::LOCALHOST),

@@ -1,6 +1,8 @@
-//! HTTP checks, which behave like Go's `net/http` client so that a service passes whenever it passes in Consul.
+//! HTTP checks, which behave like Go's `net/http` client so that a service passes whenever it
+//! passes in Consul.
 //!
-//! Every request opens a new connection: a service that no longer accepts connections must not look healthy.
+//! Every request opens a new connection: a service that no longer accepts connections must not look
+//! healthy.
 
 mod exchange;
 mod response;
@@ -104,7 +106,8 @@ struct Request<'a> {
     method: Method,
     /// The check's `Host` header, which replaces the host of the URL.
     host: Option<&'a str>,
-    /// All other headers of the check. Names keep their spelling, because some servers compare them case-sensitively.
+    /// All other headers of the check. Names keep their spelling, because some servers compare them
+    /// case-sensitively.
     headers: Vec<(&'a str, &'a str)>,
     /// The URL that redirected to this request.
     referer: Option<String>,

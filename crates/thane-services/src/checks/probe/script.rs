@@ -16,8 +16,8 @@ use super::connect::Problem;
 use crate::checks::children;
 use crate::checks::output::Tail;
 
-/// Maximum time to wait for the output to close after a script has exited. Only a background process that the script started can keep it
-/// open.
+/// Maximum time to wait for the output to close after a script has exited. Only a background
+/// process that the script started can keep it open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 
 /// The processes of a script, which are all killed unless the script exits in time.

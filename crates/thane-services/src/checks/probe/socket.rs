@@ -11,7 +11,8 @@ use tokio::time::{Instant, timeout_at};
 use super::connect::{Problem, open, resolve, target};
 use super::tls;
 
-/// Maximum time to wait for a response to a datagram. A closed port is reported within one round trip, and most UDP services never respond.
+/// Maximum time to wait for a response to a datagram. A closed port is reported within one round
+/// trip, and most UDP services never respond.
 const UDP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Succeeds if the connection is accepted and, with `tls`, the handshake completes.
@@ -21,7 +22,8 @@ pub(super) async fn tcp(
     deadline: Instant,
 ) -> Result<String, Problem> {
     let mut stream = open(address, tls, &[], deadline).await?;
-    // Servers log an error if a TLS connection ends without a closing alert. A failure to send it does not affect the result.
+    // Servers log an error if a TLS connection ends without a closing alert. A failure to send it
+    // does not affect the result.
     _ = timeout_at(deadline, stream.shutdown()).await;
     Ok(format!(
         "{} connect {address}: Success",
@@ -29,13 +31,14 @@ pub(super) async fn tcp(
     ))
 }
 
-/// Sends an empty datagram. As in Consul, both a response and silence are a success: only an ICMP error fails the check.
+/// Sends an empty datagram. As in Consul, both a response and silence are a success: only an ICMP
+/// error fails the check.
 pub(super) async fn udp(address: &str, deadline: Instant) -> Result<String, Problem> {
     let (host, port) = target("udp", address).await?;
     let mut problems = Vec::new();
     for peer in resolve("udp", host, port, deadline).await? {
-        // Once one address has failed, silence from the next counts as success only if there is enough time left to
-        // receive an ICMP error.
+        // Once one address has failed, silence from the next counts as success only if there is
+        // enough time left to receive an ICMP error.
         if !problems.is_empty() && Instant::now() >= deadline {
             break;
         }

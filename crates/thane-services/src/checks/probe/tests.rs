@@ -90,7 +90,8 @@ async fn read_request(stream: &mut TcpStream) -> String {
     String::from_utf8(request).unwrap()
 }
 
-/// Starts a server that sends these responses, one per connection. Returns its address, and the requests that it receives.
+/// Starts a server that sends these responses, one per connection. Returns its address, and the
+/// requests that it receives.
 async fn serve(answers: &[&str]) -> (String, tokio::task::JoinHandle<Vec<String>>) {
     let (listener, address) = listen().await;
     let answers: Vec<_> = answers.iter().map(|answer| (*answer).to_owned()).collect();
@@ -707,12 +708,14 @@ async fn an_h2ping_check_needs_an_http2_server() {
     );
 }
 
-/// Self-signed certificates for `shop.example`, all with the key in `key.der`. The first is marked as a CA, as `openssl req -x509` does.
+/// Self-signed certificates for `shop.example`, all with the key in `key.der`. The first is marked
+/// as a CA, as `openssl req -x509` does.
 const SELF_SIGNED: &[u8] = include_bytes!("tests/self_signed.der");
 const EXPIRED: &[u8] = include_bytes!("tests/expired.der");
 const VERSION_1: &[u8] = include_bytes!("tests/version_1.der");
 
-/// Serves only HTTP/2 over TLS, and responds to every request with the server name that the client sent.
+/// Serves only HTTP/2 over TLS, and responds to every request with the server name that the client
+/// sent.
 async fn serve_https(certificate: &'static [u8]) -> String {
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
 

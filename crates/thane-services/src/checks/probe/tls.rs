@@ -1,4 +1,5 @@
-//! TLS for checks. For the setups that are common among internal services, it accepts the same certificates as Go's `crypto/tls`.
+//! TLS for checks. For the setups that are common among internal services, it accepts the same
+//! certificates as Go's `crypto/tls`.
 
 mod p521;
 
@@ -96,7 +97,8 @@ impl Tls {
 async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> {
     let found = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await;
     let found = found.map_err(|error| Problem::Agent(error.to_string()))?;
-    // The list is cached for the life of the process, so it must not omit files that were only temporarily unreadable.
+    // The list is cached for the life of the process, so it must not omit files that were only
+    // temporarily unreadable.
     let is_transient =
         |kind: &ErrorKind| matches!(kind, ErrorKind::Io { inner, .. } if is_agent_error(inner));
     match found.errors.iter().find(|error| is_transient(&error.kind)) {
@@ -105,8 +107,9 @@ async fn system_certificates() -> Result<Vec<CertificateDer<'static>>, Problem> 
     }
 }
 
-/// Returns the verifier that health checks use, for another client that must accept the same servers as a Go program. With `trusted`
-/// set to `None`, it accepts any certificate. Returns `None` if none of the trusted certificates is usable.
+/// Returns the verifier that health checks use, for another client that must accept the same
+/// servers as a Go program. With `trusted` set to `None`, it accepts any certificate. Returns
+/// `None` if none of the trusted certificates is usable.
 pub fn server_verifier(
     trusted: Option<Vec<CertificateDer<'static>>>,
 ) -> Option<Arc<dyn ServerCertVerifier>> {
@@ -151,8 +154,9 @@ enum Verifier {
         chains: Arc<WebPkiServerVerifier>,
         trusted: Vec<CertificateDer<'static>>,
     },
-    /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The handshake signature is not checked
-    /// either: it only proves that the server has the key of a certificate that anyone could have created.
+    /// Accepts any certificate without parsing it, so X.509 version 1 and short keys work too. The
+    /// handshake signature is not checked either: it only proves that the server has the key of a
+    /// certificate that anyone could have created.
     Skip,
 }
 
@@ -223,8 +227,9 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Whether a certificate was rejected only for its place in a chain: it has no trusted issuer, or it is marked as a CA, as `openssl req
-/// -x509` does by default. webpki checks the validity period before both, so an expired certificate has a different error.
+/// Whether a certificate was rejected only for its place in a chain: it has no trusted issuer, or
+/// it is marked as a CA, as `openssl req -x509` does by default. webpki checks the validity period
+/// before both, so an expired certificate has a different error.
 fn is_about_the_chain(error: &rustls::Error) -> bool {
     match error {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => true,

@@ -30,7 +30,8 @@ fn tcp(id: &str) -> Defined {
     )
 }
 
-/// Runs each turn when it is due, and returns the checks whose probes start, with their start times.
+/// Runs each turn when it is due, and returns the checks whose probes start, with their start
+/// times.
 async fn begun(schedule: &mut Schedule, until: Time) -> Vec<(u64, String)> {
     let mut begun = Vec::new();
     let mut now = schedule.next_turn.unwrap_or_default();

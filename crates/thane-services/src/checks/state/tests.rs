@@ -236,7 +236,8 @@ fn clients_get_a_full_ttl_after_the_process_was_paused() {
         (state.poll(&rules, at(71)), state.poll(&rules, at(72))),
         (None, Some(Due::Expired))
     );
-    // Time during which the process was paused does not count toward how long the service was critical.
+    // Time during which the process was paused does not count toward how long the service was
+    // critical.
     state.resumed(&rules, Duration::from_secs(600), at(700));
     assert_eq!(
         (state.poll(&rules, at(731)), state.poll(&rules, at(732))),
@@ -249,7 +250,8 @@ fn health() -> impl Strategy<Value = Health> {
 }
 
 proptest! {
-    /// Compares with a simple model: the state flips only after the required number of consecutive opposite results.
+    /// Compares with a simple model: the state flips only after the required number of consecutive
+    /// opposite results.
     #[test]
     fn the_state_is_the_last_result_that_was_confirmed(
         results in proptest::collection::vec(health(), 1..40),

@@ -36,7 +36,8 @@ impl CatalogChange {
         }
     }
 
-    /// Rejects a deregistration that names a service or check with the keys of a registration, since it would remove the whole node.
+    /// Rejects a deregistration that names a service or check with the keys of a registration,
+    /// since it would remove the whole node.
     ///
     /// # Errors
     /// If it has `ID`, `Service` or a check, but neither `ServiceID` nor `CheckID`.
@@ -54,7 +55,8 @@ impl CatalogChange {
         ];
         match keys.into_iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) if self.part() == Part::Node => Err(RequestError::Invalid(format!(
-                "{key}: a deregistration has no such key; use ServiceID or CheckID, or only Node to remove the whole node"
+                "{key}: a deregistration has no such key; use ServiceID or CheckID, or only Node \
+                 to remove the whole node"
             ))),
             _ => Ok(()),
         }
@@ -119,8 +121,8 @@ impl External {
     }
 }
 
-/// Reads the body of `catalog/register` or `catalog/deregister`. Also call [`CatalogChange::ensure_registrable`] or
-/// [`CatalogChange::ensure_deregistrable`].
+/// Reads the body of `catalog/register` or `catalog/deregister`. Also call
+/// [`CatalogChange::ensure_registrable`] or [`CatalogChange::ensure_deregistrable`].
 ///
 /// # Errors
 /// The first problem in the body.
@@ -174,7 +176,8 @@ pub fn external(body: &[u8]) -> Result<External, RequestError> {
 
 fn ensure_address(address: &str, keeps_node: bool) -> Result<(), RequestError> {
     if address.is_empty() && !keeps_node {
-        let reason = "Address is missing: give the node's address, or set SkipNodeUpdate if it is registered";
+        let reason = "Address is missing: give the node's address, or set SkipNodeUpdate if it is \
+                      registered";
         return Err(RequestError::Refused(reason.to_owned()));
     }
     Ok(())
@@ -216,12 +219,12 @@ const CHANGE: &[Field<CatalogChange>] = &[
     }),
     field("check", "Check", |change, tree, from| {
         from.one(tree, |from, tree| {
-            change.registration.checks.push(read_check(from, tree))
+            change.registration.checks.push(read_check(from, tree));
         });
     }),
     field("checks", "Checks", |change, tree, from| {
         from.several(tree, |from, tree| {
-            change.registration.checks.push(read_check(from, tree))
+            change.registration.checks.push(read_check(from, tree));
         });
     }),
     underscored(field("service_id", "ServiceID", stores!(id => service_id))),
@@ -235,21 +238,22 @@ const CHANGE: &[Field<CatalogChange>] = &[
     ignored("write_request", "WriteRequest"),
     ignored("token", "Token"),
     field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
     field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
 ];
 
-/// The keys of a check. Clients often send back what they have read, which repeats fields of the node and the service.
+/// The keys of a check. Clients often send back what they have read, which repeats fields of the
+/// node and the service.
 const CHECK: &[Field<external::ExternalCheck>] = &[
     field("check_id", "CheckID", stores!(id => check.id)),
     field("name", "Name", stores!(id => check.name)),
     field("notes", "Notes", stores!(text => check.notes)),
     field("output", "Output", stores!(text => check.output)),
     field("status", "Status", |read, tree, from| {
-        health(tree, from, &mut read.check.health)
+        health(tree, from, &mut read.check.health);
     }),
     field("type", "Type", |read, tree, from| {
         // An empty type must not replace the type derived from the definition.
@@ -278,10 +282,10 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
     ignored("create_index", "CreateIndex"),
     ignored("modify_index", "ModifyIndex"),
     field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
     field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from)
+        only_default(tree, from);
     }),
 ];
 
@@ -355,7 +359,8 @@ const KINDS: &[(&str, &str)] = &[
     ("OSService", "os_service"),
 ];
 
-/// Returns a definition in the form in which Consul returns it: without empty values and unknown keys.
+/// Returns a definition in the form in which Consul returns it: without empty values and unknown
+/// keys.
 fn read_definition(from: &mut Decoder, tree: &Tree) -> Map<String, Json> {
     let Value::Map(entries) = &tree.value else {
         from.fault(tree.at, "expected an object");

@@ -10,7 +10,8 @@ use crate::lab::study::Study;
 const POINTS_MAX: usize = 240;
 /// Maximum number of faults shaded on a chart.
 const MARKS_MAX: usize = 60;
-/// Maximum number of intervals in a chart of counts or rates. Wide intervals make the counts large enough to compare.
+/// Maximum number of intervals in a chart of counts or rates. Wide intervals make the counts large
+/// enough to compare.
 const BINS_MAX: usize = 60;
 
 /// A chart.
@@ -154,12 +155,20 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
     Chart {
         id: "detection",
         title: "Crash detection time".to_owned(),
-        about: "Over time, the share of crashes detected by at least one member, and the share of members \
-             that know of a crash. If a curve does not reach the top, some members never learned of a \
-             crash."
+        about: "Over time, the share of crashes detected by at least one member, and the share of \
+                members that know of a crash. If a curve does not reach the top, some members \
+                never learned of a crash."
             .to_owned(),
-        x: Axis { label: "time since the crash", unit: "s", max: None },
-        y: Axis { label: "share", unit: "share", max: Some(1.0) },
+        x: Axis {
+            label: "time since the crash",
+            unit: "s",
+            max: None,
+        },
+        y: Axis {
+            label: "share",
+            unit: "share",
+            max: Some(1.0),
+        },
         series,
         marks: Vec::new(),
     }
@@ -204,11 +213,19 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
         id: "spread",
         title: "How a user event spreads".to_owned(),
         about:
-            "The share of members that have received an event, by time since it was sent. The line is the \
-             median event, and the band covers 90 % of events."
+            "The share of members that have received an event, by time since it was sent. The line \
+             is the median event, and the band covers 90 % of events."
                 .to_owned(),
-        x: Axis { label: "time since it was sent", unit: "s", max: None },
-        y: Axis { label: "members", unit: "share", max: Some(1.0) },
+        x: Axis {
+            label: "time since it was sent",
+            unit: "s",
+            max: None,
+        },
+        y: Axis {
+            label: "members",
+            unit: "share",
+            max: Some(1.0),
+        },
         series,
         marks: Vec::new(),
     }
@@ -300,8 +317,8 @@ fn alarms(studies: &[(&str, &Study)]) -> Chart {
         studies,
         "alarms",
         "Suspicions and false alarms",
-        "For each interval, the number of new suspicions, and the number of times a healthy, reachable member \
-         was declared failed.",
+        "For each interval, the number of new suspicions, and the number of times a healthy, \
+         reachable member was declared failed.",
         Axis {
             label: "number",
             unit: "count",

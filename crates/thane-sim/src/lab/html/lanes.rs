@@ -141,7 +141,7 @@ fn lane(name: &str, is_own: bool, entries: &[&Entry], from: f64, until: f64) -> 
                     until,
                     what,
                     why: entry.why.clone(),
-                })
+                });
             }
             None => lane.dots.push(Dot {
                 at: entry.at,

@@ -20,8 +20,8 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
     let loss: f64 = compared.lost_percent();
     _ = writeln!(
         body,
-        "<p class=\"setup\"><b>{nodes} nodes</b>, {loss} % of packets lost, a message of {bytes} bytes<br>\
-             <span>{runs} runs of each rule</span></p>"
+        "<p class=\"setup\"><b>{nodes} nodes</b>, {loss} % of packets lost, a message of {bytes} \
+         bytes<br><span>{runs} runs of each rule</span></p>"
     );
     _ = writeln!(
         body,
@@ -81,11 +81,19 @@ fn chart(compared: &Compared) -> Chart {
         id: "rules",
         title: "How gossip spreads the message".to_owned(),
         about:
-            "The average share of members that have the message after each round. If a curve ends below the \
-             top, anti-entropy delivers the message to the rest."
+            "The average share of members that have the message after each round. If a curve ends \
+             below the top, anti-entropy delivers the message to the rest."
                 .to_owned(),
-        x: Axis { label: "time since it was sent", unit: "s", max: None },
-        y: Axis { label: "members", unit: "share", max: Some(1.0) },
+        x: Axis {
+            label: "time since it was sent",
+            unit: "s",
+            max: None,
+        },
+        y: Axis {
+            label: "members",
+            unit: "share",
+            max: Some(1.0),
+        },
         series: series.collect(),
         marks: Vec::new(),
     }

@@ -261,7 +261,8 @@ impl<'a> Play<'a> {
     /// Adds the hosts of byzantine peers.
     fn let_lie(&mut self, number: usize, lies: Lies, has_key: bool) {
         let fault = &self.setup.faults[number];
-        // A member's number is its host's index, so first add the hosts of the members that will join later.
+        // A member's number is its host's index, so first add the hosts of the members that will
+        // join later.
         while self.world.hosts().count() < self.setup.nodes + self.setup.joining() {
             self.add_host();
         }

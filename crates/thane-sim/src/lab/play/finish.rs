@@ -56,8 +56,8 @@ impl Play<'_> {
         let views_wrong_at_end = meter.differing();
         let wronged = std::mem::take(&mut meter.wronged_members);
         let crashed: Vec<u32> = meter.crashes.iter().map(|crash| crash.member).collect();
-        // Prefer a member that was wrongly declared failed, since its timeline is the most interesting, and otherwise a
-        // member that crashed.
+        // Prefer a member that was wrongly declared failed, since its timeline is the most
+        // interesting, and otherwise a member that crashed.
         let prefer = |member: u32| {
             wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member))
         };
@@ -192,7 +192,8 @@ impl Play<'_> {
     }
 }
 
-/// The median time until all members avoided a crashed member. Crashes that some members never noticed sort last.
+/// The median time until all members avoided a crashed member. Crashes that some members never
+/// noticed sort last.
 fn avoided_after_ms(meter: &Meter) -> Option<u64> {
     let times = meter.crashes.iter().map(|record| {
         let members = record.delays.len()

@@ -39,8 +39,9 @@ impl fmt::Debug for Spectator<'_> {
     }
 }
 
-/// Runs a setup once, and passes a scene to `look` every 100 ms of virtual time. The scene is from the watched member,
-/// or from the first member by default. While that member is down or paused, the first available member is used.
+/// Runs a setup once, and passes a scene to `look` every 100 ms of virtual time. The scene is from
+/// the watched member, or from the first member by default. While that member is down or paused,
+/// the first available member is used.
 ///
 /// # Errors
 /// If the setup is incomplete or inconsistent.

@@ -93,8 +93,8 @@ pub(super) fn decimal_of(cell: &str) -> Option<Decimal> {
     }
 }
 
-/// Splits an integer at its thousands separator, if any. One separator is enough, since no latency reaches a million
-/// milliseconds.
+/// Splits an integer at its thousands separator, if any. One separator is enough, since no latency
+/// reaches a million milliseconds.
 fn thousands(whole: &str, separator: char) -> Option<(&str, &str)> {
     if is_digits(whole) {
         return Some((whole, ""));

@@ -1,7 +1,8 @@
 //! Determines which cells of a table are place names and which are times.
 //!
-//! A table is accepted only if its layout is unambiguous: it is square, and its row and column names match. Anything
-//! else is rejected, because times assigned to the wrong places would go unnoticed.
+//! A table is accepted only if its layout is unambiguous: it is square, and its row and column
+//! names match. Anything else is rejected, because times assigned to the wrong places would go
+//! unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,8 @@ use thane_core::Error;
 use super::number::{is_name, is_time};
 use super::table::Table;
 
-/// A sequence of at least this many ascending integers is assumed to be place names, since times would not be sorted by
-/// coincidence.
+/// A sequence of at least this many ascending integers is assumed to be place names, since times
+/// would not be sorted by coincidence.
 const NUMBERS_SURE: usize = 8;
 
 /// At most one in this many places may have a row but no column.
@@ -23,7 +24,8 @@ const STRANGERS_ONE_IN: usize = 10;
 pub(super) struct Shape {
     /// The row of the first place.
     pub(super) first_row: usize,
-    /// For each place, the column that holds the times to that place, if the table has such a column.
+    /// For each place, the column that holds the times to that place, if the table has such a
+    /// column.
     pub(super) columns: Vec<Option<usize>>,
     /// Whether matching row and column names confirm the layout.
     pub(super) is_named: bool,
@@ -145,13 +147,15 @@ fn check_unit(table: &Table<'_>, row: usize) -> Result<(), Error> {
     match words.find(|word| OTHERS.contains(word)) {
         None => Ok(()),
         Some(unit) => Err(Error::invalid(format!(
-            "line {}: the title mentions {unit}; times must be in milliseconds or have a unit, such as 0.25s",
+            "line {}: the title mentions {unit}; times must be in milliseconds or have a unit, \
+             such as 0.25s",
             table.line(row)
         ))),
     }
 }
 
-/// Whether the corner cell repeats along the whole diagonal, which makes it a placeholder rather than a header.
+/// Whether the corner cell repeats along the whole diagonal, which makes it a placeholder rather
+/// than a header.
 fn is_mark(table: &Table<'_>, top: usize) -> bool {
     let corner = table.rows[top].cell(0);
     (top..table.rows.len()).all(|row| table.rows[row].cell(row - top) == corner)
@@ -177,8 +181,8 @@ fn are_numbered(
 ) -> Result<bool, Error> {
     let corner = table.rows[top].cell(0);
     if is_name(corner) {
-        // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of times into a
-        // header.
+        // Numeric names are integers, whereas times rarely all are. One typo must not turn a row of
+        // times into a header.
         let are_whole = heading.iter().chain(names).all(|cell| {
             cell.parse::<f64>()
                 .is_ok_and(|number| number.fract() == 0.0)
@@ -197,7 +201,8 @@ fn are_numbered(
     if !table.is_missing(top, 0) || heading != names {
         return Ok(false);
     }
-    // Symmetric times would also make the first row equal the first column, so look for more evidence.
+    // Symmetric times would also make the first row equal the first column, so look for more
+    // evidence.
     let numbers: Vec<u64> = names.iter().filter_map(|name| name.parse().ok()).collect();
     if numbers.len() < names.len() || numbers.windows(2).any(|pair| pair[0] >= pair[1]) {
         return Ok(false);
@@ -211,7 +216,8 @@ fn are_numbered(
     }
     let line = table.line(top);
     Err(Error::invalid(format!(
-        "line {line} could be times or location names; put 0 in its first cell for times, or a word for names"
+        "line {line} could be times or location names; put 0 in its first cell for times, or a \
+         word for names"
     )))
 }
 
@@ -278,8 +284,8 @@ fn by_name(
         .collect();
     if columns.iter().flatten().count() < 2 {
         return Err(Error::invalid(format!(
-            "the column names in the first line do not match the row names; both must name the locations (line \
-             {} begins with {:?})",
+            "the column names in the first line do not match the row names; both must name the \
+             locations (line {} begins with {:?})",
             table.line(first_row),
             names[0]
         )));
@@ -304,12 +310,13 @@ fn by_name(
         if let Some((_, near)) = lost.iter().find(|(_, lost)| is_slip(name, lost)) {
             let place = table.place(first_row + index, 0);
             return Err(Error::invalid(format!(
-                "{place}: there is no column {name:?}, but there is {near:?}; spell both the same, including accents"
+                "{place}: there is no column {name:?}, but there is {near:?}; spell both the same, \
+                 including accents"
             )));
         }
     }
-    // An occasional place may be measured in only one direction. If many places are, the row and column names do not
-    // match.
+    // An occasional place may be measured in only one direction. If many places are, the row and
+    // column names do not match.
     let bearable = lost.len().min(names.len() / STRANGERS_ONE_IN);
     if let Some((index, name)) = strangers.get(bearable) {
         let place = table.place(first_row + index, 0);
@@ -317,7 +324,8 @@ fn by_name(
             "{place}: there is no column {name:?}; each location needs a row and a column"
         )));
     }
-    // Columns without a row are ignored, unless they suggest that the file's last rows were cut off.
+    // Columns without a row are ignored, unless they suggest that the file's last rows were cut
+    // off.
     let last = columns.iter().flatten().max().copied().unwrap_or(0);
     if let Some((_, name)) = lost.iter().find(|(column, _)| *column > last)
         && strangers.is_empty()
@@ -325,8 +333,8 @@ fn by_name(
     {
         let line = table.line(table.rows.len() - 1);
         return Err(Error::invalid(format!(
-            "the file ends after line {line}, and {name:?} has a column but no row; a matrix must have as many \
-             rows as columns"
+            "the file ends after line {line}, and {name:?} has a column but no row; a matrix must \
+             have as many rows as columns"
         )));
     }
     Ok(Shape {
@@ -361,7 +369,7 @@ pub(super) fn wrong_size(places: usize) -> Error {
 fn not_square(table: &Table<'_>, rows: usize, columns: usize) -> Error {
     let line = table.line(table.rows.len() - 1);
     Error::invalid(format!(
-        "a matrix must have as many rows as columns, but this one has {rows} rows and {columns} columns of \
-         times; the last row is line {line}"
+        "a matrix must have as many rows as columns, but this one has {rows} rows and {columns} \
+         columns of times; the last row is line {line}"
     ))
 }

@@ -4,8 +4,8 @@ use csv::{ReaderBuilder, StringRecord};
 
 use super::number::{is_missing, is_name};
 
-/// The cell separators, in order of precedence. If a file uses semicolons or tabs, its commas belong to numbers and
-/// names. Spaces are the last resort.
+/// The cell separators, in order of precedence. If a file uses semicolons or tabs, its commas
+/// belong to numbers and names. Spaces are the last resort.
 const SEPARATORS: [u8; 4] = [b'\t', b';', b',', b' '];
 /// The number of lines from which the separator is guessed.
 const SAMPLE_LINES: usize = 20;
@@ -113,10 +113,12 @@ impl<'a> Table<'a> {
         let before = rows.iter().take_while(|row| is_empty(row)).count();
         rows.drain(..before);
         if rows.len() > width {
-            // These empty rows are only spacing. In other cases, an empty row is a place without measurements.
+            // These empty rows are only spacing. In other cases, an empty row is a place without
+            // measurements.
             rows.retain(|row| !is_empty(row));
         }
-        // The R language omits the corner cell, so the header is one cell shorter than the named rows.
+        // The R language omits the corner cell, so the header is one cell shorter than the named
+        // rows.
         let is_short = |row: &Row| row.len() + 1 == width && row.filled().all(is_name);
         if rows.len() == width
             && rows.first().is_some_and(is_short)

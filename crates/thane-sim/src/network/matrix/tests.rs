@@ -57,7 +57,8 @@ fn missing_times_are_filled_in() {
     );
 }
 
-/// A stored plan must restore its matrix exactly, regardless of how the CSV heuristics would read those numbers.
+/// A stored plan must restore its matrix exactly, regardless of how the CSV heuristics would read
+/// those numbers.
 #[test]
 fn a_stored_matrix_round_trips() {
     let far = named("", CITIES, ",").replace("Oslo,218.75,130.25,0", "Oslo,218.75,130.25,600");
@@ -72,6 +73,7 @@ fn a_stored_matrix_round_trips() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "a table of samples")]
 fn all_common_table_formats_yield_the_same_times() {
     let right = Matrix::from_csv(RIGHT).expect("four places");
     let cities = named("from", CITIES, ",");

@@ -1,10 +1,11 @@
 //! The experiments' parameter grids, and a representative sample of them.
 //!
-//! A cell is one combination of parameters. Running every cell ten times takes hours, so we sample the grid. We run
-//! every third value for the number of anomalous members, and let it represent the two adjacent values. Cells with
-//! similar results are merged: blocks shorter than a probe cause no failures, and one second of normal operation is
-//! enough to refute almost every false accusation. Each sampled cell is weighted by the number of cells that it
-//! represents, so means over the sample are comparable with means over the grid.
+//! A cell is one combination of parameters. Running every cell ten times takes hours, so we sample
+//! the grid. We run every third value for the number of anomalous members, and let it represent the
+//! two adjacent values. Cells with similar results are merged: blocks shorter than a probe cause no
+//! failures, and one second of normal operation is enough to refute almost every false accusation.
+//! Each sampled cell is weighted by the number of cells that it represents, so means over the
+//! sample are comparable with means over the grid.
 
 use std::time::Duration;
 
@@ -51,8 +52,8 @@ impl Grid {
         }
     }
 
-    /// The sampled grid. Threshold runs are short, so they cover every member count, but only the anomalies that last
-    /// long enough to be detected.
+    /// The sampled grid. Threshold runs are short, so they cover every member count, but only the
+    /// anomalies that last long enough to be detected.
     pub fn sample() -> Self {
         let cells = BLOCKS_SAMPLED
             .iter()
@@ -63,7 +64,8 @@ impl Grid {
         }
     }
 
-    /// A smaller sample for Table VII, which has many rows. It uses cells in which Lifeguard has false positives.
+    /// A smaller sample for Table VII, which has many rows. It uses cells in which Lifeguard has
+    /// false positives.
     pub fn tuning_sample() -> Self {
         let between = [(1, 1), (4, 1), (16, 1), (64, 2)];
         Self {

@@ -56,8 +56,8 @@ pub(super) const PUBLISHED: [Published; 5] = [
     },
 ];
 
-/// Figure 2, read from the plot: the number of anomalous members, and the false positives of SWIM and of Lifeguard in
-/// 480 runs.
+/// Figure 2, read from the plot: the number of anomalous members, and the false positives of SWIM
+/// and of Lifeguard in 480 runs.
 pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
     (1, 900.0, 18.0),
     (4, 6000.0, 145.0),
@@ -73,9 +73,9 @@ pub const BY_MEMBERS: [(usize, f64, f64); 9] = [
 /// Interval runs for each number of anomalous members.
 pub(super) const RUNS_BY_MEMBERS: f64 = 480.0;
 
-/// Table VII: Lifeguard as a percentage of SWIM at alpha 5. Each row has alpha and beta, the latencies of
-/// first detection and full dissemination (median, 99th and 99.9th percentile), and the false positives (in
-/// total and at healthy members).
+/// Table VII: Lifeguard as a percentage of SWIM at alpha 5. Each row has alpha and beta, the
+/// latencies of first detection and full dissemination (median, 99th and 99.9th percentile), and
+/// the false positives (in total and at healthy members).
 pub(super) const TUNING: [(u32, u32, [f64; 8]); 9] = [
     (
         2,

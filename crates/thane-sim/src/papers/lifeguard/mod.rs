@@ -1,64 +1,74 @@
-//! Lifeguard (Dadgar, Phillips, Currey, DSN 2018): how slow members affect healthy members, and how fast failures are
-//! detected.
+//! Lifeguard (Dadgar, Phillips, Currey, DSN 2018): how slow members affect healthy members, and how
+//! fast failures are detected.
 //!
-//! The setup follows section 5. After 128 members have been idle for 15 s, C random members become anomalous in
-//! lockstep: they "block immediately before sending or after receiving any protocol message" for a duration D, while
-//! their timers keep running. *Threshold* runs have one anomaly, and measure latency. *Interval* runs repeat the
-//! anomaly for 120 s, with an interval I of normal operation in between, and measure false positives and load. A false
-//! positive is a failure event about a member that is not anomalous. False positives raised by healthy members are also
-//! counted separately.
+//! The setup follows section 5. After 128 members have been idle for 15 s, C random members become
+//! anomalous in lockstep: they "block immediately before sending or after receiving any protocol
+//! message" for a duration D, while their timers keep running. *Threshold* runs have one anomaly,
+//! and measure latency. *Interval* runs repeat the anomaly for 120 s, with an interval I of normal
+//! operation in between, and measure false positives and load. A false positive is a failure event
+//! about a member that is not anomalous. False positives raised by healthy members are also counted
+//! separately.
 //!
 //! # Modeling the fault
 //!
-//! The paper's agents are written in Go. Each activity is a goroutine, which the fault blocks before a send
-//! or after a receive. One probe and one gossip round therefore hang while sending, and the packet reader
-//! hangs with one packet in hand. Suspicions only wait on timers, so they still expire.
+//! The paper's agents are written in Go. Each activity is a goroutine, which the fault blocks
+//! before a send or after a receive. One probe and one gossip round therefore hang while sending,
+//! and the packet reader hangs with one packet in hand. Suspicions only wait on timers, so they
+//! still expire.
 //!
-//! Our core does no I/O. [`World::block`] therefore holds the core's outputs and notifies the core, as a driver with a
-//! full socket would ([`thane_core::Node::handle_sends_held`]). Probing and gossip then pause, and each runs one
-//! overdue round afterwards. A probe whose deadline passed during the block fails when it resumes. A state exchange
-//! that becomes due opens its stream, as in memberlist, and is abandoned if nothing can be written for 10 s.
+//! Our core does no I/O. [`World::block`] therefore holds the core's outputs and notifies the core,
+//! as a driver with a full socket would ([`thane_core::Node::handle_sends_held`]). Probing and
+//! gossip then pause, and each runs one overdue round afterwards. A probe whose deadline passed
+//! during the block fails when it resumes. A state exchange that becomes due opens its stream, as
+//! in memberlist, and is abandoned if nothing can be written for 10 s.
 //!
-//! How much a member can receive between two anomalies depends on the paper's machine, so the model includes these
-//! details:
+//! How much a member can receive between two anomalies depends on the paper's machine, so the model
+//! includes these details:
 //!
-//! * *Concurrency.* memberlist reads packets in one task, and serves each incoming or outgoing stream in a separate
-//!   task. After an anomaly, each task continues with the message that it holds, so a state exchange does not wait
-//!   behind hundreds of packets. The exchange can thus deliver refutations that are still far back in the socket
-//!   buffer. See [`World::block`].
-//! * *Buffering.* memberlist requests a 2 MiB socket buffer, and gets Linux's default maximum of 416 KiB by the
-//!   kernel's accounting. That holds about 180 full packets or 550 small packets, and further packets are dropped.
-//! * *Processing speed.* The Go code of that time allocates 64 KiB per packet, decompresses it (compression is on by
-//!   default) and decodes it by reflection, which takes tens of microseconds. We use 40 µs. This is the only free
-//!   parameter. With one anomalous member, 10 µs gives half of the paper's false positives, 25 or 30 µs gives 0.65
-//!   times as many, and 40 µs gives 0.7 times as many.
-//! * *Shared cores.* The paper pins 8 agents to each of 16 cores. Members that catch up on the same core take turns.
-//! * *Start times.* Members start one after another within 30 s. Each Serf agent retries failed members every 30 s,
-//!   counted from its own start, and these exchanges also deliver updates to blocked members.
+//! * *Concurrency.* memberlist reads packets in one task, and serves each incoming or outgoing
+//!   stream in a separate task. After an anomaly, each task continues with the message that it
+//!   holds, so a state exchange does not wait behind hundreds of packets. The exchange can thus
+//!   deliver refutations that are still far back in the socket buffer. See [`World::block`].
+//! * *Buffering.* memberlist requests a 2 MiB socket buffer, and gets Linux's default maximum of
+//!   416 KiB by the kernel's accounting. That holds about 180 full packets or 550 small packets,
+//!   and further packets are dropped.
+//! * *Processing speed.* The Go code of that time allocates 64 KiB per packet, decompresses it
+//!   (compression is on by default) and decodes it by reflection, which takes tens of microseconds.
+//!   We use 40 µs. This is the only free parameter. With one anomalous member, 10 µs gives half of
+//!   the paper's false positives, 25 or 30 µs gives 0.65 times as many, and 40 µs gives 0.7 times
+//!   as many.
+//! * *Shared cores.* The paper pins 8 agents to each of 16 cores. Members that catch up on the same
+//!   core take turns.
+//! * *Start times.* Members start one after another within 30 s. Each Serf agent retries failed
+//!   members every 30 s, counted from its own start, and these exchanges also deliver updates to
+//!   blocked members.
 //!
 //! # Accuracy
 //!
-//! The manual's benchmarks page has the results. Lifeguard has so few false positives that a single run of each cell
-//! gives only their order of magnitude.
+//! The manual's benchmarks page has the results. Lifeguard has so few false positives that a single
+//! run of each cell gives only their order of magnitude.
 //!
-//! With many anomalous members, SWIM can have more false positives than in the paper, because an accusation from one
-//! anomalous member reaches more of the others here. In the paper, other work on their cores delays the accusation.
+//! With many anomalous members, SWIM can have more false positives than in the paper, because an
+//! accusation from one anomalous member reaches more of the others here. In the paper, other work
+//! on their cores delays the accusation.
 //!
-//! In the simulation, the false positives per anomalous member barely depend on how many such members there are. The
-//! paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16. We cannot explain that dip. It implies
-//! that an anomalous member does less harm in a group of 8 than in a group of 4. A model without that effect cannot
-//! match both figures within a factor of 1.5.
+//! In the simulation, the false positives per anomalous member barely depend on how many such
+//! members there are. The paper has 3.6 for 4 members, 1.4 for 8, 1.9 for 12, and 3.6 again for 16.
+//! We cannot explain that dip. It implies that an anomalous member does less harm in a group of 8
+//! than in a group of 4. A model without that effect cannot match both figures within a factor of
+//! 1.5.
 //!
-//! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its first block, a
-//! member accuses the member that it was probing. The refutation is queued behind hundreds of packets, of which the
-//! accuser processes about 25 after each block, and the suspicion expires after 63 s. At 20 µs per packet, 8 anomalous
-//! members give 1.4 times the paper's figure, but that setting is too fast: even at 30 µs, SWIM has too few false
-//! positives with one anomalous member.
+//! Most false positives come from blocks of 8 s or more that are 1 or 4 ms apart. At the end of its
+//! first block, a member accuses the member that it was probing. The refutation is queued behind
+//! hundreds of packets, of which the accuser processes about 25 after each block, and the suspicion
+//! expires after 63 s. At 20 µs per packet, 8 anomalous members give 1.4 times the paper's figure,
+//! but that setting is too fast: even at 30 µs, SWIM has too few false positives with one anomalous
+//! member.
 //!
-//! With many anomalous members, it matters that a state exchange is abandoned after 10 s. If all exchanges that became
-//! due during a block took place when the block ended, members would use them to confirm each other's suspicions. False
-//! positives would then be 1.8 times the paper's with 28 members, and 2.5 times with 32. Having relays send their nacks
-//! earlier makes no difference.
+//! With many anomalous members, it matters that a state exchange is abandoned after 10 s. If all
+//! exchanges that became due during a block took place when the block ended, members would use them
+//! to confirm each other's suspicions. False positives would then be 1.8 times the paper's with 28
+//! members, and 2.5 times with 32. Having relays send their nacks earlier makes no difference.
 //!
 //! Byte counts cover packets and streams, without compression.
 //!
@@ -128,7 +138,8 @@ pub struct Collected {
 }
 
 impl Collected {
-    /// Mean false positives per Interval run, optionally limited to runs with this many anomalous members.
+    /// Mean false positives per Interval run, optionally limited to runs with this many anomalous
+    /// members.
     pub fn false_positives(&self, members: Option<usize>) -> f64 {
         self.mean_of(members, |outcome| outcome.false_positives as f64)
     }
@@ -162,7 +173,8 @@ impl Collected {
         quantile(&self.all(|outcome| &outcome.first), share)
     }
 
-    /// The median, p99 and p99.9 of the time to the first detection, and then of the time until every healthy member knows.
+    /// The median, p99 and p99.9 of the time to the first detection, and then of the time until
+    /// every healthy member knows.
     fn latencies(&self) -> impl Iterator<Item = Option<f64>> {
         let times = [
             self.all(|outcome| &outcome.first),
@@ -269,7 +281,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let first = runs(&grid, ROWS.len());
     let then = runs(&tuning_grid, tuning_rules().len());
     let collected = collect(&ROWS, &grid, &options, &|done, _| {
-        progress(done, first + then)
+        progress(done, first + then);
     });
     let runs = if options.full {
         format!(
@@ -289,7 +301,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
         load_table(&collected, &runs),
     ];
     tables.extend(tuning_tables(&tuning_grid, &options, &|done, _| {
-        progress(first + done, first + then)
+        progress(first + done, first + then);
     }));
     tables
 }
@@ -354,13 +366,21 @@ fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
         title: "Lifeguard: false positives (FP), and those at healthy members (FP-)".to_owned(),
         source: format!("Table IV, alpha 5, beta 6; {runs}"),
         key: "rules",
-        columns: ["FP a run", "FP- a run", "FP % SWIM", "FP- % SWIM", "back s", "p99", "not %"]
-            .map(str::to_owned)
-            .into(),
+        columns: [
+            "FP a run",
+            "FP- a run",
+            "FP % SWIM",
+            "FP- % SWIM",
+            "back s",
+            "p99",
+            "not %",
+        ]
+        .map(str::to_owned)
+        .into(),
         rows: rows(collected, cells),
         notes: vec![
-            "'back' is the time until a false positive is corrected; 'not' is the share of false positives \
-             that are still uncorrected when the run ends. The paper has no such columns."
+            "'back' is the time until a false positive is corrected; 'not' is the share of false \
+             positives that are still uncorrected when the run ends. The paper has no such columns."
                 .to_owned(),
         ],
     }
@@ -420,17 +440,23 @@ fn latency_table(collected: &[Collected], runs: usize) -> PaperTable {
     let found = collected[0].all(|outcome| &outcome.first).len();
     PaperTable {
         title:
-            "Lifeguard: seconds from the anomaly to its first detection, and until every healthy member knows"
+            "Lifeguard: seconds from the anomaly to its first detection, and until every healthy \
+             member knows"
                 .to_owned(),
         source: format!(
-            "Table V, alpha 5, beta 6; {runs} Threshold runs per row, {found} detections by SWIM; the paper had 540 runs"
+            "Table V, alpha 5, beta 6; {runs} Threshold runs per row, {found} detections by SWIM; \
+             the paper had 540 runs"
         ),
         key: "rules",
-        columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "back", "p99"].map(str::to_owned).into(),
+        columns: [
+            "first", "p99", "p99.9", "all", "p99", "p99.9", "back", "p99",
+        ]
+        .map(str::to_owned)
+        .into(),
         rows: rows(collected, cells),
         notes: vec![
-            "'back' is the time from the end of the anomaly until no member considers the affected member \
-             failed. The paper has no such column."
+            "'back' is the time from the end of the anomaly until no member considers the affected \
+             member failed. The paper has no such column."
                 .to_owned(),
         ],
     }
@@ -476,7 +502,8 @@ fn load_table(collected: &[Collected], runs: &str) -> PaperTable {
     }
 }
 
-/// Table VII: Lifeguard with other alphas and betas, and Thane's rules, as percentages of SWIM at alpha 5.
+/// Table VII: Lifeguard with other alphas and betas, and Thane's rules, as percentages of SWIM at
+/// alpha 5.
 pub fn tuning(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let options = scaled(options);
     let grid = if options.full {
@@ -543,11 +570,13 @@ fn tuning_tables(grid: &Grid, options: &Options, progress: &Progress<'_>) -> Vec
             grid.threshold.len() * options.repeats
         ),
         key: "rules",
-        columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "FP", "FP-"].map(str::to_owned).into(),
+        columns: ["first", "p99", "p99.9", "all", "p99", "p99.9", "FP", "FP-"]
+            .map(str::to_owned)
+            .into(),
         rows: rows.collect(),
         notes: vec![
-            "The paper always expects 3 confirmations. Thane, like memberlist, expects alpha - 2, so with \
-             alpha 2 a suspicion waits for no confirmations, and beta has no effect."
+            "The paper always expects 3 confirmations. Thane, like memberlist, expects alpha - 2, \
+             so with alpha 2 a suspicion waits for no confirmations, and beta has no effect."
                 .to_owned(),
         ],
     }]

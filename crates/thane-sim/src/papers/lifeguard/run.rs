@@ -1,4 +1,5 @@
-//! One run: a cluster stabilizes, some of its members are blocked in lockstep, and all failure events are counted.
+//! One run: a cluster stabilizes, some of its members are blocked in lockstep, and all failure
+//! events are counted.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ const QUIESCE: Duration = Duration::from_secs(15);
 const STARTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long anomalies are repeated, and how long a single anomaly is observed.
 pub(super) const WATCHED: Duration = Duration::from_secs(120);
-/// The time to read, decompress and decode one buffered packet after a block, on an otherwise idle core.
+/// The time to read, decompress and decode one buffered packet after a block, on an otherwise idle
+/// core.
 pub(super) const CATCH_UP: Duration = Duration::from_micros(40);
 /// Members that share a core while catching up. The paper pins 8 agents to each of 16 cores.
 const MEMBERS_A_CORE: usize = 8;
@@ -53,15 +55,18 @@ pub struct Outcome {
     pub false_positives: u64,
     /// False positives raised by healthy members.
     pub false_positives_healthy: u64,
-    /// For each anomalous member, the seconds from the start of the anomaly to the first failure event about it.
+    /// For each anomalous member, the seconds from the start of the anomaly to the first failure
+    /// event about it.
     pub first: Vec<f64>,
-    /// For each anomalous member, the seconds until every healthy member has raised a failure event about it.
+    /// For each anomalous member, the seconds until every healthy member has raised a failure event
+    /// about it.
     pub full: Vec<f64>,
     /// For each false positive, how long the observer listed the member as failed.
     pub false_for: Vec<f64>,
     /// False positives that were still uncorrected at the end.
     pub never_back: u64,
-    /// For each failed member, the time from the end of the anomaly until no member lists it as failed.
+    /// For each failed member, the time from the end of the anomaly until no member lists it as
+    /// failed.
     pub back: Vec<f64>,
     /// Packets and stream segments sent.
     pub messages: u64,

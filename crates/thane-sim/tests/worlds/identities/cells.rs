@@ -1,4 +1,5 @@
-//! Calls between cells carry the lowest role along their way, and calls about locks avoid members that may not lock.
+//! Calls between cells carry the lowest role along their way, and calls about locks avoid members
+//! that may not lock.
 
 use std::time::Duration;
 
@@ -52,8 +53,8 @@ fn calls_at(cluster: &Cluster, at: usize) -> usize {
     cluster.told(at, cells::NUMBER).filter(is_call).count()
 }
 
-/// Calls from a member of one cell, through its gateway, to a cell that requires identities. Returns the role with which
-/// the call arrives, if it does.
+/// Calls from a member of one cell, through its gateway, to a cell that requires identities.
+/// Returns the role with which the call arrives, if it does.
 fn role_across(caller: (Mode, Role), gateway: (Mode, Role)) -> Option<Role> {
     let mut cluster = fleet(&[
         ("eu-contact", (Mode::Required, Role::Voter)),

@@ -70,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Starts one member for each mode. The first has the role `voter`, the second `locks`, and the rest `member`.
+    /// Starts one member for each mode. The first has the role `voter`, the second `locks`, and the
+    /// rest `member`.
     pub(super) fn new(modes: &[Mode], configure: fn(&mut Config)) -> Self {
         let mut cluster = Self::empty(1, Quality::good(), configure);
         for (at, mode) in modes.iter().enumerate() {

@@ -524,7 +524,7 @@ fn members_keep_their_credentials_when_the_operator_key_is_replaced() {
 #[test]
 fn members_with_another_label_are_refused() {
     let mut cluster = Cluster::new(&[Mode::Required], |config| {
-        config.label.clone_from(&config.name)
+        config.label.clone_from(&config.name);
     });
     let other = cluster.add("other", Role::Member);
     cluster.start(other, Mode::Required);
@@ -664,7 +664,7 @@ fn keys_from_before_a_migration_are_trusted_after_it_without_a_message() {
 #[test]
 fn a_member_that_missed_an_announcement_is_corrected_when_it_accuses() {
     let mut cluster = Cluster::new(&[Mode::Optional; 2], |config| {
-        config.push_pull_interval = 3600 * SECOND
+        config.push_pull_interval = 3600 * SECOND;
     });
     cluster.world.partition(&[host(1)]);
     // The switch raises the incarnation, and every copy of that announcement is lost.

@@ -1,7 +1,7 @@
 //! What a stranger or a single compromised member cannot do once identities are required.
 //!
-//! Each misbehavior is tried three times. It must succeed without identities, fail with them, and succeed again with a
-//! planted bug, which shows that the test would notice a missing check.
+//! Each misbehavior is tried three times. It must succeed without identities, fail with them, and
+//! succeed again with a planted bug, which shows that the test would notice a missing check.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,8 @@ const WITNESS: usize = 0;
 const VICTIM: usize = 1;
 const INTRUDER: usize = 3;
 
-/// The planted bug is that members do not enforce what they announce: their switch to `required` has no effect.
+/// The planted bug is that members do not enforce what they announce: their switch to `required`
+/// has no effect.
 fn is_prevented(configure: fn(&mut Config), misbehave: impl Fn(&mut Cluster, Mode) -> bool) {
     for (mode, succeeds) in [
         (Mode::Off, true),
@@ -206,7 +207,7 @@ fn the_gossip_key_neither_runs_handlers_nor_disturbs_members() {
                 node: "m0",
                 from: "m2",
             }
-            .encode(out)
+            .encode(out);
         });
         let messages = [serf(&SerfMessage::UserEvent(event)), dead];
         let packet = codec.seal_packet(&messages, thane_wire::packet::Checksum::Omit, [1; 12]);
@@ -256,7 +257,7 @@ fn recorded_packets_cannot_be_replayed() {
         (0..COPIES).for_each(|_| {
             cluster
                 .world
-                .forge_packet(host(thief), host(WITNESS), &packet)
+                .forge_packet(host(thief), host(WITNESS), &packet);
         });
         cluster.world.run_for(SECOND / 10);
         cluster.node(WITNESS).counters().packets_received - before >= COPIES
@@ -330,7 +331,8 @@ fn a_member_cannot_use_the_services_of_a_higher_role() {
     }
 }
 
-/// Sends a query from the witness, and lets `deliver` send a reply in the victim's name. Ballots are such replies.
+/// Sends a query from the witness, and lets `deliver` send a reply in the victim's name. Ballots
+/// are such replies.
 fn forges_reply(cluster: &mut Cluster, deliver: fn(&mut Cluster, QueryResponse<'_>)) -> bool {
     let tap = Wiretap::on(cluster, INTRUDER);
     let params = QueryParams {
@@ -384,7 +386,7 @@ fn a_member_cannot_vote_or_respond_as_another() {
         |_| (),
         |cluster, _| {
             forges_reply(cluster, |cluster, reply| {
-                forge(cluster, &serf(&SerfMessage::QueryResponse(reply)))
+                forge(cluster, &serf(&SerfMessage::QueryResponse(reply)));
             })
         },
     );
@@ -414,7 +416,8 @@ fn a_member_cannot_make_another_relay_a_reply_in_that_members_name() {
 
 #[test]
 fn a_member_cannot_publish_to_a_signed_topic_as_another() {
-    // The intruder rehearses in a cluster of its own, with a name that has not published in the real one yet.
+    // The intruder rehearses in a cluster of its own, with a name that has not published in the
+    // real one yet.
     let mut rehearsal = Cluster::empty(2, Quality::good(), with_topics);
     rehearsal.operator = SigningKey::from_seed(&[200; 32]).unwrap();
     for member in ["m0", "m7"] {
@@ -447,7 +450,8 @@ fn a_member_cannot_publish_to_a_signed_topic_as_another() {
     });
 }
 
-/// Lets a member act as the authority, and returns whether another member delivers the message that it has ordered.
+/// Lets a member act as the authority, and returns whether another member delivers the message that
+/// it has ordered.
 fn orders(cluster: &mut Cluster, at: usize) -> bool {
     cluster.create_topic("order", "total");
     let mut ask = |request| cluster.topics(at, TopicCommand::Authority(request));
@@ -538,7 +542,7 @@ fn a_member_cannot_announce_an_address_for_another() {
                         node,
                         from: node,
                     }
-                    .encode(out)
+                    .encode(out);
                 }),
                 encoded(|out| forged.encode(out)),
             ];
@@ -569,7 +573,7 @@ fn a_member_cannot_invent_members() {
                         port: 1,
                         ..alive(&own)
                     }
-                    .encode(out)
+                    .encode(out);
                 }),
             );
             cluster.world.run_for(SECOND);
@@ -589,7 +593,7 @@ fn a_member_cannot_lock_a_name_out_with_the_highest_incarnation() {
                 node,
                 from: "m3",
             }
-            .encode(out)
+            .encode(out);
         }),
         encoded(|out| {
             Dead {
@@ -597,7 +601,7 @@ fn a_member_cannot_lock_a_name_out_with_the_highest_incarnation() {
                 node,
                 from: "m3",
             }
-            .encode(out)
+            .encode(out);
         }),
         encoded(|out| {
             Dead {
@@ -605,7 +609,7 @@ fn a_member_cannot_lock_a_name_out_with_the_highest_incarnation() {
                 node,
                 from: node,
             }
-            .encode(out)
+            .encode(out);
         }),
     ] {
         is_prevented(
@@ -642,7 +646,7 @@ fn a_relay_cannot_keep_a_member_from_moving_by_answering_for_its_old_address() {
                     seq: seq.unwrap(),
                     payload: None,
                 }
-                .encode(out)
+                .encode(out);
             });
             cluster
                 .world

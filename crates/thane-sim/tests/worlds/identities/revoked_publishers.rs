@@ -13,7 +13,8 @@ const REVOKED: usize = 2;
 /// Enough messages to fill several anti-entropy messages.
 const LARGE_MESSAGES: u64 = 12;
 
-/// Returns the payloads of the messages, and the number of messages in gaps by the revoked publisher.
+/// Returns the payloads of the messages, and the number of messages in gaps by the revoked
+/// publisher.
 fn read(cluster: &mut Cluster, at: usize) -> (Vec<Bytes>, u64) {
     let read = TopicCommand::Read {
         topic: TOPIC.to_owned(),

@@ -36,7 +36,8 @@ impl Run {
             stream_breaks: rng.unit() * 0.05,
             ..Quality::good()
         };
-        // Some runs start further along, so that more of their faults hit members that require identities.
+        // Some runs start further along, so that more of their faults hit members that require
+        // identities.
         let mode = [Mode::Off, Mode::Off, Mode::Optional, Mode::Required][rng.below(4)];
         let mut run = Self {
             cluster: Cluster::empty(seed, quality, with_gossip_key),

@@ -49,7 +49,8 @@ impl Aging {
         self.sum += by;
     }
 
-    /// Replaces a process with a new one, which is a new writer. The old process counts and writes first.
+    /// Replaces a process with a new one, which is a new writer. The old process counts and writes
+    /// first.
     fn churn(&mut self, at: usize) {
         self.count(at, 1 + self.cluster.written as i64);
         self.cluster.change(at, &format!("key/{at}"), false);
@@ -58,7 +59,8 @@ impl Aging {
         self.cluster.restart(at);
     }
 
-    /// Lets time pass in steps of two days, in each of which the members in `churning` are replaced twice.
+    /// Lets time pass in steps of two days, in each of which the members in `churning` are replaced
+    /// twice.
     fn age(&mut self, days: u64, churning: &[usize]) {
         for _ in 0..days / 2 {
             for at in churning.iter().chain(churning) {
@@ -139,7 +141,8 @@ fn last_is_old(at: usize, config: Config) -> Config {
     }
 }
 
-/// Member 3 leaves with values that are then deleted, and with writes that no other member has received.
+/// Member 3 leaves with values that are then deleted, and with writes that no other member has
+/// received.
 fn leave_for_weeks(seed: u64) -> Aging {
     let mut aging = Aging::new(seed, Quality::good(), 4);
     for key in ["kept", "deleted", "replaced"] {

@@ -135,8 +135,8 @@ fn time_to_spread_a_burst(seed: u64) -> Duration {
     cluster.world.now().since(start)
 }
 
-/// Member 0 fails while member 1 is copying its writes in the order of their hashes, and member 1 deletes the keys that it has.
-/// Returns the number of keys that only member 0 still has.
+/// Member 0 fails while member 1 is copying its writes in the order of their hashes, and member 1
+/// deletes the keys that it has. Returns the number of keys that only member 0 still has.
 fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
     cluster.world.crash(cluster.hosts[2], Crash::Process);
     // A replica with this many keys makes no bulk copy.

@@ -77,7 +77,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
             .map(|at| newcomer(&mut world, &format!("new{at}")))
             .collect();
         for host in &newcomers {
-            // The newcomers learn of each other in the same join that finds the member with the keys.
+            // The newcomers learn of each other in the same join that finds the member with the
+            // keys.
             join(&mut world, *host, &[&newcomers[..], &hosts[..]].concat());
         }
         let mut has_seen_partial_copy = false;
@@ -108,7 +109,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
     }
 }
 
-/// Changes every key while a member is down, and checks what the member has at the moment when it stops loading.
+/// Changes every key while a member is down, and checks what the member has at the moment when it
+/// stops loading.
 fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
     let keys: Vec<_> = (0..keys).map(|key| format!("key/{key}")).collect();
     let mut cluster = Cluster::new(0, Quality::good(), &[false, true]);
@@ -260,7 +262,8 @@ fn a_survivor_is_current_again_once_its_failed_peer_is_removed() {
     assert_eq!(freshness(&world, hosts[0]), Freshness::Current);
 }
 
-/// Starts members of which the first are voters. Raft is not involved in the freshness of the store.
+/// Starts members of which the first are voters. Raft is not involved in the freshness of the
+/// store.
 fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
     let mut world: World = World::new(0, Quality::good());
     let mut hosts = Vec::new();

@@ -109,7 +109,8 @@ fn an_unseen_write_from_behind_a_horizon_is_set_aside_once() {
     put_write(&mut cluster, 0, "kept", [1, 1], b"\0old", stamped(2));
     put_write(&mut cluster, 2, "ambiguous", [2, 1], b"\0old", stamped(2));
     put_write(&mut cluster, 2, "recent", [3, 1], b"\0new", stamped(20));
-    // The member that has the horizon hands it to a new member, and is gone before the other returns.
+    // The member that has the horizon hands it to a new member, and is gone before the other
+    // returns.
     start(&mut cluster, &[0, 1]);
     cluster.crash(0, Crash::Machine);
     cluster.crash(1, Crash::Machine);

@@ -1,7 +1,9 @@
-//! An exact oracle for the store, which sees only what clients see and never excuses a result by elapsed time.
+//! An exact oracle for the store, which sees only what clients see and never excuses a result by
+//! elapsed time.
 //!
-//! Every value and every increment is a unique *token*. A write or a deletion ends exactly the tokens that its client
-//! could read. Increment number `n` of a counter adds `3^n`, so a total shows which increments it contains, and how often.
+//! Every value and every increment is a unique *token*. A write or a deletion ends exactly the
+//! tokens that its client could read. Increment number `n` of a counter adds `3^n`, so a total
+//! shows which increments it contains, and how often.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,8 +51,9 @@ enum Variant {
     Plain,
     /// The counters have thousands of parts with an amount of zero, so everything is packed.
     LongHistory,
-    /// One member writes no ancestors and no resets, and does not identify its parts. The oracle excuses only what those
-    /// are for: an overwritten value or subtotal can show until its removal arrives, and no counter is deleted.
+    /// One member writes no ancestors and no resets, and does not identify its parts. The oracle
+    /// excuses only what those are for: an overwritten value or subtotal can show until its removal
+    /// arrives, and no counter is deleted.
     OlderAgent,
     Faulty(Bug),
 }
@@ -408,7 +411,8 @@ impl Run {
             74..76 => self
                 .images
                 .push(self.cluster.world.rows(self.cluster.hosts[at]).clone()),
-            // The image can be another member's, or a wiped disk. Other members must have what this disk loses.
+            // The image can be another member's, or a wiped disk. Other members must have what this
+            // disk loses.
             76 => {
                 self.converge()?;
                 let image = self.rng.pick(&self.images).cloned().unwrap_or_default();
@@ -502,7 +506,8 @@ fn the_oracle_catches_planted_bugs() {
     .into_iter()
     .chain(in_store)
     {
-        // Fewer than one run in a hundred exposes the first bug, so its search starts near such a run.
+        // Fewer than one run in a hundred exposes the first bug, so its search starts near such a
+        // run.
         let first = if matches!(bug, Bug::ForgetsWriters) {
             170
         } else {

@@ -16,7 +16,8 @@ const COUNTER: &str = "jobs";
 const WRITERS: u64 = 45_000;
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Adds the rows, in the first format, of 200 writers a day that have each added `amount` to a counter.
+/// Adds the rows, in the first format, of 200 writers a day that have each added `amount` to a
+/// counter.
 pub(super) fn add_history(rows: &mut Rows, key: &str, writers: u64, amount: i64) {
     let mut rng = SimRng::new(writers, "history", 0);
     let rows = rows.of(NUMBER);

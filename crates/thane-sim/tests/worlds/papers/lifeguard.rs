@@ -5,7 +5,8 @@ use std::time::Duration;
 use thane_sim::papers::Options;
 use thane_sim::papers::lifeguard::{BY_MEMBERS, Collected, Fault, Grid, REPEATS, ROWS, collect};
 
-/// The sampled Interval cells for this many anomalous members that account for nearly all false positives.
+/// The sampled Interval cells for this many anomalous members that account for nearly all false
+/// positives.
 fn cells(members: usize) -> Vec<(Fault, u32)> {
     let ms = Duration::from_millis;
     let mut cells = Vec::new();
@@ -31,7 +32,8 @@ fn cells(members: usize) -> Vec<(Fault, u32)> {
     cells
 }
 
-/// Estimates the false positives in all 48 Interval cells. The cells that were not run have almost none.
+/// Estimates the false positives in all 48 Interval cells. The cells that were not run have almost
+/// none.
 fn in_all_cells(it: &Collected) -> f64 {
     it.interval
         .iter()
@@ -39,7 +41,8 @@ fn in_all_cells(it: &Collected) -> f64 {
         .sum()
 }
 
-/// Section 5, Table V and Figure 2. Unless the plain rules match the paper, no other result can be trusted.
+/// Section 5, Table V and Figure 2. Unless the plain rules match the paper, no other result can be
+/// trusted.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely() {
@@ -88,7 +91,8 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
         ..grid
     };
     let collected = collect(&[ROWS[5], ROWS[6]], &grid, &options, &|_, _| {});
-    // The kernels of stalled members still respond, so `eager` has no reason to fail them any sooner.
+    // The kernels of stalled members still respond, so `eager` has no reason to fail them any
+    // sooner.
     for (name, it) in [("Thane", &collected[0]), ("eager", &collected[1])] {
         assert!(
             in_all_cells(it) < 0.5,
@@ -101,8 +105,8 @@ fn swim_and_lifeguard_come_out_as_published_and_our_rules_accuse_nobody_falsely(
             (11.5..13.0).contains(&first) && last < 20.0,
             "{name}: first detection {first} s, at most {last} s"
         );
-        // Occasionally a member misses the update and gets it in the next state exchange, which happens every 90 s with
-        // 128 members.
+        // Occasionally a member misses the update and gets it in the next state exchange, which
+        // happens every 90 s with 128 members.
         let most = it.back(0.9).unwrap();
         let last = it.back(1.0).unwrap();
         assert!(

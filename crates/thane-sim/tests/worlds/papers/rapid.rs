@@ -37,8 +37,8 @@ fn only_the_steady_rules_remove_intermittently_responsive_members() {
     }
 }
 
-/// Gossip alone misses some members, but they must not wait up to two minutes for a periodic state exchange. This takes
-/// 4 s.
+/// Gossip alone misses some members, but they must not wait up to two minutes for a periodic state
+/// exchange. This takes 4 s.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_simultaneous_start_converges_quickly() {

@@ -55,7 +55,8 @@ fn false_positives_are_as_many_as_the_formula_says() {
     );
 }
 
-/// Figure 4: with infection-style dissemination and suspicion, 12 of 17 members stayed stable at 10% loss.
+/// Figure 4: with infection-style dissemination and suspicion, 12 of 17 members stayed stable at
+/// 10% loss.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_group_under_loss_stays_at_least_as_stable_as_published() {

@@ -77,7 +77,8 @@ fn members_that_join_together_never_serve_a_partial_copy() {
             .map(|at| newcomer(&mut world, &format!("new{at}")))
             .collect();
         for host in &newcomers {
-            // The newcomers learn of each other in the same join that finds the members with the records.
+            // The newcomers learn of each other in the same join that finds the members with the
+            // records.
             join(&mut world, *host, &[&newcomers[..], &hosts[..1]].concat());
         }
         let mut has_seen_partial_copy = false;

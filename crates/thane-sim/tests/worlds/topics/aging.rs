@@ -1,4 +1,5 @@
-//! Topics that outlive thousands of publishers: what members forget, and what they must never deliver twice.
+//! Topics that outlive thousands of publishers: what members forget, and what they must never
+//! deliver twice.
 
 use std::time::Duration;
 

@@ -64,7 +64,8 @@ impl Cluster {
         self.join(at);
     }
 
-    /// Restarts a member with its files, and rejoins, because a machine crash may have lost its list of peers.
+    /// Restarts a member with its files, and rejoins, because a machine crash may have lost its
+    /// list of peers.
     pub(crate) fn restart(&mut self, at: usize) {
         self.world.restart(self.hosts[at]);
         self.join(at);
@@ -127,8 +128,8 @@ impl Cluster {
         .unwrap();
     }
 
-    /// Has all members trust the new key of a member that restarted without a disk. Returns whether they all trust
-    /// `count` keys.
+    /// Has all members trust the new key of a member that restarted without a disk. Returns whether
+    /// they all trust `count` keys.
     pub(crate) fn trusts_all_keys(&mut self, of: usize, count: usize) -> bool {
         let member = format!("n{of}");
         (0..self.hosts.len()).all(|at: usize| {

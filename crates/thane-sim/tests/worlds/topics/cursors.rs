@@ -11,7 +11,8 @@ use thane_sim::{Crash, HostId, Quality, SimRng, World};
 
 use super::cluster::{Cluster, Reader, TOPIC, ids, lossy, payloads, read_all, rest_of};
 
-/// Readers resume across crashes of their member, and get each message exactly once, however slow the disk is.
+/// Readers resume across crashes of their member, and get each message exactly once, however slow
+/// the disk is.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_cursor_outlives_the_process_that_issued_it() {
@@ -23,7 +24,7 @@ fn a_cursor_outlives_the_process_that_issued_it() {
         ] {
             let mut cluster: Cluster =
                 Cluster::with(seed, lossy(), 5, |world: &mut World, host| {
-                    world.add_disk(host, false)
+                    world.add_disk(host, false);
                 });
             let mut rng: SimRng = SimRng::new(seed, "places", 0);
             cluster.create(&[("order", &order.to_string()), ("token", token)]);
@@ -128,7 +129,8 @@ fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
     publish(&mut cluster, "b");
     let mut from = StartAt::Oldest;
     assert_eq!(read_all(&mut cluster, 1, &mut from, 99).len(), 10);
-    // Restore its disk from the backup. It gets the lost messages from its peers, and then the new messages.
+    // Restore its disk from the backup. It gets the lost messages from its peers, and then the new
+    // messages.
     cluster.world.crash(cluster.hosts[1], Crash::Machine);
     *cluster.world.rows(cluster.hosts[1]) = backup;
     cluster.restart(1);
@@ -161,7 +163,8 @@ fn a_cursor_skips_nothing_after_a_topic_is_recreated_or_a_backup_is_restored() {
     );
 }
 
-/// Reads all available messages on one member, using any member's cursor. Also returns whether some may be repeats.
+/// Reads all available messages on one member, using any member's cursor. Also returns whether some
+/// may be repeats.
 pub(super) fn resume(
     cluster: &mut Cluster,
     at: usize,
@@ -201,8 +204,8 @@ pub(super) fn resume(
     }
 }
 
-/// A subscriber moves between members, across a partition and back. The messages that it is missing may have reached
-/// the next member much earlier, or may arrive late.
+/// A subscriber moves between members, across a partition and back. The messages that it is missing
+/// may have reached the next member much earlier, or may arrive late.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn a_subscriber_that_changes_members_reads_each_message_once() {

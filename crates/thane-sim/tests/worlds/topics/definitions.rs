@@ -11,8 +11,8 @@ use thane_sim::{Crash, DiskFault, HostId, ProcessId, Quality, Saboteur, World};
 
 use super::cluster::{Cluster, TOPIC, ids, payloads, topics_at};
 
-/// Two concurrent definitions have different orders. Data persisted under the losing definition must not break a
-/// restart.
+/// Two concurrent definitions have different orders. Data persisted under the losing definition
+/// must not break a restart.
 #[test]
 fn a_member_restarts_with_data_persisted_under_a_different_order() {
     for seed in 0..10 {
@@ -126,8 +126,8 @@ fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
     }
 }
 
-/// Builds a cluster with messages in its topic, and an outside machine that creates a topic of the same name and may
-/// publish to it.
+/// Builds a cluster with messages in its topic, and an outside machine that creates a topic of the
+/// same name and may publish to it.
 fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     let mut cluster = Cluster::new(seed, Quality::good(), 5);
     cluster.world.crash(cluster.hosts[4], Crash::Process);
@@ -164,7 +164,8 @@ fn with_newcomer(seed: u64, own: &[String]) -> Cluster {
     cluster
 }
 
-/// Returns the violations in the cluster's topic after a newcomer has created a topic of the same name.
+/// Returns the violations in the cluster's topic after a newcomer has created a topic of the same
+/// name.
 fn changed_by_newcomer(cluster: &mut Cluster) -> Vec<String> {
     let settings = [("order", "causal"), ("token", "ed25519")]
         .map(|(name, value)| (name.into(), value.into()));
@@ -304,7 +305,8 @@ fn a_comparison_of_different_definitions_ends() {
     };
     cluster.ask(0, create("shared".into())).unwrap();
     cluster.world.run_for(Duration::from_secs(10));
-    // Gossip gives up during the cut, so each member receives the other's definition by anti-entropy.
+    // Gossip gives up during the cut, so each member receives the other's definition by
+    // anti-entropy.
     cluster.world.partition(&[cluster.hosts[1]]);
     for at in 0..2 {
         cluster.ask(at, create(format!("of-{at}"))).unwrap();

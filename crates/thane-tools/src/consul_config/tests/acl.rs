@@ -1,4 +1,5 @@
-//! The result never serves a client that Consul refused, and never drops a client's access without a word.
+//! The result never serves a client that Consul refused, and never drops a client's access without
+//! a word.
 
 use super::*;
 
@@ -102,8 +103,11 @@ fn a_stored_default_token_is_not_lost_silently() {
 #[test]
 fn a_client_without_a_certificate_gets_no_anonymous_policy() {
     let text = format!(
-        "{SERVER}ports {{ https = 8501 }}\ncert_file = \"{CERTIFICATES}/certificate.pem\"\n\
-         key_file = \"{CERTIFICATES}/key.pem\"\nverify_incoming = true\nacl {{ enabled = true, tokens {{ default = \"x\" }} }}"
+        "{SERVER}ports {{ https = 8501 }}\n\
+         cert_file = \"{CERTIFICATES}/certificate.pem\"\n\
+         key_file = \"{CERTIFICATES}/key.pem\"\n\
+         verify_incoming = true\n\
+         acl {{ enabled = true, tokens {{ default = \"x\" }} }}"
     );
     let mut options = Options {
         accept: names(&["verify_incoming"]),

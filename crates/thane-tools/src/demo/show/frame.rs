@@ -52,8 +52,8 @@ fn painted_sight(colours: Colours, sight: Sight, text: &str) -> String {
     colours.paint(style, text)
 }
 
-/// Renders the members, and how each agent sees each of them. The status is the worst of all views. On a narrow
-/// terminal, tags and then addresses are omitted.
+/// Renders the members, and how each agent sees each of them. The status is the worst of all views.
+/// On a narrow terminal, tags and then addresses are omitted.
 pub(super) fn table_lines(world: &World, colours: Colours, columns: usize) -> Vec<String> {
     let names = world.numbers().map(|agent| world.name(agent).len());
     let name_width = names.max().unwrap_or(0).max("MEMBER".len());
@@ -317,7 +317,8 @@ mod tests {
         )
     }
 
-    /// Runs the whole story on terminals of all sizes, and checks that nothing is cut off or scrolls away.
+    /// Runs the whole story on terminals of all sizes, and checks that nothing is cut off or
+    /// scrolls away.
     #[test]
     fn everything_fits_on_the_screen() {
         let tags: &[(&str, &str)] = &[("role", "web")];

@@ -130,14 +130,15 @@ impl ConsulAcl {
         Ok(acl)
     }
 
-    /// Completes a token from the list, and fetches its roles and policies. Returns `None` if the token has ended.
+    /// Completes a token from the list, and fetches its roles and policies. Returns `None` if the
+    /// token has ended.
     fn fetch_token(
         &mut self,
         consul: &mut Consul,
         listed: ConsulToken,
     ) -> Result<Option<ConsulToken>, Failure> {
-        // Only some Consul releases include secrets in the token list, and no release includes the rules of legacy
-        // tokens. A legacy token has no accessor ID until it is upgraded.
+        // Only some Consul releases include secrets in the token list, and no release includes the
+        // rules of legacy tokens. A legacy token has no accessor ID until it is upgraded.
         let is_complete = !listed.secret.is_empty() && !listed.grants.policies.is_empty();
         let path = format!("acl/token/{}?consistent", escaped(&listed.accessor));
         let token = if is_complete || listed.accessor.is_empty() {
@@ -149,8 +150,8 @@ impl ConsulAcl {
         if self.fetch_links(consul, &token)? {
             return Ok(Some(token));
         }
-        // A token is often deleted together with its policy. Without that policy, a copy could grant more than the
-        // token ever did.
+        // A token is often deleted together with its policy. Without that policy, a copy could
+        // grant more than the token ever did.
         let token: Option<ConsulToken> = consul.get_unless_deleted(&path)?;
         if let Some(token) = &token {
             self.fetch_links(consul, token)?;
@@ -224,7 +225,8 @@ fn fetch_missing<'a, T: DeserializeOwned>(
 /// The operator records of the cluster.
 pub(super) struct AclTarget<'a> {
     parsed: &'a Parsed,
-    /// The single timestamp that decides which tokens have expired: in Consul, in Thane and during verification.
+    /// The single timestamp that decides which tokens have expired: in Consul, in Thane and during
+    /// verification.
     now: SystemTime,
 }
 
@@ -237,7 +239,8 @@ impl<'a> AclTarget<'a> {
             return Err(Failure::with_hint(
                 "The agent does not trust this operator key.",
                 format!(
-                    "Add its public key {public_key} to operator_public_keys, and reload the agents."
+                    "Add its public key {public_key} to operator_public_keys, and reload the \
+                     agents."
                 ),
             ));
         }
@@ -246,7 +249,8 @@ impl<'a> AclTarget<'a> {
         Ok(Self { parsed, now })
     }
 
-    /// Copies the policies, and then the tokens whose policies were copied. `root_token` is a secret that the agent already accepts.
+    /// Copies the policies, and then the tokens whose policies were copied. `root_token` is a
+    /// secret that the agent already accepts.
     pub(super) fn copy(
         &self,
         copier: &mut Copier<'_>,
@@ -267,7 +271,8 @@ impl<'a> AclTarget<'a> {
         sign: impl Fn(&SignedChange, &Change<'_, T>) -> Result<Vec<Record>, Error>,
     ) -> Result<Refusals, Failure> {
         let mut refusals = Refusals::new();
-        // Each record is checked against the records that are known, so deletions are submitted before the rest is signed.
+        // Each record is checked against the records that are known, so deletions are submitted
+        // before the rest is signed.
         for group in changes.chunk_by(|one, other| one.wanted.is_some() == other.wanted.is_some()) {
             let signer = SignedChange::begin(self.parsed, WHAT)?;
             let mut records = Vec::new();
@@ -340,8 +345,8 @@ impl Target for Policies<'_> {
     }
 }
 
-/// A token's name is not part of its contents, so that the token counts as unchanged if the description changes in
-/// Consul.
+/// A token's name is not part of its contents, so that the token counts as unchanged if the
+/// description changes in Consul.
 impl Item for Token {
     fn digest(&self) -> Digest {
         let expires = self.expires.map_or(0, unix_ms).to_be_bytes();

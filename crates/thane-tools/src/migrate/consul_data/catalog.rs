@@ -133,7 +133,8 @@ pub(super) fn fetch_nodes(consul: &mut Consul) -> Result<ConsulNodes, Failure> {
             escaped(text(node, "Node"))
         ))?);
     }
-    // Checks are read last, so that no service is copied without the checks that it was registered with.
+    // Checks are read last, so that no service is copied without the checks that it was registered
+    // with.
     let mut checks: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for check in consul.get::<Vec<Value>>("health/state/any?consistent")? {
         checks
@@ -173,7 +174,8 @@ pub(super) fn fetch_nodes(consul: &mut Consul) -> Result<ConsulNodes, Failure> {
     Ok(found)
 }
 
-/// Translates a node by the rules of `catalog/register`, so that the copy is what Consul's clients would have registered.
+/// Translates a node by the rules of `catalog/register`, so that the copy is what Consul's clients
+/// would have registered.
 fn external_node(
     node: &Value,
     services: &BTreeMap<String, Value>,
@@ -207,7 +209,8 @@ fn external_node(
 }
 
 impl ConsulNodes {
-    /// Adds a note about the services that are registered with Consul agents but not with Thane agents.
+    /// Adds a note about the services that are registered with Consul agents but not with Thane
+    /// agents.
     pub(super) fn note_missing_services(&mut self, client: &mut Client) -> Result<(), Failure> {
         let instances = client
             .call(&ListServices::default())
@@ -221,8 +224,11 @@ impl ConsulNodes {
             .iter()
             .filter(|instance| !present.contains(instance));
         self.source.notes.extend(note_about(
-            "These services are registered with Consul agents, and must still be registered with the Thane agents on their hosts",
-            &missing.map(|(node, id)| format!("{id} on {node}")).collect::<Vec<_>>(),
+            "These services are registered with Consul agents, and must still be registered with \
+             the Thane agents on their hosts",
+            &missing
+                .map(|(node, id)| format!("{id} on {node}"))
+                .collect::<Vec<_>>(),
         ));
         Ok(())
     }
@@ -258,7 +264,7 @@ pub(super) fn fetch_queries(consul: &mut Consul) -> Result<Source<Entry>, Failur
                         value: value.to_vec(),
                         label: Some(label),
                     },
-                )
+                );
             }
             Err(reason) => _ = source.unusable.insert(id, Unusable { label, reason }),
         }

@@ -1,6 +1,7 @@
 //! The Consul cluster to copy from, and the checks that the given token can read all of its data.
 //!
-//! Consul filters lists by the token's rules, and most releases do not say so. Missing items would then count as deleted.
+//! Consul filters lists by the token's rules, and most releases do not say so. Missing items would
+//! then count as deleted.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ use super::merge::Digest;
 
 /// Maximum number of characters that an error quotes from a response.
 const QUOTED_MAX: usize = 200;
-const TOKEN_HINT: &str = "Pass a management token, which has the policy global-management, with -token-file or $CONSUL_HTTP_TOKEN.";
+const TOKEN_HINT: &str = "Pass a management token, which has the policy global-management, with -token-file or \
+     $CONSUL_HTTP_TOKEN.";
 
 /// Consul's system of access control.
 enum Acls {
@@ -97,8 +99,8 @@ impl Consul {
                 consul.http.endpoint.shown
             )));
         };
-        consul.version = version.to_owned();
-        consul.datacenter = datacenter.to_owned();
+        consul.version = String::from(version);
+        consul.datacenter = String::from(datacenter);
         let default_policy = text("/DebugConfig/ACLDefaultPolicy")
             .or_else(|| text("/DebugConfig/ACLResolverSettings/ACLDefaultPolicy"));
         consul.allows_by_default = default_policy.map(|policy| policy == "allow");
@@ -124,7 +126,8 @@ impl Consul {
         Ok(Acls::On(self.decode(path, &response)?))
     }
 
-    /// A client agent that has ACLs turned off reports them as disabled, although its servers filter every response.
+    /// A client agent that has ACLs turned off reports them as disabled, although its servers
+    /// filter every response.
     fn require_servers_without_acls(&mut self) -> Result<(), Failure> {
         match self
             .servers(Filtered::IsAnError)?
@@ -134,7 +137,8 @@ impl Consul {
             None => Ok(()),
             Some(server) => Err(Failure::with_hint(
                 format!(
-                    "Nothing was copied, because the server {:?} enforces ACLs, and this Consul agent does not.",
+                    "Nothing was copied, because the server {:?} enforces ACLs, and this Consul \
+                     agent does not.",
                     server.name
                 ),
                 "Set -from to the HTTP address of a Consul server, and pass a management token.",
@@ -166,15 +170,17 @@ impl Consul {
         }
         Err(Failure::with_hint(
             format!(
-                "Nothing was copied, because Consul would hide some of its data from this token. It needs {}.",
+                "Nothing was copied, because Consul would hide some of its data from this token. \
+                 It needs {}.",
                 missing.join(", ")
             ),
             TOKEN_HINT,
         ))
     }
 
-    /// Returns whether the servers allow requests that match no rule. A client's own default policy does not apply to
-    /// the cluster's data, so a client is tested with a request that none of the `anonymous` token's rules match.
+    /// Returns whether the servers allow requests that match no rule. A client's own default policy
+    /// does not apply to the cluster's data, so a client is tested with a request that none of the
+    /// `anonymous` token's rules match.
     pub(super) fn allows_by_default(&mut self, anonymous: Option<&Rules>) -> Result<bool, Failure> {
         let known = self.allows_by_default.filter(|_| self.is_server);
         let is_testable =
@@ -186,7 +192,8 @@ impl Consul {
         };
         known.or(tested).ok_or_else(|| {
             Failure::with_hint(
-                "Nothing was copied, because this Consul agent does not reveal the default policy of its servers.",
+                "Nothing was copied, because this Consul agent does not reveal the default policy \
+                 of its servers.",
                 "Set -from to the HTTP address of a Consul server, and pass a management token.",
             )
         })
@@ -272,7 +279,8 @@ impl Consul {
         self.decode(path, &response)
     }
 
-    /// Reads a token, a role or a policy. Returns `None` if it has been deleted or has expired since it was listed.
+    /// Reads a token, a role or a policy. Returns `None` if it has been deleted or has expired
+    /// since it was listed.
     pub(super) fn get_unless_deleted<T: DeserializeOwned>(
         &mut self,
         path: &str,

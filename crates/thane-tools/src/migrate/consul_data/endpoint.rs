@@ -1,4 +1,5 @@
-//! The flags and environment variables that say how to reach Consul. They follow those of the `consul` command.
+//! The flags and environment variables that say how to reach Consul. They follow those of the
+//! `consul` command.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,14 +22,47 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 
 pub(super) fn with_consul(flags: FlagSet) -> FlagSet {
     flags
-        .string("from", "", "Consul's HTTP address, with https:// for TLS. The default is $CONSUL_HTTP_ADDR, or 127.0.0.1:8500.")
-        .string("token", "", "Consul management token. Can also be set with $CONSUL_HTTP_TOKEN.")
-        .string("token-file", "", "File with Consul's token. Can also be set with $CONSUL_HTTP_TOKEN_FILE.")
-        .string("ca-file", "", "PEM file with the CA of Consul's certificate. Can also be set with $CONSUL_CACERT.")
-        .string("ca-path", "", "Directory of such files. Can also be set with $CONSUL_CAPATH.")
-        .string("client-cert", "", "PEM file with a client certificate. Can also be set with $CONSUL_CLIENT_CERT.")
-        .string("client-key", "", "PEM file with its private key. Can also be set with $CONSUL_CLIENT_KEY.")
-        .string("tls-server-name", "", "Name in Consul's certificate. Can also be set with $CONSUL_TLS_SERVER_NAME.")
+        .string(
+            "from",
+            "",
+            "Consul's HTTP address, with https:// for TLS. The default is $CONSUL_HTTP_ADDR, or \
+             127.0.0.1:8500.",
+        )
+        .string(
+            "token",
+            "",
+            "Consul management token. Can also be set with $CONSUL_HTTP_TOKEN.",
+        )
+        .string(
+            "token-file",
+            "",
+            "File with Consul's token. Can also be set with $CONSUL_HTTP_TOKEN_FILE.",
+        )
+        .string(
+            "ca-file",
+            "",
+            "PEM file with the CA of Consul's certificate. Can also be set with $CONSUL_CACERT.",
+        )
+        .string(
+            "ca-path",
+            "",
+            "Directory of such files. Can also be set with $CONSUL_CAPATH.",
+        )
+        .string(
+            "client-cert",
+            "",
+            "PEM file with a client certificate. Can also be set with $CONSUL_CLIENT_CERT.",
+        )
+        .string(
+            "client-key",
+            "",
+            "PEM file with its private key. Can also be set with $CONSUL_CLIENT_KEY.",
+        )
+        .string(
+            "tls-server-name",
+            "",
+            "Name in Consul's certificate. Can also be set with $CONSUL_TLS_SERVER_NAME.",
+        )
 }
 
 /// Consul's HTTP API.
@@ -75,7 +109,8 @@ impl Endpoint {
             format!("{scheme}://{address}")
         };
         let invalid = || {
-            let hint = "Use HOST:PORT, https://HOST:PORT or unix:///PATH. A password belongs in $CONSUL_HTTP_AUTH.";
+            let hint = "Use HOST:PORT, https://HOST:PORT or unix:///PATH. A password belongs in \
+                        $CONSUL_HTTP_AUTH.";
             Failure::with_hint("The address of Consul is invalid.", hint)
         };
         let uri: Uri = url.parse().ok().ok_or_else(invalid)?;

@@ -26,7 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Maximum size of a response. It exceeds the base64 form of a full store.
 const RESPONSE_BYTES_MAX: usize = 2_000_000_000;
-/// The first pause after Consul has rejected a request because of a rate limit. It doubles up to [`BACKOFF_MAX`].
+/// The first pause after Consul has rejected a request because of a rate limit. It doubles up to
+/// [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum time for which one request is repeated because of a rate limit.
@@ -39,7 +40,8 @@ pub(super) struct Response {
     pub(super) status: StatusCode,
     /// The value of `X-Consul-Index`, or 0.
     pub(super) index: u64,
-    /// Whether Consul reports that it removed results that the token may not read. Releases before 1.11 never do.
+    /// Whether Consul reports that it removed results that the token may not read. Releases before
+    /// 1.11 never do.
     pub(super) is_filtered: bool,
     retry_after: Option<Duration>,
     pub(super) body: Vec<u8>,
@@ -51,7 +53,8 @@ impl Response {
         !self.status.is_success() && String::from_utf8_lossy(&self.body).contains(message)
     }
 
-    /// An agent's limit gives 429. A server's limit can also give 503, or 500 through a client that does not know it.
+    /// An agent's limit gives 429. A server's limit can also give 503, or 500 through a client that
+    /// does not know it.
     pub(super) fn is_rate_limited(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS || self.says("rate limit exceeded")
     }
@@ -77,7 +80,8 @@ impl Http {
         })
     }
 
-    /// Sends a `GET` request for a path below `/v1/`, and repeats it for a while if Consul is limiting the rate.
+    /// Sends a `GET` request for a path below `/v1/`, and repeats it for a while if Consul is
+    /// limiting the rate.
     pub(super) fn get(&mut self, path: &str) -> Result<Response, Failure> {
         let start = Instant::now();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -111,11 +115,20 @@ impl Http {
         });
         response.map_err(|error| {
             let hint = if endpoint.tls.is_some() {
-                "Check -from, and the TLS flags: -ca-file, -tls-server-name, -client-cert and -client-key."
+                "Check -from, and the TLS flags: -ca-file, -tls-server-name, -client-cert and \
+                 -client-key."
             } else {
-                "Check that -from is the HTTP address of a running Consul agent. If it uses TLS, start the address with https://."
+                "Check that -from is the HTTP address of a running Consul agent. If it uses TLS, \
+                 start the address with https://."
             };
-            Failure::with_hint(format!("Cannot read from Consul at {}: {}", endpoint.shown, error_text(&error)), hint)
+            Failure::with_hint(
+                format!(
+                    "Cannot read from Consul at {}: {}",
+                    endpoint.shown,
+                    error_text(&error)
+                ),
+                hint,
+            )
         })
     }
 }

@@ -76,16 +76,18 @@ impl KeyTarget {
         let space = consul_space(client, "").map_err(|error| failed("reading keys", &error))?;
         space.map(Self).ok_or_else(|| {
             Failure::with_hint(
-                "The agent has no -http-addr, so it is unknown whether Consul clients will use the store or consistent keys.",
+                "The agent has no -http-addr, so it is unknown whether Consul clients will use the \
+                 store or consistent keys.",
                 "Set -rpc-addr to an agent that serves HTTP.",
             )
         })
     }
 
-    /// Reads Consul's keys. Sessions cannot be migrated, so each key gets the state that it would have if its session
-    /// ended.
+    /// Reads Consul's keys. Sessions cannot be migrated, so each key gets the state that it would
+    /// have if its session ended.
     pub(super) fn fetch(self, consul: &mut Consul) -> Result<ConsulKeys, Failure> {
-        // A session may start or end while the keys are read, so the sessions are listed before and after.
+        // A session may start or end while the keys are read, so the sessions are listed before and
+        // after.
         let mut sessions: Vec<Session> = consul.get("session/list?consistent")?;
         let (pairs, index) = consul.list::<Pair>("kv/?recurse&consistent", Filtered::IsAnError)?;
         sessions.extend(consul.get::<Vec<Session>>("session/list?consistent")?);
@@ -136,12 +138,17 @@ impl KeyTarget {
             &ephemeral,
         ));
         if self.0 == KeySpace::Store {
-            source.notes.push("The agent serves /v1/kv from the store, which has no locks or check-and-set. See -http-kv=order.".to_owned());
+            source.notes.push(
+                "The agent serves /v1/kv from the store, which has no locks or check-and-set. See \
+                 -http-kv=order."
+                    .to_owned(),
+            );
         }
         Ok(ConsulKeys { source, index })
     }
 
-    /// Writes a batch. If the agent refuses it, writes the keys one by one to find out which of them it refuses.
+    /// Writes a batch. If the agent refuses it, writes the keys one by one to find out which of
+    /// them it refuses.
     fn write_batch(
         self,
         client: &mut Client,
@@ -260,7 +267,8 @@ impl Target for KeyTarget {
         if self.0 == KeySpace::Store {
             return Ok(());
         }
-        // A token without the right to diagnose gets the error of the first write that does not fit.
+        // A token without the right to diagnose gets the error of the first write that does not
+        // fit.
         let diagnosis = client.call(&Diagnose).map(Diagnosis::from_wire);
         let reported = diagnosis
             .ok()
@@ -271,11 +279,13 @@ impl Target for KeyTarget {
         }
         Err(Failure::with_hint(
             format!(
-                "Nothing was copied, because the keys need {} MiB, and the capacity of the consistent keys is {} MiB.",
+                "Nothing was copied, because the keys need {} MiB, and the capacity of the \
+                 consistent keys is {} MiB.",
                 after.div_ceil(1 << 20),
                 capacity >> 20
             ),
-            "Run 'thane voters resize', or delete keys in Consul. If no client needs locks or check-and-set, run the agents with -http-kv=store, which holds 1 GiB.",
+            "Run 'thane voters resize', or delete keys in Consul. If no client needs locks or \
+             check-and-set, run the agents with -http-kv=store, which holds 1 GiB.",
         ))
     }
 

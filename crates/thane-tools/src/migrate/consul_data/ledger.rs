@@ -1,7 +1,8 @@
-//! The ledger: what each item looked like in Consul when it was last copied. With the ledger, a run can distinguish a
-//! change made in Consul from a change made in Thane.
+//! The ledger: what each item looked like in Consul when it was last copied. With the ledger, a run
+//! can distinguish a change made in Consul from a change made in Thane.
 //!
-//! The cluster stores the ledger, so that the next run can happen on any machine. Each of its entries starts with a version byte.
+//! The cluster stores the ledger, so that the next run can happen on any machine. Each of its
+//! entries starts with a version byte.
 //!
 //! | entry | contents |
 //! | --- | --- |
@@ -37,7 +38,8 @@ pub(super) struct SourceId {
     pub(super) servers: BTreeSet<Digest>,
 }
 
-/// The state of one item. A write is recorded before it is made, so that the next run recognizes it even after an interruption.
+/// The state of one item. A write is recorded before it is made, so that the next run recognizes it
+/// even after an interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Record {
     pub(super) before: Digest,
@@ -72,8 +74,8 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Reads the ledger, and checks that it was written for this `source`. With `forgets`, starts an empty ledger
-    /// instead, unless the ledger is needed to catch up after a restore.
+    /// Reads the ledger, and checks that it was written for this `source`. With `forgets`, starts
+    /// an empty ledger instead, unless the ledger is needed to catch up after a restore.
     pub(super) fn open(
         client: &mut Client,
         source: &SourceId,
@@ -107,11 +109,12 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Checks that the source is the same Consul cluster as before. If a different cluster, such as an empty one, were
-    /// mistaken for it, everything that was copied would be deleted.
+    /// Checks that the source is the same Consul cluster as before. If a different cluster, such as
+    /// an empty one, were mistaken for it, everything that was copied would be deleted.
     fn require_source(&self, source: &SourceId) -> Result<(), Failure> {
         let refuse = |reason: String| {
-            let hint = "Check -from. To start over, add -forget: nothing is then deleted, and every difference is a conflict.";
+            let hint = "Check -from. To start over, add -forget: nothing is then deleted, and \
+                        every difference is a conflict.";
             Err(Failure::with_hint(
                 format!("Nothing was copied, because {reason}."),
                 hint,
@@ -140,12 +143,14 @@ impl Ledger {
             ))
         } else if index > source.index {
             refuse(format!(
-                "this is not the Consul that the previous run copied: the index of its keys is {}, and was {index}",
+                "this is not the Consul that the previous run copied: the index of its keys is {}, \
+                 and was {index}",
                 source.index
             ))
         } else if self.has_only_other_servers(source) {
             refuse(
-                "this is not the Consul that the previous run copied: it has none of the same servers"
+                "this is not the Consul that the previous run copied: it has none of the same \
+                 servers"
                     .to_owned(),
             )
         } else {
@@ -178,7 +183,8 @@ impl Ledger {
         self.replace(client, &name, entry.into_iter().collect())
     }
 
-    /// Servers are replaced one at a time, so one server in common is enough to identify the same cluster.
+    /// Servers are replaced one at a time, so one server in common is enough to identify the same
+    /// cluster.
     fn has_only_other_servers(&self, source: &SourceId) -> bool {
         let Some(earlier) = self.stored.get(SERVERS) else {
             return false;

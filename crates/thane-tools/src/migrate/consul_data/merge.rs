@@ -2,7 +2,8 @@
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-/// A hash that identifies the contents or the name of an item. The ledger stores digests, so their definition must not change.
+/// A hash that identifies the contents or the name of an item. The ledger stores digests, so their
+/// definition must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct Digest(pub(super) u64);
 
@@ -52,7 +53,8 @@ pub(super) enum Decision {
 }
 
 impl Decision {
-    /// Revises the decision for data that a restore has rolled back. An old value looks like a change made in Thane.
+    /// Revises the decision for data that a restore has rolled back. An old value looks like a
+    /// change made in Thane.
     pub(super) const fn after_restore(self, preference: Preference) -> Self {
         match (self, preference) {
             (Self::Keep, Preference::None) => Self::Conflict,
@@ -62,7 +64,8 @@ impl Decision {
     }
 }
 
-/// Decides from the item's digests in Consul and in Thane, and from its digest in Consul when it was last `copied`.
+/// Decides from the item's digests in Consul and in Thane, and from its digest in Consul when it
+/// was last `copied`.
 pub(super) fn decide(
     consul: Digest,
     thane: Digest,

@@ -9,17 +9,20 @@ use thane_wire::rpc::Diagnose;
 
 use super::report::note_about;
 
-/// Fails unless every agent enforces ACLs. If the operator allows open agents, returns a note about them instead.
+/// Fails unless every agent enforces ACLs. If the operator allows open agents, returns a note about
+/// them instead.
 pub(super) fn check(client: &mut Client, allows_open: bool) -> Result<Option<String>, Failure> {
     let diagnosis = client
         .call(&Diagnose)
         .map_err(|error| failed("checking that the agents enforce ACLs", &error))?;
-    let text = "Consul enforces ACLs, but these agents do not, so their clients can read and change all copied data";
+    let text = "Consul enforces ACLs, but these agents do not, so their clients can read and \
+                change all copied data";
     match note_about(text, &open_agents(Diagnosis::from_wire(diagnosis))) {
         Some(note) if !allows_open => Err(Failure::with_hint(
             format!("Nothing was copied. {note}"),
-            "Set acl = true on those agents and restart them, or remove agents that are gone permanently with \
-             'thane force-leave -prune'. To copy the data anyway, pass -allow-open-agents.",
+            "Set acl = true on those agents and restart them, or remove agents that are gone \
+             permanently with 'thane force-leave -prune'. To copy the data anyway, pass \
+             -allow-open-agents.",
         )),
         note => Ok(note),
     }

@@ -27,7 +27,8 @@ pub(super) enum Outcome {
     Unchanged,
     /// Thane's own change was kept.
     Kept,
-    /// Consul does not have the item, and no run is known to have copied it. It may be a leftover of a forgotten run.
+    /// Consul does not have the item, and no run is known to have copied it. It may be a leftover
+    /// of a forgotten run.
     OnlyInThane,
     Conflict(&'static str),
     Failed(String),
@@ -91,7 +92,8 @@ impl Section {
         )
     }
 
-    /// Lists the items that were not copied. With `is_verbose`, lists every item except the unchanged ones.
+    /// Lists the items that were not copied. With `is_verbose`, lists every item except the
+    /// unchanged ones.
     fn lines(&self, is_verbose: bool) -> Vec<String> {
         let is_listed = |outcome: &Outcome| {
             outcome.problem().is_some() || is_verbose && *outcome != Outcome::Unchanged
@@ -183,15 +185,16 @@ impl Report {
             output.line("This was a dry run. Nothing was written.")?;
         } else if missed == 0 && surplus > 0 {
             output.line(&format!(
-                "Verified the copy, but Thane differs from Consul in {} created or changed in Thane, or left over from \
-                 an earlier copy (see -verbose).",
+                "Verified the copy, but Thane differs from Consul in {} created or changed in \
+                 Thane, or left over from an earlier copy (see -verbose).",
                 counted(kept + surplus, "item that was", "items that were")
             ))?;
         } else if missed == 0 && kept == 0 {
             output.line("Verified: the copy matches Consul.")?;
         } else if missed == 0 {
             output.line(&format!(
-                "Verified: the copy matches Consul, except for {} changed in Thane (see -verbose and -overwrite).",
+                "Verified: the copy matches Consul, except for {} changed in Thane (see -verbose \
+                 and -overwrite).",
                 counted(kept, "item that was", "items that were")
             ))?;
         }

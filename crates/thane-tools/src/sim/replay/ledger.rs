@@ -81,8 +81,8 @@ impl Ledger {
         known.evidence.push(piece);
     }
 
-    /// Returns the change that a received claim would cause if the agent accepted it, or `None` if the member's address
-    /// is unknown.
+    /// Returns the change that a received claim would cause if the agent accepted it, or `None` if
+    /// the member's address is unknown.
     fn believed(&self, at: Time, heard: &Happening) -> Option<Change> {
         let Happening::Heard {
             via,

@@ -74,9 +74,9 @@ fn zoned(unix_ns: i64, zone: &TimeZone) -> Option<Zoned> {
         .map(|at| at.to_zoned(zone.clone()))
 }
 
-/// Parses a time as an operator would write it or a replay prints it: a duration since the start, a time of day, a date
-/// and time, or seconds since the start. Returns `None` for a time before the start. `length` computes the duration of
-/// the recording, and is called only if needed.
+/// Parses a time as an operator would write it or a replay prints it: a duration since the start, a
+/// time of day, a date and time, or seconds since the start. Returns `None` for a time before the
+/// start. `length` computes the duration of the recording, and is called only if needed.
 ///
 /// # Errors
 /// A description of why the text is not a valid time.
@@ -114,8 +114,8 @@ pub(super) fn read(
     Ok(since.map(|since| Time::from_start(Duration::from_nanos(since))))
 }
 
-/// Extends a printed time to the end of its millisecond, since a replay prints only milliseconds but its clock is more
-/// precise.
+/// Extends a printed time to the end of its millisecond, since a replay prints only milliseconds
+/// but its clock is more precise.
 pub(super) fn until_next(text: &str, at: Time) -> Time {
     let fraction = text.rsplit_once('.').map_or("", |(_, fraction)| fraction);
     let rest = fraction.trim_start_matches(|it: char| it.is_ascii_digit());
@@ -133,8 +133,8 @@ fn in_zone(at: DateTime, clocks: &Clocks) -> anyhow::Result<Timestamp> {
     Ok(zoned.timestamp())
 }
 
-/// Parses a date and time followed by a zone abbreviation, which must be the local zone or UTC. Returns `None` if the
-/// text has a different form.
+/// Parses a date and time followed by a zone abbreviation, which must be the local zone or UTC.
+/// Returns `None` if the text has a different form.
 fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
     let (date_time, name) = text.trim().rsplit_once(' ')?;
     let date_time: DateTime = date_time.parse().ok()?;
@@ -155,11 +155,15 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
     };
     let found = own.or_else(utc).map(|zoned| zoned.timestamp());
     Some(found.ok_or_else(|| {
-        anyhow!("{name} is not this machine's time zone on that date; use an offset, as in 2026-03-01T03:14:05+01:00")
+        anyhow!(
+            "{name} is not this machine's time zone on that date; use an offset, as in \
+                 2026-03-01T03:14:05+01:00"
+        )
     }))
 }
 
-/// Resolves a time of day to the occurrence nearest to the recording: the first after the start, or the last before it.
+/// Resolves a time of day to the occurrence nearest to the recording: the first after the start, or
+/// the last before it.
 fn next_such(
     time: TimeOfDay,
     clocks: &Clocks,
@@ -213,7 +217,8 @@ mod tests {
         ] {
             assert_eq!(read(text, 7).unwrap(), Some(seconds), "{text}");
         }
-        // This is five minutes before a one-hour recording, but falls within a recording that lasts for days.
+        // This is five minutes before a one-hour recording, but falls within a recording that lasts
+        // for days.
         assert_eq!(read("21:55:00", 1).unwrap(), None);
         assert_eq!(read("21:55:00", 50).unwrap(), Some(86_100.0));
         assert_eq!(read("2026-03-01 21:00:00", 1).unwrap(), None);

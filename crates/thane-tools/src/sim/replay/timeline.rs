@@ -81,7 +81,8 @@ pub(super) struct Timeline<'a> {
     clocks: &'a Clocks,
     /// The detector's state for each member, used to tell a first announcement from a refutation.
     states: BTreeMap<String, State>,
-    /// The current suspects, each with the last piece of evidence shown. Additional accusations do not produce events.
+    /// The current suspects, each with the last piece of evidence shown. Additional accusations do
+    /// not produce events.
     suspects: BTreeMap<String, Option<Evidence>>,
     /// Every member mentioned so far.
     names: BTreeSet<String>,
@@ -388,7 +389,8 @@ fn input(input: &Input) -> Option<Description<'_>> {
             "publish {} to topic {topic:?}",
             counted(payloads.len(), "message", "messages")
         )),
-        // The rest is routine and frequent: reads, status polls, and calls between members, which carry Raft.
+        // The rest is routine and frequent: reads, status polls, and calls between members, which
+        // carry Raft.
         Input::Layer { .. }
         | Input::Topics(_)
         | Input::Kv(_)
@@ -414,8 +416,8 @@ fn input(input: &Input) -> Option<Description<'_>> {
     }
 }
 
-/// Describes a write to the store by its first key, or returns `None` if it has no edits. Values are omitted, because
-/// they may be secrets.
+/// Describes a write to the store by its first key, or returns `None` if it has no edits. Values
+/// are omitted, because they may be secrets.
 fn store_write(edits: &[Edit]) -> Option<String> {
     let (first, rest) = edits.split_first()?;
     let verb = if matches!(first.action, Action::Delete) {

@@ -4,7 +4,8 @@ use proptest::sample::select;
 
 use super::*;
 
-/// Evaluates the rules of several policies exactly as the manual describes it, without merging or sorting them.
+/// Evaluates the rules of several policies exactly as the manual describes it, without merging or
+/// sorting them.
 fn reference(policies: &[Vec<Rule>], kind: Kind, name: &str, level: Level) -> bool {
     let of_kind = || policies.iter().flatten().filter(|rule| rule.kind == kind);
     let mut deciding: Vec<_> = of_kind()

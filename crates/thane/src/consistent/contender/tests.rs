@@ -146,7 +146,8 @@ fn a_hundred_waiters_are_served_in_order_with_four_commands_each() {
     );
 }
 
-/// Returns a busy lock that session 1 holds, and session 2 as its only waiter, which has claimed it.
+/// Returns a busy lock that session 1 holds, and session 2 as its only waiter, which has claimed
+/// it.
 fn claimed() -> (World, Contender) {
     let mut world = World {
         time: 0,
@@ -192,7 +193,8 @@ fn a_busy_lock_is_handed_over_without_a_write_by_the_waiter() {
     );
 }
 
-/// Passes a lock down a queue that is several times too long for a claim to last. A waiter runs only when a key that it watches changes.
+/// Passes a lock down a queue that is several times too long for a claim to last. A waiter runs
+/// only when a key that it watches changes.
 #[test]
 fn waiters_renew_their_claims_in_a_long_queue_and_keep_their_places() {
     let mut world = World::new();

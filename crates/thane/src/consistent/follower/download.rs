@@ -15,8 +15,8 @@ pub(super) struct Download {
     revision: u64,
     size: u64,
     bytes: Vec<u8>,
-    /// Whether the voter checked with the leader before it sent the first part. Only then may the snapshot roll the
-    /// replica back.
+    /// Whether the voter checked with the leader before it sent the first part. Only then may the
+    /// snapshot roll the replica back.
     is_assured: bool,
 }
 
@@ -30,7 +30,8 @@ pub(super) enum Progress {
 }
 
 impl Download {
-    /// Adds a part. A part at offset 0 starts over, because the voter no longer has the previous snapshot.
+    /// Adds a part. A part at offset 0 starts over, because the voter no longer has the previous
+    /// snapshot.
     pub(super) fn add(
         download: Option<Self>,
         (revision, offset, size): (u64, u64, u64),

@@ -38,7 +38,8 @@ impl Feed {
         }
     }
 
-    /// Returns the pending updates, and the number to pass to [`Feed::applied`] once they are in the index.
+    /// Returns the pending updates, and the number to pass to [`Feed::applied`] once they are in
+    /// the index.
     pub(super) fn take(&self) -> (Vec<Update>, u64) {
         let loads = self.view.loads();
         let mut updates = Vec::new();
@@ -59,7 +60,8 @@ impl Feed {
         self.loads_applied.store(loads, Ordering::Release);
     }
 
-    /// Whether the store has loaded, and the index has everything that the store had at that moment.
+    /// Whether the store has loaded, and the index has everything that the store had at that
+    /// moment.
     pub(super) fn is_loaded(&self) -> bool {
         self.view.freshness(Time::ZERO).is_loaded()
             && self.loads_applied.load(Ordering::Acquire) == self.view.loads()

@@ -27,14 +27,15 @@ const GONE_MAX: usize = 4096;
 pub struct Node {
     /// Its name.
     pub name: Arc<str>,
-    /// The member that announces the node. A member announces itself. Empty for an [external](crate::services::external)
-    /// node, which belongs to the cluster.
+    /// The member that announces the node. A member announces itself. Empty for an
+    /// [external](crate::services::external) node, which belongs to the cluster.
     pub owner: Arc<str>,
     /// The node's IP address. A machine without an agent may have a host name instead.
     pub address: String,
     /// The node's metadata. For a member, these are its tags.
     pub meta: BTreeMap<String, String>,
-    /// The checks that apply to all of the node's services. For a member, the first is [`MEMBER_CHECK`].
+    /// The checks that apply to all of the node's services. For a member, the first is
+    /// [`MEMBER_CHECK`].
     pub checks: Vec<Check>,
     /// When it was added to the local catalog, in milliseconds since 1970.
     pub created: u64,
@@ -131,7 +132,8 @@ pub struct Index {
 }
 
 impl Index {
-    /// Creates an empty catalog. It starts at `now`, so that a client of a previous catalog does not see time go backward.
+    /// Creates an empty catalog. It starts at `now`, so that a client of a previous catalog does
+    /// not see time go backward.
     pub(super) fn new(now: u64) -> Self {
         Self {
             forgotten: now,
@@ -179,7 +181,8 @@ impl Index {
             .or_else(|| self.nodes_named(name).next())
     }
 
-    /// All nodes with this name. There can be several if members announce external nodes themselves, as earlier releases do.
+    /// All nodes with this name. There can be several if members announce external nodes
+    /// themselves, as earlier releases do.
     pub fn nodes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Node>> + use<'_> {
         let name: Arc<str> = name.into();
         let from_name = self.nodes.range((Arc::clone(&name), "".into())..);
@@ -211,8 +214,8 @@ impl Index {
 
     /// The instances of a service, ordered by node and ID. Case does not matter.
     ///
-    /// Instances on unreachable members are critical, unless the service has no others. To apply that rule to a subset, such as the
-    /// instances with a tag, use [`Index::select`].
+    /// Instances on unreachable members are critical, unless the service has no others. To apply
+    /// that rule to a subset, such as the instances with a tag, use [`Index::select`].
     pub fn service(&self, name: &str) -> impl Iterator<Item = &Instance> {
         let keys = self.names.get(&*name.to_lowercase()).into_iter().flatten();
         keys.filter_map(|key| self.instances.get(key))
@@ -223,20 +226,22 @@ impl Index {
         self.instances.values()
     }
 
-    /// Returns the time of a subject's last change, in milliseconds since 1970. It increases with every change.
+    /// Returns the time of a subject's last change, in milliseconds since 1970. It increases with
+    /// every change.
     pub fn changed(&self, subject: &Subject) -> u64 {
         self.changed.get(subject).copied().unwrap_or(self.forgotten)
     }
 
-    /// Returns the last time that an output changed while its check did not. This does not count as a change of any
-    /// subject, but it invalidates cached responses that contain outputs.
+    /// Returns the last time that an output changed while its check did not. This does not count as
+    /// a change of any subject, but it invalidates cached responses that contain outputs.
     pub fn outputs_changed(&self) -> u64 {
         self.outputs_changed
     }
 
     // ---- changing ----
 
-    /// Applies changes of the members' records, and updates of the system store. `records_of` returns all records of a member.
+    /// Applies changes of the members' records, and updates of the system store. `records_of`
+    /// returns all records of a member.
     pub(crate) fn apply_all(
         &mut self,
         changes: Vec<Change>,
@@ -308,7 +313,8 @@ impl Index {
                     (Some(id), Ok(_)) if Record::is_copy(&bytes) && !id.node.is_empty() => {
                         self.external.set_copy(&owner, &id, Some(digest(&bytes)));
                         touched.needs_upkeep = true;
-                        // An upgraded member replaces its original record with a copy, so remove the original.
+                        // An upgraded member replaces its original record with a copy, so remove
+                        // the original.
                         self.record_removed(owner, &id, touched);
                     }
                     (Some(id), Ok(record)) => {
@@ -703,7 +709,8 @@ impl Index {
 struct Touched {
     subjects: BTreeSet<Subject>,
     events: Vec<InstanceEvent>,
-    /// Members whose records must be reapplied, because a deregistration has started or stopped hiding some of them.
+    /// Members whose records must be reapplied, because a deregistration has started or stopped
+    /// hiding some of them.
     to_reread: BTreeSet<Arc<str>>,
     needs_upkeep: bool,
 }
@@ -730,7 +737,8 @@ impl Instance {
     }
 }
 
-/// Returns the events between two versions of an instance. A change of name counts as a replacement.
+/// Returns the events between two versions of an instance. A change of name counts as a
+/// replacement.
 fn events_between(
     before: Option<&Instance>,
     after: Instance,

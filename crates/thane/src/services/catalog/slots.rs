@@ -1,8 +1,9 @@
 //! A value that slow readers can hold without blocking anyone.
 //!
-//! With a plain `RwLock`, one reader that builds a large HTTP response blocks the writer, which runs on the node's thread. The waiting
-//! writer then blocks every other reader, such as DNS. Here the writer never queues for a lock. If a reader keeps the current slot busy,
-//! the writer continues with a copy in the other slot, and new readers follow it there.
+//! With a plain `RwLock`, one reader that builds a large HTTP response blocks the writer, which
+//! runs on the node's thread. The waiting writer then blocks every other reader, such as DNS. Here
+//! the writer never queues for a lock. If a reader keeps the current slot busy, the writer
+//! continues with a copy in the other slot, and new readers follow it there.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
@@ -13,7 +14,8 @@ use crate::sync::{lock, read_lock};
 
 /// The pause between attempts to lock a slot.
 const RETRY_INTERVAL: Duration = Duration::from_micros(100);
-/// The number of attempts before the writer makes a copy. Most readers finish much sooner than a copy would.
+/// The number of attempts before the writer makes a copy. Most readers finish much sooner than a
+/// copy would.
 const ATTEMPTS_IN_PLACE: u32 = 32;
 
 #[derive(Debug, Default)]

@@ -1,11 +1,12 @@
 //! Copies of external services for members of earlier releases, which have no system store.
 //!
-//! Those members understand only records that another member announces. As long as the cluster has any such member,
-//! each external node therefore has one *holder*, which announces copies of it. Older members forward their changes to
-//! the holder, as they would to any owner.
+//! Those members understand only records that another member announces. As long as the cluster has
+//! any such member, each external node therefore has one *holder*, which announces copies of it.
+//! Older members forward their changes to the holder, as they would to any owner.
 //!
-//! Every member sees all copies, so no election is needed. A holder keeps its nodes. If a node has two holders, the
-//! holder with the lowest name wins. If a node has no holder, members take turns to adopt it.
+//! Every member sees all copies, so no election is needed. A holder keeps its nodes. If a node has
+//! two holders, the holder with the lowest name wins. If a node has no holder, members take turns
+//! to adopt it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ pub(super) type Changes = Vec<(RecordId, Option<Bytes>)>;
 /// The members with services, by release.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    /// Members without a system store. Failed members are included, so that they find the copies as soon as they restart.
+    /// Members without a system store. Failed members are included, so that they find the copies as
+    /// soon as they restart.
     pub(super) earlier: BTreeMap<Arc<str>, Status>,
     /// The live members that can be holders.
     pub(super) candidates: BTreeSet<Arc<str>>,
@@ -48,7 +50,8 @@ impl Peers {
                 earlier.insert(member.name, member.status);
             } else if has(SYSTEM_NUMBER) && matches!(member.status, Status::Alive | Status::Leaving)
             {
-                // A holder that does not support calls cannot receive forwarded changes, so it ranks last.
+                // A holder that does not support calls cannot receive forwarded changes, so it
+                // ranks last.
                 order.push((!has(calls::NUMBER), member.name));
             }
         }
@@ -150,8 +153,8 @@ fn encode(mut record: Record) -> Bytes {
     record.encode_as_copy()
 }
 
-/// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's copies, and would
-/// list both sets of copies.
+/// Omits the copies that a failed holder has already announced. Earlier releases keep that holder's
+/// copies, and would list both sets of copies.
 fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeMap<String, Bytes> {
     let is_known = |id: &str, copy: &[u8]| {
         abandoned

@@ -20,8 +20,8 @@ use crate::services::record::Service;
 pub(crate) const REMOVALS: &str = "removed/";
 /// The version of the values. Fields can be appended without raising it.
 const VERSION: u32 = 1;
-/// Maximum size of a name in a key, chosen so that three names fit. A longer name is abbreviated in the key, and stored
-/// in full in the value.
+/// Maximum size of a name in a key, chosen so that three names fit. A longer name is abbreviated in
+/// the key, and stored in full in the value.
 const SEGMENT_BYTES_MAX: usize = 140;
 
 /// The value of one key.
@@ -38,8 +38,8 @@ pub(crate) enum Item {
         check: ExternalCheck,
     },
     Removal(Removal),
-    /// Replaces a deregistered check while a node or service still refers to it. Rewriting the parent record instead
-    /// could undo a concurrent deregistration of the parent.
+    /// Replaces a deregistered check while a node or service still refers to it. Rewriting the
+    /// parent record instead could undo a concurrent deregistration of the parent.
     Tombstone {
         node: String,
         check: String,
@@ -56,8 +56,8 @@ pub(crate) struct Removal {
 
 /// An item with the time at which a client last set it, in milliseconds since 1970.
 ///
-/// The stamp decides between concurrent values. The store's own timestamps cannot be used for this, because some writes
-/// only rewrite an item unchanged.
+/// The stamp decides between concurrent values. The store's own timestamps cannot be used for this,
+/// because some writes only rewrite an item unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamped {
     pub(crate) stamp: u64,
@@ -100,7 +100,8 @@ impl Item {
         }
     }
 
-    /// For the items that have checks: the node, and the ID of the service, which is empty for the node itself.
+    /// For the items that have checks: the node, and the ID of the service, which is empty for the
+    /// node itself.
     pub(crate) fn as_parent(&self) -> Option<(&str, &str)> {
         match self {
             Self::Node(node) => Some((&node.name, "")),
@@ -120,12 +121,14 @@ impl Item {
 }
 
 impl Stamped {
-    /// The stamp of a node that was created only because a service or check needed a node. Any other value wins.
+    /// The stamp of a node that was created only because a service or check needed a node. Any
+    /// other value wins.
     pub(crate) const PROVISIONAL: u64 = 0;
-    /// The stamp of an item adopted from a failed member of an earlier release, and of the removal that hides the
-    /// original. That member may have a newer value.
+    /// The stamp of an item adopted from a failed member of an earlier release, and of the removal
+    /// that hides the original. That member may have a newer value.
     pub(crate) const ADOPTED: u64 = 1;
-    /// The stamp of an item that a member has imported from its earlier release. Any registration is newer.
+    /// The stamp of an item that a member has imported from its earlier release. Any registration
+    /// is newer.
     pub(crate) const IMPORTED: u64 = 2;
 
     /// Creates an item that refers to no checks.
@@ -137,7 +140,8 @@ impl Stamped {
         }
     }
 
-    /// Returns the winner among an entry's readable values. The result refers to the checks of all those values.
+    /// Returns the winner among an entry's readable values. The result refers to the checks of all
+    /// those values.
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         let values = entry.others.iter().rev().chain([&entry.value]);
         let readable = values.filter_map(|value| Self::decode(value.bytes()?));

@@ -1,7 +1,8 @@
 //! Decides which edits of the system store a request needs. Nothing here has side effects.
 //!
-//! Other replicas may apply edits one by one, and usually do so in order. Checks are therefore written before their service and
-//! deleted after it. If the edits arrive in any other order, the instance is critical until all have arrived.
+//! Other replicas may apply edits one by one, and usually do so in order. Checks are therefore
+//! written before their service and deleted after it. If the edits arrive in any other order, the
+//! instance is critical until all have arrived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use crate::kv::{Action, Edit};
 use crate::services::catalog::Node;
 use crate::services::{Check, Index, MEMBER_CHECK, Service};
 
-/// Maximum number of removals, the items that hide a failed member's records. At this limit, no more removals are
-/// written for node names that this member does not know.
+/// Maximum number of removals, the items that hide a failed member's records. At this limit, no
+/// more removals are written for node names that this member does not know.
 const REMOVALS_MAX: usize = 4096;
 
 /// The edits of one request.
@@ -40,7 +41,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Unchanged items are written too, so that a registration outlives a deregistration that this member has not seen yet.
+    /// Unchanged items are written too, so that a registration outlives a deregistration that this
+    /// member has not seen yet.
     pub(super) fn register(&mut self, registration: Registration) -> Result<(), ExternalError> {
         let Registration {
             node,
@@ -74,7 +76,8 @@ impl<'a> Plan<'a> {
             )));
         }
 
-        // Checks that were updated while their node or service was deregistered elsewhere must not reappear.
+        // Checks that were updated while their node or service was deregistered elsewhere must not
+        // reappear.
         if present.is_none() {
             self.delete_checks(&name, "");
         }
@@ -85,8 +88,8 @@ impl<'a> Plan<'a> {
             self.delete_checks(&name, &service.id);
         }
         let mut parents = Vec::new();
-        // Rewrite a service that gains a check, so that it refers to the check. Keep the old stamp, so that a
-        // concurrent change to the service wins.
+        // Rewrite a service that gains a check, so that it refers to the check. Keep the old stamp,
+        // so that a concurrent change to the service wins.
         let is_new = |new: &&ExternalCheck| {
             records
                 .parents_naming(&name, &new.check.id)
@@ -143,7 +146,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Deletes a part of an external node, and hides that part wherever a failed member announces it.
+    /// Deletes a part of an external node, and hides that part wherever a failed member announces
+    /// it.
     pub(super) fn deregister(&mut self, name: &str, part: &Part) {
         let index = self.index;
         let records = self.records;
@@ -153,7 +157,8 @@ impl<'a> Plan<'a> {
             return;
         }
 
-        // A member that has started since the failure has none of the failed member's records, and may not even know its name.
+        // A member that has started since the failure has none of the failed member's records, and
+        // may not even know its name.
         let is_unknown =
             index.node(name).is_none() && records.count_removals(REMOVALS_MAX) < REMOVALS_MAX;
         if is_unknown || index.has_failed(name) {
@@ -180,7 +185,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Takes over an external node from the failed members that announce it, so that a registration does not duplicate it.
+    /// Takes over an external node from the failed members that announce it, so that a registration
+    /// does not duplicate it.
     pub(super) fn adopt(&mut self, name: &str) {
         let index = self.index;
         let records = self.records;
@@ -198,8 +204,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Deletes adopted services whose member has returned, unless they were registered again in the meantime. That
-    /// member has the current versions.
+    /// Deletes adopted services whose member has returned, unless they were registered again in the
+    /// meantime. That member has the current versions.
     pub(super) fn hand_back(&mut self) {
         let index = self.index;
         let records = self.records;
@@ -221,7 +227,8 @@ impl<'a> Plan<'a> {
 
     /// Discards the removals for a member that is alive again.
     ///
-    /// That member may have come back upgraded, and imported external services that were deregistered while it was down.
+    /// That member may have come back upgraded, and imported external services that were
+    /// deregistered while it was down.
     pub(super) fn settle_removals(&mut self, owner: &str) {
         let records = self.records;
         let mut deregistered = Vec::new();
@@ -249,7 +256,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Stamps an item so that it wins over the current value, even if this member's clock is behind.
+    /// Stamps an item so that it wins over the current value, even if this member's clock is
+    /// behind.
     fn stamped(&self, item: Item) -> Stamped {
         let after_present = self
             .records

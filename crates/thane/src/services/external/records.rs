@@ -9,10 +9,12 @@ use super::{ExternalCheck, ExternalNode, PREFIX, Part};
 use crate::kv::Update;
 use crate::services::record::{RecordId, Service};
 
-/// The hashes of the copies that one member announces of one external node, by service ID. The node itself has an empty ID.
+/// The hashes of the copies that one member announces of one external node, by service ID. The node
+/// itself has an empty ID.
 pub(crate) type Copies = BTreeMap<String, u64>;
 
-/// Updates arrive one key at a time, so a service may be here without its node, or a check without its service.
+/// Updates arrive one key at a time, so a service may be here without its node, or a check without
+/// its service.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Records {
     items: BTreeMap<Arc<str>, Stamped>,
@@ -77,7 +79,8 @@ impl Records {
             })
     }
 
-    /// The checks of a service, ordered by ID. With an empty `service`, the checks of the node itself.
+    /// The checks of a service, ordered by ID. With an empty `service`, the checks of the node
+    /// itself.
     pub(crate) fn checks<'a>(
         &'a self,
         node: &'a str,
@@ -89,7 +92,8 @@ impl Records {
             .filter_map(|(node, _, id)| self.check(node, id))
     }
 
-    /// The IDs of the checks that a service or node refers to, but that have neither a record nor a tombstone.
+    /// The IDs of the checks that a service or node refers to, but that have neither a record nor a
+    /// tombstone.
     pub(crate) fn missing_checks<'a>(
         &'a self,
         node: &'a str,
@@ -153,7 +157,8 @@ impl Records {
             .map(|(_, stamped)| stamped)
     }
 
-    /// Applies an update of the system store. Returns the former and the new form of each item that has changed.
+    /// Applies an update of the system store. Returns the former and the new form of each item that
+    /// has changed.
     pub(crate) fn apply(&mut self, update: Update) -> Vec<Item> {
         match update {
             Update::Is(entry)

@@ -1,4 +1,5 @@
-//! Background work for external services: the import after an upgrade, copies for earlier releases, and obsolete removals.
+//! Background work for external services: the import after an upgrade, copies for earlier releases,
+//! and obsolete removals.
 
 use std::time::Duration;
 
@@ -14,13 +15,14 @@ use crate::kv::{Action, WriteError};
 
 /// Minimum time between two passes, so that a burst of changes needs few of them.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Maximum time between two passes while there are external services. A member may restart with a different release
-/// without causing an event.
+/// Maximum time between two passes while there are external services. A member may restart with a
+/// different release without causing an event.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl ExternalServices {
-    /// Imports the external services that an earlier release persisted as this member's own records, and moves them into the system
-    /// store. Call this before the member serves clients. If it fails, the records are unchanged and the call can be retried.
+    /// Imports the external services that an earlier release persisted as this member's own
+    /// records, and moves them into the system store. Call this before the member serves clients.
+    /// If it fails, the records are unchanged and the call can be retried.
     ///
     /// # Errors
     /// If the system store is full, or the disk fails.
@@ -47,8 +49,8 @@ impl ExternalServices {
         }
         let receipt_key = item::receipt_key(own);
         if !replacements.is_empty() {
-            // The two writes below are not atomic. After a crash between them, the receipt prevents a second import,
-            // which would undo any deregistrations since the first import.
+            // The two writes below are not atomic. After a crash between them, the receipt prevents
+            // a second import, which would undo any deregistrations since the first import.
             let hashes = replacements
                 .iter()
                 .filter_map(|(_, copy)| copy.as_deref().map(digest));
@@ -72,10 +74,11 @@ impl ExternalServices {
         Ok(())
     }
 
-    /// Does this member's share of the background work, until the node stops. It sleeps while the cluster has no external services.
+    /// Does this member's share of the background work, until the node stops. It sleeps while the
+    /// cluster has no external services.
     ///
-    /// If this is not running, members on earlier releases may not see external services, and this member's services
-    /// stay deregistered if it fails a second time.
+    /// If this is not running, members on earlier releases may not see external services, and this
+    /// member's services stay deregistered if it fails a second time.
     pub async fn run_upkeep(self) {
         let catalog = self.services.catalog();
         let mut holder = Holder::default();
@@ -155,7 +158,8 @@ impl ExternalServices {
         let mut records = Vec::new();
         for (id, copy) in changes {
             let id = id.encode();
-            // A copy includes its outputs, whereas the original may have had separate records for them.
+            // A copy includes its outputs, whereas the original may have had separate records for
+            // them.
             let outputs = view.own_names(&id).into_iter().filter(|name| *name != id);
             records.extend(outputs.map(|output| own(output, None)));
             records.push(own(id, copy));

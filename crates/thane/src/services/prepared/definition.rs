@@ -16,12 +16,13 @@ const DNS_TTL_MAX: Duration = Duration::from_secs(i32::MAX as u64);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Definition {
-    /// The name by which clients execute the query, or for a template the prefix of such names. Only a template or a query with a
-    /// session may have an empty name.
+    /// The name by which clients execute the query, or for a template the prefix of such names.
+    /// Only a template or a query with a session may have an empty name.
     pub name: String,
     /// The query is deleted when this session ends.
     pub session: Option<SessionId>,
-    /// The SHA-256 hash of the token that the query was created with. The token itself is never stored.
+    /// The SHA-256 hash of the token that the query was created with. The token itself is never
+    /// stored.
     pub token_hash: Option<[u8; 32]>,
     /// Makes the query a template, which matches every name that starts with the query's name.
     pub template: Option<Template>,
@@ -31,14 +32,16 @@ pub struct Definition {
     pub dns_ttl: Option<Duration>,
 }
 
-/// The settings of a template. Every string in its [`ServiceQuery`], except the keys of maps, may contain `${name.full}`,
-/// `${name.prefix}`, `${name.suffix}` and `${match(N)}`.
+/// The settings of a template. Every string in its [`ServiceQuery`], except the keys of maps, may
+/// contain `${name.full}`, `${name.prefix}`, `${name.suffix}` and `${match(N)}`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Template {
-    /// A [regular expression](crate::Pattern) that is applied to the full name. `${match(N)}` is its Nth group, or empty.
+    /// A [regular expression](crate::Pattern) that is applied to the full name. `${match(N)}` is
+    /// its Nth group, or empty.
     pub regexp: String,
-    /// Whether to drop tags that expand to an empty string. Otherwise such a tag matches no instance.
+    /// Whether to drop tags that expand to an empty string. Otherwise such a tag matches no
+    /// instance.
     pub remove_empty_tags: bool,
 }
 
@@ -58,16 +61,19 @@ pub struct ServiceQuery {
     pub node_meta: BTreeMap<String, String>,
     /// The metadata that the instance must have.
     pub service_meta: BTreeMap<String, String>,
-    /// Sorts instances by round-trip time from a node: `_agent` for the member that executes the query, `_ip` for the node with the
-    /// client's address, or a name. If empty, instances are shuffled.
+    /// Sorts instances by round-trip time from a node: `_agent` for the member that executes the
+    /// query, `_ip` for the node with the client's address, or a name. If empty, instances are
+    /// shuffled.
     pub near: String,
-    /// Whether to return only instances in a service mesh. Thane has no mesh, so such a query matches nothing.
+    /// Whether to return only instances in a service mesh. Thane has no mesh, so such a query
+    /// matches nothing.
     pub connect: bool,
     /// The cells to try if the local cell has no matching instance.
     pub failover: Failover,
 }
 
-/// The cells that a query tries, in the order of these fields. Cells that are not in the directory are skipped.
+/// The cells that a query tries, in the order of these fields. Cells that are not in the directory
+/// are skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Failover {
@@ -98,7 +104,8 @@ impl Definition {
         (self.template.is_some() || !self.name.is_empty()).then(|| self.name.to_ascii_lowercase())
     }
 
-    /// The messages are Consul's, where it has the same rule. (Consul: `prepared_query_endpoint.go`, parseQuery.)
+    /// The messages are Consul's, where it has the same rule. (Consul:
+    /// `prepared_query_endpoint.go`, parseQuery.)
     pub(super) fn validate(&self) -> Result<(), Error> {
         let invalid =
             |reason: &str| Err(Error::invalid(format!("Invalid prepared query: {reason}")));
@@ -136,7 +143,8 @@ impl Definition {
 }
 
 impl ServiceQuery {
-    /// Returns whether an instance of the service is healthy enough, and has the tags and the metadata.
+    /// Returns whether an instance of the service is healthy enough, and has the tags and the
+    /// metadata.
     pub(super) fn matches(&self, Instance { node, service, .. }: &Instance) -> bool {
         let worst = if self.only_passing {
             Health::Passing

@@ -17,7 +17,8 @@ use crate::services::external::ExternalNode;
 use crate::services::{Index, Instance};
 use crate::sync::lock;
 
-/// Maximum time for a failover if the local cell has last known instances. A member that is cut off often cannot reach other cells either.
+/// Maximum time for a failover if the local cell has last known instances. A member that is cut off
+/// often cannot reach other cells either.
 const LAST_RESORT_AFTER: Duration = Duration::from_secs(3);
 
 /// The options of one execution.
@@ -75,7 +76,8 @@ pub enum Origin {
 pub struct Outcome {
     /// The instances, in the order in which clients should try them.
     pub matches: Vec<Match>,
-    /// The cell that they are in, or the last cell that was tried if there are none. `None` is the local cell.
+    /// The cell that they are in, or the last cell that was tried if there are none. `None` is the
+    /// local cell.
     pub cell: Option<String>,
     /// The position of that cell in the failover order, or 0 for the local cell.
     pub failovers: usize,
@@ -118,14 +120,16 @@ impl PreparedQueries {
     /// [Resolves](Self::resolve) an ID or a name, and executes that query.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) if there is no such query. [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable)
-    /// if no instance was found and a cell is unreachable or loading: an empty result means that every cell has responded.
+    /// [`ErrorKind::NotFound`](crate::ErrorKind::NotFound) if there is no such query.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if no instance was found and a
+    /// cell is unreachable or loading: an empty result means that every cell has responded.
     pub async fn execute(&self, id_or_name: &str, options: &Options) -> Result<Outcome, Error> {
         self.execute_resolved(&self.resolve(id_or_name).await?, options, |_| true)
             .await
     }
 
-    /// Executes a query that [`PreparedQueries::resolve`] has returned, as if only the instances that pass `is_visible` existed.
+    /// Executes a query that [`PreparedQueries::resolve`] has returned, as if only the instances
+    /// that pass `is_visible` existed.
     ///
     /// # Errors
     /// See [`PreparedQueries::execute`].
@@ -309,7 +313,8 @@ impl PreparedQueries {
     }
 }
 
-/// Returns the reachable instances in a catalog that match a query, and the result to use if no cell has any.
+/// Returns the reachable instances in a catalog that match a query, and the result to use if no
+/// cell has any.
 pub(super) fn select(
     index: &Index,
     query: &ServiceQuery,

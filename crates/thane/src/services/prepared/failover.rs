@@ -1,7 +1,9 @@
-//! Decides when to query each cell of a failover list, and which response to use. This state machine has no clock and no I/O.
+//! Decides when to query each cell of a failover list, and which response to use. This state
+//! machine has no clock and no I/O.
 //!
-//! Cells are queried in order, and the first with instances wins. A cell that is down must not use up the client's timeout, so the next
-//! cell is queried after a short delay, and a silent cell loses its precedence after a longer one.
+//! Cells are queried in order, and the first with instances wins. A cell that is down must not use
+//! up the client's timeout, so the next cell is queried after a short delay, and a silent cell
+//! loses its precedence after a longer one.
 
 use std::time::Duration;
 
@@ -10,7 +12,8 @@ pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How long a cell that has not responded takes precedence over a later cell with instances.
 pub(super) const PRECEDENCE: Duration = Duration::from_secs(2);
 
-/// A search through a list of cells, which are identified by their position. Times are relative to its start.
+/// A search through a list of cells, which are identified by their position. Times are relative to
+/// its start.
 #[derive(Debug)]
 pub(super) struct Search {
     cells: usize,
@@ -106,7 +109,8 @@ mod tests {
     /// How a simulated cell responds, and after how long.
     type Behavior = (Response, Duration);
 
-    /// Runs a search in virtual time. Returns its result, its duration and the number of cells that it has queried.
+    /// Runs a search in virtual time. Returns its result, its duration and the number of cells that
+    /// it has queried.
     fn simulate(cells: &[Behavior]) -> (Step, Duration, usize) {
         let mut search = Search::new(cells.len(), DEADLINE);
         let mut now = Duration::ZERO;

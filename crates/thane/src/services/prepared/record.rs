@@ -1,4 +1,5 @@
-//! The value of the key `query/ID` in the system store: a version, and a map to which later releases can add fields.
+//! The value of the key `query/ID` in the system store: a version, and a map to which later
+//! releases can add fields.
 
 use std::time::Duration;
 
@@ -108,10 +109,12 @@ impl Stored {
             version: VERSION,
             fields,
         }));
-        // The decoder limits the length of lists, and a query that no member can read must not be acknowledged.
+        // The decoder limits the length of lists, and a query that no member can read must not be
+        // acknowledged.
         if value.len() > QUERY_BYTES_MAX || Self::decode(&value).is_none() {
             return Err(Error::invalid(format!(
-                "Invalid prepared query: It is too large, at {} bytes; the maximum is {QUERY_BYTES_MAX}",
+                "Invalid prepared query: It is too large, at {} bytes; the maximum is \
+                 {QUERY_BYTES_MAX}",
                 value.len()
             )));
         }

@@ -1,6 +1,7 @@
 //! Lookups in other cells, and the order in which a query tries them.
 //!
-//! A request is a [`ServiceQuery`], so only the cell that executes a prepared query needs to have it. The other cell never fails over.
+//! A request is a [`ServiceQuery`], so only the cell that executes a prepared query needs to have
+//! it. The other cell never fails over.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,16 +20,18 @@ use crate::cells::{CUT_OFF, CallError, Cells, FleetError, is_cut_off, service};
 use crate::node::Node;
 use crate::services::{Instance, NodeRecord, Record, catalog};
 
-/// The age at which the ranking of cells is measured again. Queries use the previous ranking meanwhile.
+/// The age at which the ranking of cells is measured again. Queries use the previous ranking
+/// meanwhile.
 const RANKING_AGE: Duration = Duration::from_secs(30);
 /// The age at which a ranking is no longer used.
 const RANKING_AGE_MAX: Duration = Duration::from_secs(600);
-/// Maximum time for a measurement while a query waits. The next constant applies to background measurements.
+/// Maximum time for a measurement while a query waits. The next constant applies to background
+/// measurements.
 const MEASUREMENT_BLOCKING: Duration = Duration::from_secs(1);
 const MEASUREMENT_BACKGROUND: Duration = Duration::from_secs(10);
 
-/// Fetches all instances of a service from a cell that runs a release without prepared queries. The arguments are the cell, the service
-/// and the timeout.
+/// Fetches all instances of a service from a cell that runs a release without prepared queries. The
+/// arguments are the cell, the service and the timeout.
 pub type Fallback = fn(
     Cells,
     String,
@@ -167,7 +170,8 @@ pub(super) fn decode(response: &Bytes) -> Option<Vec<Match>> {
     matches.into_iter().map(Encoded::decode).collect()
 }
 
-/// Handles a request from another cell. A member without a complete catalog declines, so that the caller tries another contact.
+/// Handles a request from another cell. A member without a complete catalog declines, so that the
+/// caller tries another contact.
 pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallError> {
     let query = wire::decode(request)
         .map_err(|error| CallError::Failed(format!("invalid query: {error}")))?;
@@ -195,7 +199,8 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
         let index = index.map_err(|_loading| declined("is still loading the service catalog"))?;
         match select(&index, &query, |instance| principal.sees_instance(instance)) {
             (reachable, _) if !reachable.is_empty() => reachable,
-            // Instances that are merely unreachable count. Those on failed members must not win over a healthy cell.
+            // Instances that are merely unreachable count. Those on failed members must not win
+            // over a healthy cell.
             (_, Ok(silent))
                 if !silent
                     .iter()
@@ -216,14 +221,14 @@ pub(crate) async fn serve(node: &Node, request: &Bytes) -> Result<Bytes, CallErr
 }
 
 impl PreparedQueries {
-    /// Sets the lookup for cells that run a release without prepared queries. Only the first call has an effect. `thane-http` sets one
-    /// that uses Consul's API.
+    /// Sets the lookup for cells that run a release without prepared queries. Only the first call
+    /// has an effect. `thane-http` sets one that uses Consul's API.
     pub fn set_fallback(&self, fallback: Fallback) {
         self.shared().fallback.get_or_init(|| fallback);
     }
 
-    /// Applies the DNS policy to queries from other cells, so that they find only the instances that it may read. Only
-    /// the first call has an effect.
+    /// Applies the DNS policy to queries from other cells, so that they find only the instances
+    /// that it may read. Only the first call has an effect.
     pub fn set_authorizer(&self, authorizer: &Authorizer) {
         self.shared().authorizer.get_or_init(|| authorizer.clone());
     }
@@ -238,8 +243,8 @@ impl PreparedQueries {
         let result = cells
             .call_repeatable(cell, service::INSTANCES, wire::encode(query), timeout)
             .await;
-        // Skip the fallback if the contact is cut off from its cell. It would only return the same instances, marked as
-        // failed.
+        // Skip the fallback if the contact is cut off from its cell. It would only return the same
+        // instances, marked as failed.
         if let (Err(CallError::Unreached(reason)), Some(fallback)) =
             (&result, self.shared().fallback.get())
             && !is_cut_off(reason)
@@ -283,7 +288,8 @@ impl PreparedQueries {
             .filter(|measured| measured.at.elapsed() < RANKING_AGE_MAX)
         {
             Some(measured) => measured,
-            // Distant cells cannot respond within this short measurement, so a longer measurement follows immediately.
+            // Distant cells cannot respond within this short measurement, so a longer measurement
+            // follows immediately.
             None => Measured {
                 refresh_at: Instant::now(),
                 ..self.measure(MEASUREMENT_BLOCKING).await

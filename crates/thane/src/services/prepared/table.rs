@@ -17,8 +17,8 @@ use crate::consistent::SessionId;
 pub(super) struct Table {
     watch: Option<Watch>,
     by_id: BTreeMap<String, Arc<Row>>,
-    /// The modification time and the ID of each query with this lowercase name. The name resolves to the query with the
-    /// greatest pair.
+    /// The modification time and the ID of each query with this lowercase name. The name resolves
+    /// to the query with the greatest pair.
     by_name: BTreeMap<String, BTreeSet<(u64, String)>>,
     changed: u64,
 }

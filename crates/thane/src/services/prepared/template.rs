@@ -29,7 +29,8 @@ impl Expander {
         })
     }
 
-    /// Returns the template's selection for a name that starts with the template's name, ignoring case.
+    /// Returns the template's selection for a name that starts with the template's name, ignoring
+    /// case.
     pub(super) fn expand(
         &self,
         definition: &Definition,
@@ -76,7 +77,8 @@ impl Variables<'_> {
                 let (expression, after) = inside.split_once('}').ok_or_else(unclosed)?;
                 expanded.push_str(self.value(expression.trim()).ok_or_else(|| {
                     invalid(&format!(
-                        "Bad evaluation for '{text}': unknown variable '{expression}'; use name.full, name.prefix, name.suffix or match(N)"
+                        "Bad evaluation for '{text}': unknown variable '{expression}'; use \
+                         name.full, name.prefix, name.suffix or match(N)"
                     ))
                 })?);
                 rest = after;
@@ -93,7 +95,8 @@ impl Variables<'_> {
         match expression {
             "name.full" => Some(self.full),
             "name.prefix" => Some(self.prefix),
-            // Differs from Consul, which leaves the matched prefix in the suffix if its case differs.
+            // Differs from Consul, which leaves the matched prefix in the suffix if its case
+            // differs.
             "name.suffix" => Some(self.full.get(self.prefix.len()..).unwrap_or_default()),
             // Thane has no network segments.
             "agent.segment" => Some(""),

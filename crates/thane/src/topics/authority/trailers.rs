@@ -1,7 +1,7 @@
 //! Optional data after a [`Question`] or an [`Answer`].
 //!
-//! Earlier releases ignore bytes after a message. A trailer therefore needs no negotiation: an older voter handles the plain question, and the
-//! member notices that the answer has no trailer.
+//! Earlier releases ignore bytes after a message. A trailer therefore needs no negotiation: an
+//! older voter handles the plain question, and the member notices that the answer has no trailer.
 
 use bytes::Bytes;
 use thane_core::consistent::Position;
@@ -10,23 +10,30 @@ use thane_wire::wire::{self, Last, Reader, Wire, Writer, wire};
 
 use super::{Answer, Question};
 
-/// The tag of a question that a voter relays to the leader. The member's question follows unchanged.
+/// The tag of a question that a voter relays to the leader. The member's question follows
+/// unchanged.
 const RELAYED: u8 = 10;
 
 /// Information that a member adds to a question.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Hints {
-    /// The position of the member's replica. With [`Question::Ends`], this asks any voter to confirm the consistent keys with the leader.
+    /// The position of the member's replica. With [`Question::Ends`], this asks any voter to
+    /// confirm the consistent keys with the leader.
     pub replica: Option<Position>,
-    /// The highest revision that the member has seen. Voters that were restored from a backup continue above it.
+    /// The highest revision that the member has seen. Voters that were restored from a backup
+    /// continue above it.
     pub highest_revision: u64,
-    /// A voter that the member cannot reach. If that voter is the leader, the receiver relays the question.
+    /// A voter that the member cannot reach. If that voter is the leader, the receiver relays the
+    /// question.
     pub unreachable: Option<String>,
-    /// Whether the member's replica can apply [large transactions](crate::consistent::Command::admit). If not, it gets a snapshot instead.
+    /// Whether the member's replica can apply [large
+    /// transactions](crate::consistent::Command::admit). If not, it gets a snapshot instead.
     pub applies_large: bool,
-    /// Whether the member's replica applies the [capacity](crate::consistent::ConsistentStore::bytes_max) of the cluster.
+    /// Whether the member's replica applies the
+    /// [capacity](crate::consistent::ConsistentStore::bytes_max) of the cluster.
     pub applies_capacity: bool,
-    /// Whether the replica is empty and in the voter's own process. An empty snapshot then tells it to share the voter's keys.
+    /// Whether the replica is empty and in the voter's own process. An empty snapshot then tells it
+    /// to share the voter's keys.
     pub can_share: bool,
 }
 

@@ -1,8 +1,9 @@
 //! Decides whether a batch waits for the callers of the previous batch.
 //!
-//! Callers that write in a loop return just after their responses. If the next batch left without them, they would split
-//! into two groups that take turns, and each write would take two round trips. The wait ends as soon as they are back,
-//! so a single caller never waits. If they do not return, later batches stop waiting for a while.
+//! Callers that write in a loop return just after their responses. If the next batch left without
+//! them, they would split into two groups that take turns, and each write would take two round
+//! trips. The wait ends as soon as they are back, so a single caller never waits. If they do not
+//! return, later batches stop waiting for a while.
 //!
 //! Each member does this for its local callers, and the leader does it for the members.
 
@@ -13,7 +14,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Maximum time from the responses to one batch until the next batch stops waiting.
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// Maximum number of callers to wait for. Larger batches gain more from overlapping with the callers' work.
+/// Maximum number of callers to wait for. Larger batches gain more from overlapping with the
+/// callers' work.
 const CALLERS_MAX: usize = 64;
 /// Maximum number of batches that leave immediately after a futile wait.
 const SKIPPED_MAX: u32 = 255;
@@ -34,7 +36,8 @@ impl Batching {
         self.to_skip == 0 && callers <= CALLERS_MAX
     }
 
-    /// Records that `callers` have just received their responses, while `queued` other proposals were waiting.
+    /// Records that `callers` have just received their responses, while `queued` other proposals
+    /// were waiting.
     pub fn responded(&mut self, callers: usize, queued: usize, now: Instant) {
         self.expected = self
             .waits_for(callers)
@@ -49,7 +52,8 @@ impl Batching {
             .map(|(_, deadline)| deadline)
     }
 
-    /// Returns another proposal for a batch of this size, or `None` if the batch should leave. It waits at least until `due`.
+    /// Returns another proposal for a batch of this size, or `None` if the batch should leave. It
+    /// waits at least until `due`.
     pub async fn next<T>(
         &self,
         queue: &mut mpsc::Receiver<T>,

@@ -1,4 +1,5 @@
-//! Drives a [`Proposer`] for one Raft group, and checks that this member will deliver the messages that it committed.
+//! Drives a [`Proposer`] for one Raft group, and checks that this member will deliver the messages
+//! that it committed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -50,7 +51,8 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
-            // Voters on earlier versions reject commands, so do not batch ordinary messages with them.
+            // Voters on earlier versions reject commands, so do not batch ordinary messages with
+            // them.
             let differs = is_command(&proposal) != is_command(&batch[0]);
             if bytes > BATCH_BYTES_MAX || messages > BATCH_MESSAGES_MAX || differs {
                 next = Some((sender, card, proposal));
@@ -159,7 +161,8 @@ impl Client {
         }
     }
 
-    /// Responds to publishers with the sequence numbers of their messages, unless subscribers will not receive them.
+    /// Responds to publishers with the sequence numbers of their messages, unless subscribers will
+    /// not receive them.
     async fn acknowledge(
         &mut self,
         node: &Node,
@@ -172,21 +175,23 @@ impl Client {
         for (Proposal { item, caller, .. }, first) in numbered {
             let end = first + item.payloads.len() as u64;
             let problem = if known_ends.get(&item.topic).is_some_and(|end| first < *end) {
-                // A voter was recovered without the last messages, or reinstalled voters used a new log before meeting
-                // any member that remembers the old one.
+                // A voter was recovered without the last messages, or reinstalled voters used a new
+                // log before meeting any member that remembers the old one.
                 self.checked.clear();
                 format!(
-                    "the voters assigned number {first}, which an earlier message already has: their log has lost \
-                     messages that this member has, so subscribers will not receive this one; publish it again, and \
-                     if all voters lost their disks, run 'thane voters recover -above' first"
+                    "the voters assigned number {first}, which an earlier message already has: \
+                     their log has lost messages that this member has, so subscribers will not \
+                     receive this one; publish it again, and if all voters lost their disks, run \
+                     'thane voters recover -above' first"
                 )
             } else if distrusts_key
                 && item.topic != KEYS_TOPIC
                 && !self.delivers(node, item.topic, end, until).await
             {
                 format!(
-                    "the voters ordered the message, but this member does not trust their new key and rejects their \
-                     messages; if the voters were re-created, run 'thane topics trust \"{}\"' on each member",
+                    "the voters ordered the message, but this member does not trust their new key \
+                     and rejects their messages; if the voters were re-created, run 'thane topics \
+                     trust \"{}\"' on each member",
                     name(self.group)
                 )
             } else {
@@ -201,8 +206,8 @@ impl Client {
         }
     }
 
-    /// Whether to check that these messages get unused numbers. A busy topic is checked only periodically, because
-    /// reuse starts after an outage.
+    /// Whether to check that these messages get unused numbers. A busy topic is checked only
+    /// periodically, because reuse starts after an outage.
     fn is_reuse_check_due(&mut self, batch: &[Proposal<Waiting>]) -> bool {
         let now = Instant::now();
         self.checked.retain(|_, at| now - *at < CHECK_INTERVAL);
@@ -217,8 +222,8 @@ impl Client {
         self.checked.len() > before
     }
 
-    /// Whether this member drops messages signed by the group. Reinstalled voters have a new key, which an operator has
-    /// to confirm.
+    /// Whether this member drops messages signed by the group. Reinstalled voters have a new key,
+    /// which an operator has to confirm.
     async fn distrusts_key(&mut self, node: &Node) -> bool {
         match self.distrust {
             Some((at, distrusts)) if at.elapsed() < CHECK_INTERVAL => distrusts,
@@ -237,7 +242,8 @@ impl Client {
         }
     }
 
-    /// For each of these topics, returns the sequence number that follows the last message that this member has.
+    /// For each of these topics, returns the sequence number that follows the last message that
+    /// this member has.
     async fn ends(&self, node: &Node, topics: Vec<u64>) -> BTreeMap<u64, u64> {
         let request = Request::Progress(topics.iter().map(|topic| (self.group, *topic)).collect());
         match node.tell_from_authority(request).await {
@@ -249,7 +255,8 @@ impl Client {
         }
     }
 
-    /// Waits until this member has all of the topic's messages before this number. Returns false on timeout.
+    /// Waits until this member has all of the topic's messages before this number. Returns false on
+    /// timeout.
     async fn delivers(&self, node: &Node, topic: u64, end: u64, until: Instant) -> bool {
         while self
             .ends(node, vec![topic])

@@ -1,4 +1,5 @@
-//! The state machine that finds the leader of a group, and routes around voters that do not respond.
+//! The state machine that finds the leader of a group, and routes around voters that do not
+//! respond.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,8 +13,9 @@ use crate::calls::CallError;
 use crate::driver::events::Marks;
 use crate::topics::authority::{Answer, Hints, Question};
 
-/// How long an unreachable voter is avoided. If it is the leader, another voter relays this member's requests meanwhile.
-/// The time grows, because each futile attempt can stall this member's writes until the call times out.
+/// How long an unreachable voter is avoided. If it is the leader, another voter relays this
+/// member's requests meanwhile. The time grows, because each futile attempt can stall this member's
+/// writes until the call times out.
 const AVOID_FOR: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(600));
 /// How long after the end of that time a failure still extends the next one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
@@ -25,7 +27,8 @@ pub(super) struct LeaderRoute {
     leader: Option<String>,
     /// The position of the last voter that was tried without a hint.
     rotation: usize,
-    /// The voter that has just named the leader. It can probably relay if the leader does not respond.
+    /// The voter that has just named the leader. It can probably relay if the leader does not
+    /// respond.
     referrer: Option<String>,
     /// The voters that recently did not respond.
     silent: BTreeMap<String, Silence>,
@@ -33,7 +36,8 @@ pub(super) struct LeaderRoute {
     unreachable: Option<String>,
     /// The members that the failure detector has marked as unreachable.
     marks: Marks,
-    /// The last report that there is no quorum, and the number of voters that were tried since the first.
+    /// The last report that there is no quorum, and the number of voters that were tried since the
+    /// first.
     no_quorum: Option<(Answer, usize)>,
 }
 
@@ -81,10 +85,12 @@ impl LeaderRoute {
         )
     }
 
-    /// Interprets the response to the last request. Returns `None` if the question must be sent again immediately.
+    /// Interprets the response to the last request. Returns `None` if the question must be sent
+    /// again immediately.
     ///
-    /// A voter without a quorum may be the only one that is cut off, or may have been removed while it was down. That
-    /// response is therefore accepted only after all other voters have been tried.
+    /// A voter without a quorum may be the only one that is cut off, or may have been removed while
+    /// it was down. That response is therefore accepted only after all other voters have been
+    /// tried.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -167,12 +173,14 @@ impl LeaderRoute {
             .filter(|voter| self.avoids(voter, now));
         let has_choice = voters.iter().any(|voter| !self.avoids(voter, now));
         let is_marked = |voter: &String| has_choice && self.marks.contains(voter.as_str());
-        // Another voter relays to a marked leader or names its successor. If it declines to relay, the leader is tried.
+        // Another voter relays to a marked leader or names its successor. If it declines to relay,
+        // the leader is tried.
         if self.leader.as_ref().is_some_and(is_marked) && self.leader != self.unreachable {
             self.unreachable = self.leader.take();
         }
         self.leader.take().unwrap_or_else(|| {
-            // If the avoided voter is the leader and has recovered, the others relay to it or name it.
+            // If the avoided voter is the leader and has recovered, the others relay to it or name
+            // it.
             let is_usable = |step: &usize| {
                 let voter = &voters[(self.rotation + step) % voters.len()];
                 self.unreachable.as_ref() != Some(voter) && !is_marked(voter)
@@ -194,7 +202,8 @@ impl LeaderRoute {
     fn responded(&mut self, now: Instant, voter: String, answer: Option<&Answer>) {
         self.silent.remove(&voter);
         match answer {
-            // A failed relay has displaced the leader from the request, so this voter did not know that it should relay.
+            // A failed relay has displaced the leader from the request, so this voter did not know
+            // that it should relay.
             Some(Answer::Led(Some(leader)))
                 if self.avoids(leader, now) && self.unreachable.as_ref() != Some(leader) =>
             {

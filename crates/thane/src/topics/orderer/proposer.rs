@@ -1,13 +1,14 @@
-//! The state machine that gets a member's writes committed: it chooses a voter, retries, and decides whether a failed
-//! write is in doubt.
+//! The state machine that gets a member's writes committed: it chooses a voter, retries, and
+//! decides whether a failed write is in doubt.
 //!
-//! It owns no socket, clock or source of randomness. Agents and the Raft simulation run the same code.
+//! It owns no socket, clock or source of randomness. Agents and the Raft simulation run the same
+//! code.
 //!
-//! One batch is in flight at a time, so a retry after a lost response or a leader change never overtakes an earlier
-//! request. Request numbers make requests idempotent. A virtual machine that is rolled back to a memory snapshot would
-//! reuse them, and its messages would be mistaken for duplicates. Each number is therefore a random step above the
-//! previous one. After a rollback, the authority has already seen a higher number, and this member continues as a new
-//! publisher.
+//! One batch is in flight at a time, so a retry after a lost response or a leader change never
+//! overtakes an earlier request. Request numbers make requests idempotent. A virtual machine that
+//! is rolled back to a memory snapshot would reuse them, and its messages would be mistaken for
+//! duplicates. Each number is therefore a random step above the previous one. After a rollback, the
+//! authority has already seen a higher number, and this member continues as a new publisher.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -26,8 +27,8 @@ use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question};
 
 /// How long a proposal is retried.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a proposal is retried without a quorum. An election takes less time, so messages are sent unordered only
-/// during a real outage.
+/// How long a proposal is retried without a quorum. An election takes less time, so messages are
+/// sent unordered only during a real outage.
 pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for a call to one voter.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -64,7 +65,8 @@ pub struct Proposal<T> {
     pub caller: T,
 }
 
-/// Splits a batch into runs of proposals that travel as one item, which every voter handles much faster.
+/// Splits a batch into runs of proposals that travel as one item, which every voter handles much
+/// faster.
 fn runs<T>(batch: &[Proposal<T>]) -> impl Iterator<Item = &[Proposal<T>]> {
     batch.chunk_by(|a, b| a.item.topic == b.item.topic && a.item.ahead == 0 && b.item.ahead == 0)
 }
@@ -72,7 +74,8 @@ fn runs<T>(batch: &[Proposal<T>]) -> impl Iterator<Item = &[Proposal<T>]> {
 /// The driver's next action.
 #[derive(Debug, Clone)]
 pub enum Action<T> {
-    /// Send this request to this voter, and pass the result to [`Proposer::receive`] within [`CALL_TIMEOUT`].
+    /// Send this request to this voter, and pass the result to [`Proposer::receive`] within
+    /// [`CALL_TIMEOUT`].
     Call(String, Bytes),
     /// Replace this publisher identity, and pass the result to [`Proposer::continue_as`].
     ReplaceSender(Sender),
@@ -84,7 +87,8 @@ pub enum Action<T> {
     Commit(Sender, Vec<(Proposal<T>, u64)>),
     /// Publish these messages unordered. The authority has not accepted them, and never will.
     PublishUnordered(Vec<Proposal<T>>),
-    /// These proposals failed. Unless the error's kind is [`ErrorKind::InDoubt`], they are never committed.
+    /// These proposals failed. Unless the error's kind is [`ErrorKind::InDoubt`], they are never
+    /// committed.
     Fail(Vec<Proposal<T>>, Error),
 }
 
@@ -112,8 +116,8 @@ pub struct Proposer<T> {
 struct Attempts {
     /// When the oldest proposal was submitted.
     since: Option<Instant>,
-    /// Whether any attempt may have reached the log. Only the batch's commit removes this doubt: a voter that rejects a
-    /// retry does not know whether a deposed leader has appended the original.
+    /// Whether any attempt may have reached the log. Only the batch's commit removes this doubt: a
+    /// voter that rejects a retry does not know whether a deposed leader has appended the original.
     is_in_doubt: bool,
     /// The number of calls without a response.
     failures: usize,
@@ -163,7 +167,8 @@ impl<T> Proposer<T> {
         self.voters = voters;
     }
 
-    /// Replaces the members that are marked as unreachable. They are avoided while another voter is available.
+    /// Replaces the members that are marked as unreachable. They are avoided while another voter is
+    /// available.
     pub fn set_marks(&mut self, marks: Marks) {
         self.route.set_marks(marks);
     }
@@ -176,8 +181,8 @@ impl<T> Proposer<T> {
 
     /// Returns the next action, or `None` once every proposal has an outcome.
     ///
-    /// `highest_revision` is the highest that this member has seen. `entropy` must return a value that is different
-    /// after a rollback of the process's memory.
+    /// `highest_revision` is the highest that this member has seen. `entropy` must return a value
+    /// that is different after a rollback of the process's memory.
     pub fn poll(
         &mut self,
         now: Instant,
@@ -190,7 +195,8 @@ impl<T> Proposer<T> {
         if mem::take(&mut self.needs_number) {
             self.number = self.number.wrapping_add(1 + u64::from(entropy()));
         }
-        // A publisher's first request has no messages, so nothing is lost if its request number was used before.
+        // A publisher's first request has no messages, so nothing is lost if its request number was
+        // used before.
         let proposals = if self.is_registered {
             &self.batch[..]
         } else {
@@ -257,9 +263,11 @@ impl<T> Proposer<T> {
                 self.actions.push_back(Action::Commit(self.sender.clone(), numbered));
             }
             Ok(Answer::Forgotten) if self.attempts.is_in_doubt => self.fail(Error::in_doubt(
-                "nobody knows any more whether the messages were published; check the topic before you send them again",
+                "nobody knows any more whether the messages were published; check the topic before \
+                 you send them again",
             )),
-            // The authority has seen later requests, which this member sent before its memory was rolled back.
+            // The authority has seen later requests, which this member sent before its memory was
+            // rolled back.
             Ok(Answer::Forgotten) => self.actions.push_back(Action::ReplaceSender(self.sender.clone())),
             Ok(Answer::NoQuorum { reached, voters }) => self.retry_in_outage(now, &no_quorum(reached, voters)),
             Ok(Answer::Led(Some(_))) if self.attempts.redirects < REDIRECTS_MAX => self.attempts.redirects += 1,
@@ -326,7 +334,8 @@ impl<T> Proposer<T> {
             self.fall_back();
         }
         if self.waited(now) > OUTAGE_TIMEOUT {
-            // Messages that can be sent unordered wait until it is certain that this is not just an election.
+            // Messages that can be sent unordered wait until it is certain that this is not just an
+            // election.
             let is_in_doubt = self.attempts.is_in_doubt;
             self.expire(
                 |it| is_in_doubt || it.authority != Authority::Preferred,
@@ -353,7 +362,8 @@ impl<T> Proposer<T> {
         self.actions.push_back(Action::Pause);
     }
 
-    /// Gives up on the order of the messages whose topic allows that, unless they might then be delivered twice.
+    /// Gives up on the order of the messages whose topic allows that, unless they might then be
+    /// delivered twice.
     fn fall_back(&mut self) {
         let is_in_doubt = self.attempts.is_in_doubt;
         let unordered: Vec<_> = self

@@ -1,4 +1,5 @@
-//! Requests to the leader of a group that are not writes: reads of a topic's end, and the operator's commands.
+//! Requests to the leader of a group that are not writes: reads of a topic's end, and the
+//! operator's commands.
 
 use std::time::Duration;
 
@@ -75,7 +76,8 @@ impl<'a> Asker<'a> {
                 }
                 Ok(Answer::Led(Some(leader))) if self.route.avoids(&leader, Instant::now()) => {
                     break Error::unavailable(format!(
-                        "this member cannot reach {leader}, which leads the voters; run the command on another agent"
+                        "this member cannot reach {leader}, which leads the voters; run the \
+                         command on another agent"
                     ));
                 }
                 Ok(Answer::Led(_)) => break Error::unavailable(NO_LEADER),
@@ -125,14 +127,14 @@ impl Node {
 }
 
 impl Topic {
-    /// Waits until this member has every message that was published before the call, which makes the next read
-    /// linearizable.
+    /// Waits until this member has every message that was published before the call, which makes
+    /// the next read linearizable.
     ///
     /// Returns immediately for a topic without a total order, which has no such point.
     ///
     /// # Errors
-    /// [`CommandError::Layer`] if the authority is unavailable, the topic does not exist, or this member does not receive
-    /// the messages within 10 s.
+    /// [`CommandError::Layer`] if the authority is unavailable, the topic does not exist, or this
+    /// member does not receive the messages within 10 s.
     pub async fn catch_up(&self) -> Result<(), CommandError> {
         let (_, card, mut routes) = self.node.routes(vec![self.name.to_string()]).await?;
         let (topic, shard) = match routes.pop() {
@@ -176,7 +178,8 @@ impl Topic {
                 if progress.first().is_none_or(|first| first.told >= end) {
                     break;
                 }
-                // The missing messages never arrive if the topic has been deleted, even if its name is used again.
+                // The missing messages never arrive if the topic has been deleted, even if its name
+                // is used again.
                 let route = self.node.routes(vec![self.name.to_string()]).await?.2.pop();
                 if !matches!(route, Some(Route::Ordered { topic: current, .. }) if current == topic)
                 {
@@ -190,14 +193,22 @@ impl Topic {
                         .as_ref()
                         .map(|it| it.borrow().reason.clone());
                     let name = &self.name;
-                    return Err(self.node.unavailable(match disk.filter(|reason| !reason.is_empty()) {
-                        Some(reason) => {
-                            format!("this member cannot save the latest messages of topic {name:?}: {reason}")
-                        }
-                        None => {
-                            format!("this member has not yet received the latest messages of topic {name:?}")
-                        }
-                    }));
+                    return Err(self.node.unavailable(
+                        match disk.filter(|reason| !reason.is_empty()) {
+                            Some(reason) => {
+                                format!(
+                                    "this member cannot save the latest messages of topic \
+                                     {name:?}: {reason}"
+                                )
+                            }
+                            None => {
+                                format!(
+                                    "this member has not yet received the latest messages of topic \
+                                     {name:?}"
+                                )
+                            }
+                        },
+                    ));
                 }
                 _ = self.node.within(POLL_INTERVAL, news.changed()).await;
             }

@@ -9,12 +9,14 @@ use crate::topics::authority::{Answer, Change, Question, Voter, VoterStatus, ser
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time to wait for a voter's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
-/// Maximum number of log entries by which a voter that has caught up may be behind. Under load, some are always in flight.
+/// Maximum number of log entries by which a voter that has caught up may be behind. Under load,
+/// some are always in flight.
 const BEHIND_MAX: u64 = 32;
 
 impl Node {
-    /// Transfers the leadership of every group that this node leads to the most current other voter. Call this before
-    /// stopping a voter, so that writes do not have to wait for an election timeout.
+    /// Transfers the leadership of every group that this node leads to the most current other
+    /// voter. Call this before stopping a voter, so that writes do not have to wait for an election
+    /// timeout.
     ///
     /// Returns immediately if this node is not a leader, and gives up after 4 s.
     pub async fn hand_over_leadership(&self) {
@@ -55,9 +57,9 @@ impl Node {
         }
     }
 
-    /// Returns false while this node is a voter that does not count toward a working quorum: there is no leader, or the
-    /// voter has no vote, is unreachable from the leader, or is still catching up. Wait for this before restarting the next
-    /// voter.
+    /// Returns false while this node is a voter that does not count toward a working quorum: there
+    /// is no leader, or the voter has no vote, is unreachable from the leader, or is still catching
+    /// up. Wait for this before restarting the next voter.
     pub async fn has_caught_up_as_voter(&self) -> bool {
         for group in 0..self.groups_as_voter().await {
             let Some(voters) = self.voters_seen_by_leader(group).await else {

@@ -49,8 +49,8 @@ impl Node {
         }
     }
 
-    /// Gossips messages before they are ordered. Returns the sequence number of the first, or 0 if the topic does not
-    /// use this.
+    /// Gossips messages before they are ordered. Returns the sequence number of the first, or 0 if
+    /// the topic does not use this.
     async fn send_ahead(&self, topic: u64, payloads: &[Bytes]) -> u64 {
         match self
             .tell_from_authority(Request::Ahead {

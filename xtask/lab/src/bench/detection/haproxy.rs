@@ -1,8 +1,9 @@
-//! `cargo xtask bench detection haproxy`: counts the requests that fail when the host of a backend loses power, with Thane and
-//! with Consul.
+//! `cargo xtask bench detection haproxy`: counts the requests that fail when the host of a backend
+//! loses power, with Thane and with Consul.
 //!
-//! Both products run on the same layout of hosts, with the same service definition and the manual's configuration for
-//! `HAProxy`. The load does not wait for responses, so a slow response does not reduce the number of requests.
+//! Both products run on the same layout of hosts, with the same service definition and the manual's
+//! configuration for `HAProxy`. The load does not wait for responses, so a slow response does not
+//! reduce the number of requests.
 
 use super::{
     PATIENCE,
@@ -40,7 +41,8 @@ use tokio::{
 };
 
 const BALANCER: usize = 0;
-/// Consul's servers. Thane needs no voters for discovery, so it runs ordinary agents on these hosts.
+/// Consul's servers. Thane needs no voters for discovery, so it runs ordinary agents on these
+/// hosts.
 const SERVERS: Range<usize> = 1..4;
 const BACKENDS: Range<usize> = 4..8;
 const PORT: u16 = 8080;
@@ -353,7 +355,8 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// Sends requests at a steady rate. Returns when each was sent, and the backend that served it unless it failed.
+    /// Sends requests at a steady rate. Returns when each was sent, and the backend that served it
+    /// unless it failed.
     fn load(&self, span: Duration) -> Result<Vec<(Instant, Option<String>)>> {
         let balancer = SocketAddr::from((self.lan.place().ip(BALANCER), PORT));
         let interval = Duration::from_secs(1) / self.options.rate;

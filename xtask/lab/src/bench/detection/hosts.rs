@@ -1,7 +1,8 @@
-//! `cargo xtask bench detection hosts`: compares Thane with Serf when each agent has its own host, which can go silent.
+//! `cargo xtask bench detection hosts`: compares Thane with Serf when each agent has its own host,
+//! which can go silent.
 //!
-//! Each product runs two clusters, and all four run concurrently. One loses processes and hosts. The other has its members
-//! paused and briefly disconnected, so every alarm in it is false.
+//! Each product runs two clusters, and all four run concurrently. One loses processes and hosts.
+//! The other has its members paused and briefly disconnected, so every alarm in it is false.
 
 mod discovery;
 mod report;
@@ -195,8 +196,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until discovery is complete and the cluster is calm. The time varies, so that faults hit every phase of the
-    /// agents' timers.
+    /// Waits until discovery is complete and the cluster is calm. The time varies, so that faults
+    /// hit every phase of the agents' timers.
     fn rest(&mut self, minimum: Duration) -> Result<()> {
         if let Some(discovery) = &self.discovery {
             discovery.wait_until_complete()?;
@@ -231,7 +232,8 @@ impl Cluster {
         Ok(results)
     }
 
-    /// Injects a fault, and restores the member afterward. Returns the milliseconds until the last member showed each sign.
+    /// Injects a fault, and restores the member afterward. Returns the milliseconds until the last
+    /// member showed each sign.
     fn lose(&mut self, loss: Loss) -> Result<Vec<(Sign, f64)>> {
         let victim = self.rng.below(self.lan.hosts);
         self.herd.take_news();

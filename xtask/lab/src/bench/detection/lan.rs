@@ -53,7 +53,8 @@ impl Lan {
                 "link set eth0 up\naddr add {}/24 dev eth0",
                 place.ip(host)
             );
-            // Without ARP, a lost host stays silent as it does behind a router, and all counted bytes are the agent's.
+            // Without ARP, a lost host stays silent as it does behind a router, and all counted
+            // bytes are the agent's.
             for other in (0..hosts).filter(|other| *other != host) {
                 _ = writeln!(
                     script,

@@ -29,8 +29,8 @@ impl<'a> Report<'a> {
         let mut bars = vec![
             Bar {
                 what: format!(
-                    "all Thane members detect a killed process in at most a quarter of Serf's time (ratio \
-                     {:.2})",
+                    "all Thane members detect a killed process in at most a quarter of Serf's time \
+                     (ratio {:.2})",
                     ratio(thane)
                 ),
                 held: ratio(thane) <= QUARTER,
@@ -48,7 +48,8 @@ impl<'a> Report<'a> {
             let serfs = serf.alarms.len();
             bars.push(Bar {
                 what: format!(
-                    "{} has no more false alarms in the storm than Serf: {ours} compared with {serfs}",
+                    "{} has no more false alarms in the storm than Serf: {ours} compared with \
+                     {serfs}",
                     cluster.kind
                 ),
                 held: no_more(ours, serfs),
@@ -198,7 +199,8 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Whether `ours` is statistically no greater than `serfs`, allowing two standard deviations of their difference.
+/// Whether `ours` is statistically no greater than `serfs`, allowing two standard deviations of
+/// their difference.
 pub(super) fn no_more(ours: usize, serfs: usize) -> bool {
     ours as f64 <= serfs as f64 + 2.0 * ((ours + serfs) as f64).sqrt()
 }

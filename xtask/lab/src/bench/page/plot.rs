@@ -162,6 +162,7 @@ fn text(out: &mut String, x: f64, y: f64, anchor: &str, class: &str, text: &str)
 fn dot(out: &mut String, x: f64, y: f64, radius: f64, class: &str, title: &str) {
     _ = writeln!(
         out,
-        "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" class=\"{class}\"><title>{title}</title></circle>"
+        "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"{radius}\" \
+         class=\"{class}\"><title>{title}</title></circle>"
     );
 }

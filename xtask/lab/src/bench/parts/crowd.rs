@@ -1,7 +1,8 @@
 //! Measures an agent that knows 10,000 members, without running 10,000 processes.
 //!
-//! The benchmark joins the agent as a fake member, and sends the member list in a memberlist state exchange, which both
-//! Thane and Serf understand. It then responds to pings for all of those members, so that they stay alive.
+//! The benchmark joins the agent as a fake member, and sends the member list in a memberlist state
+//! exchange, which both Thane and Serf understand. It then responds to pings for all of those
+//! members, so that they stay alive.
 
 use super::{Part, members};
 use crate::{

@@ -31,8 +31,8 @@ const EVENTS: usize = 8;
 const PATIENCE: Duration = Duration::from_secs(12);
 /// The delay between convergence and the first event.
 const SETTLE: Duration = Duration::from_secs(3);
-/// The pause between events. It grows slightly each time, so that events fall at different points between gossip
-/// rounds.
+/// The pause between events. It grows slightly each time, so that events fall at different points
+/// between gossip rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(in crate::bench) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {

@@ -17,8 +17,8 @@ use std::{
 
 /// The state exchange interval in clusters of up to 32 members. It is longer in larger clusters.
 const EXCHANGES: Duration = Duration::from_secs(30);
-/// The delay between convergence and the first sample. Each member's first exchange is at a random time within
-/// [`EXCHANGES`].
+/// The delay between convergence and the first sample. Each member's first exchange is at a random
+/// time within [`EXCHANGES`].
 const SETTLE: Duration = Duration::from_secs(35);
 
 const fn what(name: &'static str, unit: &'static str) -> What {
@@ -119,8 +119,8 @@ fn counter_of(kind: Kind, protocol: &str) -> String {
     format!("{}_{protocol}", kind.name().to_lowercase())
 }
 
-/// nftables rules that count each cluster's outgoing traffic. Loopback is lossless, so this equals the incoming
-/// traffic.
+/// nftables rules that count each cluster's outgoing traffic. Loopback is lossless, so this equals
+/// the incoming traffic.
 fn counters(clusters: &[Cluster]) -> String {
     let mut counters = String::new();
     let mut rules = String::new();
@@ -129,7 +129,8 @@ fn counters(clusters: &[Cluster]) -> String {
         for protocol in ["udp", "tcp"] {
             let name = counter_of(cluster.kind, protocol);
             _ = writeln!(counters, "counter {name} {{ }}");
-            // Outgoing connections use the default loopback address as their source, so match both directions.
+            // Outgoing connections use the default loopback address as their source, so match both
+            // directions.
             for side in ["saddr", "daddr"] {
                 _ = writeln!(
                     rules,
@@ -139,7 +140,8 @@ fn counters(clusters: &[Cluster]) -> String {
         }
     }
     format!(
-        "table inet bench {{\n{counters}chain output {{\ntype filter hook output priority 0\n{rules}}}\n}}"
+        "table inet bench {{\n{counters}chain output {{\ntype filter hook output priority 0\n\
+         {rules}}}\n}}"
     )
 }
 

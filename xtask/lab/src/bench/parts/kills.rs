@@ -31,7 +31,8 @@ pub(in crate::bench) const ALL: What = What {
     more_is_better: false,
 };
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Agents coalesce member events for a few seconds. Wait this long before a kill, so that no events are pending.
+/// Agents coalesce member events for a few seconds. Wait this long before a kill, so that no events
+/// are pending.
 const REST: Duration = Duration::from_secs(4);
 
 /// Kills and restarts one member after another in each cluster.
@@ -46,7 +47,8 @@ pub(in crate::bench) fn measure(
         .collect();
     let mut ears = ears?;
     for number in 0..kills {
-        // Members probe once per second. Vary the delay, so that kills fall at different points between probes.
+        // Members probe once per second. Vary the delay, so that kills fall at different points
+        // between probes.
         thread::sleep(REST + Duration::from_millis(number as u64 * 170 % 1000));
         // Never kill the seed.
         let victim = 1 + number * 7 % (clusters[0].herd.len() - 1);

@@ -33,8 +33,8 @@ const BYTES: usize = 64;
 const WAIT: Duration = Duration::from_secs(8);
 /// The delay between convergence and the first write.
 const SETTLE: Duration = Duration::from_secs(3);
-/// The pause between writes. It grows slightly each time, so that writes fall at different points between gossip
-/// rounds.
+/// The pause between writes. It grows slightly each time, so that writes fall at different points
+/// between gossip rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {

@@ -24,8 +24,8 @@ const QUERIES: usize = 8;
 /// The query timeout. The measurement does not wait for it to expire.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE: Duration = Duration::from_secs(3);
-/// The pause between queries. It grows slightly each time, so that queries fall at different points between gossip
-/// rounds.
+/// The pause between queries. It grows slightly each time, so that queries fall at different points
+/// between gossip rounds.
 const REST: Duration = Duration::from_millis(400);
 
 pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {

@@ -1,7 +1,7 @@
 //! The highest rate at which one member can send user events without any member missing one.
 //!
-//! The rate doubles until events are lost, or until the agent accepts no more. If events were lost, two more rates
-//! between the last two are tried.
+//! The rate doubles until events are lost, or until the agent accepts no more. If events were lost,
+//! two more rates between the last two are tried.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -88,8 +88,8 @@ pub(in crate::bench) fn measure(
     Ok(())
 }
 
-/// Sends events at this rate, or as fast as the agent accepts them, and waits until all are delivered or deliveries
-/// stop.
+/// Sends events at this rate, or as fast as the agent accepts them, and waits until all are
+/// delivered or deliveries stop.
 fn trial(cluster: &Cluster, pace: f64) -> Result<Trial> {
     let agents = cluster.herd.len();
     let name = format!("rate-{pace:.0}");

@@ -1,4 +1,5 @@
-//! The latency of a small topic message, and the throughput from one member to the rest. Serf has no topics.
+//! The latency of a small topic message, and the throughput from one member to the rest. Serf has
+//! no topics.
 
 use super::{Cluster, Part};
 use crate::bench::{
@@ -75,8 +76,8 @@ pub(super) fn measure(cluster: &Cluster, figures: &mut Figures) -> Result<()> {
     Ok(())
 }
 
-/// Publishes `count` messages from one member to a new topic. Returns the sorted times until each member delivered the
-/// last message.
+/// Publishes `count` messages from one member to a new topic. Returns the sorted times until each
+/// member delivered the last message.
 fn send(
     cluster: &Cluster,
     topic: &str,

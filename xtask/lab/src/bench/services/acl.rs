@@ -1,7 +1,8 @@
 //! `cargo xtask bench acl`: the cost of a token on a cached read.
 //!
-//! Three agents serve the same response in alternating turns, so that a change in the machine's load affects all of them alike.
-//! Every round starts new agents, because the memory layout of a process alone changes its speed by several percent.
+//! Three agents serve the same response in alternating turns, so that a change in the machine's
+//! load affects all of them alike. Every round starts new agents, because the memory layout of a
+//! process alone changes its speed by several percent.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -147,7 +147,8 @@ impl Http {
     }
 }
 
-/// Repeats the same DNS query until the deadline, and returns the number of responses that had records.
+/// Repeats the same DNS query until the deadline, and returns the number of responses that had
+/// records.
 pub(super) async fn ask_dns(ip: Ipv4Addr, name: &str, until: Instant) -> Result<u32> {
     let mut question = MessageBuilder::new_vec();
     question.header_mut().set_rd(true);

@@ -1,4 +1,5 @@
-//! A Thane or Consul cluster on loopback that serves Consul's API. Its first three agents are voters, or Consul servers.
+//! A Thane or Consul cluster on loopback that serves Consul's API. Its first three agents are
+//! voters, or Consul servers.
 
 use super::PATIENCE;
 use crate::{
@@ -10,9 +11,10 @@ use crate::{
 use anyhow::{Context as _, Result};
 use std::{net::Ipv4Addr, path::Path, process::Stdio};
 
-/// Lifts Consul's limit of 200 connections per client, and selects the Raft timing that it recommends for production.
+/// Lifts Consul's limit of 200 connections per client, and selects the Raft timing that it
+/// recommends for production.
 const CONSUL_SETTINGS: &str = "limits { http_max_conns_per_client = 100000 } performance { raft_multiplier = 1 } \
-                               disable_update_check = true";
+     disable_update_check = true";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum System<'a> {

@@ -15,7 +15,8 @@ use tokio::time::sleep;
 
 /// Maximum number of operations in a transaction.
 const BATCH: usize = 64;
-/// The time that the voters get to finish background work, such as a Raft snapshot, before their CPU time is read.
+/// The time that the voters get to finish background work, such as a Raft snapshot, before their
+/// CPU time is read.
 const SETTLE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(program: &Path, keys: usize) -> Result<()> {
@@ -26,7 +27,8 @@ pub(super) async fn run(program: &Path, keys: usize) -> Result<()> {
         for count in [keys / 4, keys / 2, keys] {
             let (cpu, latency) = measure(&cluster, count).await?;
             println!(
-                "    {:<20} {:>6.2} s of CPU time at the busiest voter, {:.1} µs per key; response after {:.2} s",
+                "    {:<20} {:>6.2} s of CPU time at the busiest voter, {:.1} µs per key; response \
+                 after {:.2} s",
                 format!("{}, {count} keys", system.name()),
                 cpu.as_secs_f64(),
                 cpu.as_secs_f64() * 1e6 / count as f64,
@@ -37,7 +39,8 @@ pub(super) async fn run(program: &Path, keys: usize) -> Result<()> {
     Ok(())
 }
 
-/// Creates and deletes a tree. Returns the highest CPU time of any voter, and the latency of the request.
+/// Creates and deletes a tree. Returns the highest CPU time of any voter, and the latency of the
+/// request.
 async fn measure(cluster: &Cluster, count: usize) -> Result<(Duration, Duration)> {
     let mut http = Http::to(cluster.ip(0)).await?;
     for first in (0..count).step_by(BATCH) {
@@ -65,7 +68,8 @@ async fn measure(cluster: &Cluster, count: usize) -> Result<(Duration, Duration)
     Ok((spent.max().unwrap_or_default(), latency))
 }
 
-/// Waits until every voter responds to a local read with this status, and returns the total CPU time of each.
+/// Waits until every voter responds to a local read with this status, and returns the total CPU
+/// time of each.
 async fn cpu_times_once_applied(
     cluster: &Cluster,
     path: &str,

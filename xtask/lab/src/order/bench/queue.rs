@@ -1,7 +1,9 @@
-//! The number of Raft log entries that it takes to pass one lock through a queue of waiters, compared with etcd's lock service.
+//! The number of Raft log entries that it takes to pass one lock through a queue of waiters,
+//! compared with etcd's lock service.
 //!
-//! Thane's leader batches concurrent commands into one entry, so the number of entries falls when the disk is slow. This counts
-//! each command as an entry, as etcd does, which gives an upper bound that does not depend on the machine.
+//! Thane's leader batches concurrent commands into one entry, so the number of entries falls when
+//! the disk is slow. This counts each command as an entry, as etcd does, which gives an upper bound
+//! that does not depend on the machine.
 
 use super::{ips, start};
 use crate::{
@@ -24,14 +26,16 @@ use tokio::{task::JoinSet, time::sleep};
 
 const WAITERS: usize = 100;
 const LOCK: &str = "queue";
-/// Longer than the measurement, so that the result does not depend on how many renewals fit into it.
+/// Longer than the measurement, so that the result does not depend on how many renewals fit into
+/// it.
 const LEASE_SECONDS: u64 = 600;
 /// The pause between two arrivals.
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(30);
 /// The time that the last waiter gets to join the queue.
 const SETTLE: Duration = Duration::from_secs(1);
 
-/// The length of the log before the first waiter arrives, once all are waiting, and after the last one has finished.
+/// The length of the log before the first waiter arrives, once all are waiting, and after the last
+/// one has finished.
 struct Measurement {
     entries: [u64; 3],
     /// The time from the first release to the last.
@@ -40,7 +44,8 @@ struct Measurement {
 
 pub(super) async fn run(program: &Path) -> Result<()> {
     println!(
-        "==> {VOTERS} voters; {WAITERS} waiters open a session, wait for one lock, and end the session"
+        "==> {VOTERS} voters; {WAITERS} waiters open a session, wait for one lock, and end the \
+         session"
     );
     for (system, measurement) in [
         ("Thane", with_thane(program).await?),
@@ -51,7 +56,8 @@ pub(super) async fn run(program: &Path) -> Result<()> {
             took,
         } = measurement;
         println!(
-            "    {system:<6} {:>5} log entries: {} to queue up, {} to pass the lock along in {took:.2?}",
+            "    {system:<6} {:>5} log entries: {} to queue up, {} to pass the lock along in \
+             {took:.2?}",
             done - empty,
             queued - empty,
             done - queued,
@@ -65,7 +71,8 @@ async fn with_thane(program: &Path) -> Result<Measurement> {
     let herd = start(program, VOTERS, 8, &folders)?;
     let ips = ips(&herd);
     let leader = ips[Link::wait_for(ips[0]).await?.leader().await?];
-    // Every command increments the revision, even if it is rejected. A write reveals the revision, but is a command too.
+    // Every command increments the revision, even if it is rejected. A write reveals the revision,
+    // but is a command too.
     let mut probes = 0;
     let mut entries = async || {
         let edit = ConsistentEdit {

@@ -21,7 +21,8 @@ const VALUE_BYTES: usize = 256;
 
 pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Result<()> {
     println!(
-        "==> {VOTERS} voters; default reads of a {VALUE_BYTES}-byte value over Consul's API at a non-voter"
+        "==> {VOTERS} voters; default reads of a {VALUE_BYTES}-byte value over Consul's API at a \
+         non-voter"
     );
     let mut rates = Vec::new();
     for system in [System::Thane(program), System::Consul] {
@@ -46,7 +47,8 @@ pub(super) async fn run(program: &Path, clients: usize, time: Duration) -> Resul
     Ok(())
 }
 
-/// Repeats one request on a persistent connection. A general HTTP client would use about as much CPU time as the agent.
+/// Repeats one request on a persistent connection. A general HTTP client would use about as much
+/// CPU time as the agent.
 struct Reader {
     stream: TcpStream,
     request: String,
@@ -83,7 +85,8 @@ impl Client for Reader {
     }
 }
 
-/// Whether the whole response has arrived. Fails unless its status is 200, so that errors never count as reads.
+/// Whether the whole response has arrived. Fails unless its status is 200, so that errors never
+/// count as reads.
 fn is_complete(response: &str) -> Result<bool> {
     let Some((head, body)) = response.split_once("\r\n\r\n") else {
         return Ok(false);

@@ -1,8 +1,9 @@
-//! The traffic that the voters send when several non-voters start together and load the consistent keys.
+//! The traffic that the voters send when several non-voters start together and load the consistent
+//! keys.
 //!
-//! The links are slow and the keys keep changing, so the transfers overlap and none of them sees a quiet log.
-//! There is no other system to compare with, because Consul's client agents and etcd's clients keep no
-//! replica.
+//! The links are slow and the keys keep changing, so the transfers overlap and none of them sees a
+//! quiet log. There is no other system to compare with, because Consul's client agents and etcd's
+//! clients keep no replica.
 
 use super::{PATIENCE, cluster::wait_until_writable};
 use crate::{
@@ -23,14 +24,16 @@ const KEYS: usize = 200;
 const VALUE_BYTES: usize = 100_000;
 const LINK_MEGABITS: u32 = 100;
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause between the starts of two replicas. Each then asks for the keys at a different revision.
+/// The pause between the starts of two replicas. Each then asks for the keys at a different
+/// revision.
 const START_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs inside namespaces.
 pub(super) async fn run(program: &Path) -> Result<()> {
     let megabytes = (KEYS * VALUE_BYTES) as f64 / 1e6;
     println!(
-        "==> {VOTERS} voters; {REPLICAS} new replicas load {megabytes} MB over {LINK_MEGABITS} Mbit/s links"
+        "==> {VOTERS} voters; {REPLICAS} new replicas load {megabytes} MB over {LINK_MEGABITS} \
+         Mbit/s links"
     );
     let agents = VOTERS + REPLICAS;
     let folders = Folders::make("replicas")?;
@@ -70,7 +73,8 @@ pub(super) async fn run(program: &Path) -> Result<()> {
     let took = started.elapsed();
     writer.abort();
     println!(
-        "    {loaded} replicas serve reads after {took:.1?}; the voters sent {sent:.0} MB, or {:.2} copies per replica",
+        "    {loaded} replicas serve reads after {took:.1?}; the voters sent {sent:.0} MB, or \
+         {:.2} copies per replica",
         sent / megabytes / REPLICAS as f64
     );
     ensure!(

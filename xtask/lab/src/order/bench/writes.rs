@@ -26,7 +26,8 @@ use std::{
     time::Duration,
 };
 
-/// The extra time that each sync takes on the slow disk, which resembles a cloud provider's network disk.
+/// The extra time that each sync takes on the slow disk, which resembles a cloud provider's network
+/// disk.
 const SLOW_SYNC: Duration = Duration::from_millis(2);
 /// Each figure is the median of this many turns.
 const TURNS: usize = 5;
@@ -43,7 +44,8 @@ enum Clients {
 }
 
 impl Clients {
-    /// Returns the server of each connection, and the number of clients. The first of `servers` is the leader.
+    /// Returns the server of each connection, and the number of clients. The first of `servers` is
+    /// the leader.
     fn connections(self, servers: &[Ipv4Addr]) -> (Vec<Ipv4Addr>, usize) {
         match self {
             Self::Separate(count) => (servers.iter().copied().cycle().take(count).collect(), count),
@@ -103,7 +105,8 @@ pub(super) async fn run(program: &Path, many: usize, time: Duration) -> Result<(
     compare([&program, &etcd], &folders, &loads, time).await
 }
 
-/// Writes a script that runs a binary under `strace`, which delays its syncs and intercepts no other system call.
+/// Writes a script that runs a binary under `strace`, which delays its syncs and intercepts no
+/// other system call.
 fn with_slow_disk(program: &Path, folders: &Folders) -> Result<PathBuf> {
     let script = folders
         .0

@@ -1,4 +1,5 @@
-//! The guarantees that a history must satisfy. Each check is a pure function that describes the violations it finds.
+//! The guarantees that a history must satisfy. Each check is a pure function that describes the
+//! violations it finds.
 
 mod linearizability;
 #[cfg(test)]
@@ -65,7 +66,8 @@ impl Check {
         }
     }
 
-    /// `patience` is the maximum time that a client may go without progress, and that a watcher may lag.
+    /// `patience` is the maximum time that a client may go without progress, and that a watcher may
+    /// lag.
     pub(super) fn violations(self, history: &History, patience: Duration) -> Vec<String> {
         match self {
             Self::Linearizable => {
@@ -93,10 +95,11 @@ impl Check {
     }
 }
 
-/// Finds reads of one key that returned an older version than a read that had already completed at the same agent.
+/// Finds reads of one key that returned an older version than a read that had already completed at
+/// the same agent.
 ///
-/// An agent keeps its identity when it restarts or loses its disk, and its Consul API and its RPC count as
-/// one source.
+/// An agent keeps its identity when it restarts or loses its disk, and its Consul API and its RPC
+/// count as one source.
 fn backward_reads(reads: &[Observation]) -> Vec<String> {
     let mut violations = Vec::new();
     for agent in reads
@@ -151,7 +154,8 @@ fn missing_keys(history: &History) -> Vec<String> {
         .collect()
 }
 
-/// Finds the watchers that did not receive an announced version in time. Each agent has one for each consistency.
+/// Finds the watchers that did not receive an announced version in time. Each agent has one for
+/// each consistency.
 pub(super) fn late_watchers(
     history: &History,
     announced: &Announcement,
@@ -177,7 +181,8 @@ pub(super) fn late_watchers(
             "default"
         };
         format!(
-            "the {watcher} watcher at {} did not get version {version} within {patience:?} of {since:.2?}",
+            "the {watcher} watcher at {} did not get version {version} within {patience:?} of \
+             {since:.2?}",
             name(agent)
         )
     };
@@ -250,7 +255,8 @@ pub(super) fn request_progress(history: &History, period: &Period) -> Vec<Progre
     all
 }
 
-/// The progress of the jobs at each agent that can reach a quorum. The lock is fair, so each of them must get its turn.
+/// The progress of the jobs at each agent that can reach a quorum. The lock is fair, so each of
+/// them must get its turn.
 pub(super) fn job_progress(history: &History, period: &Period) -> Vec<Progress> {
     let ticks = &history.ticks[history.ticks.partition_point(|tick| tick.at < period.began)..];
     let measure = |&agent: &usize| {
@@ -278,7 +284,8 @@ fn stalled_clients(history: &History, period: &Period, patience: Duration) -> Op
     })
 }
 
-/// Finds jobs that printed a line after a later job had started. The jobs share one pipe, so this needs no clock.
+/// Finds jobs that printed a line after a later job had started. The jobs share one pipe, so this
+/// needs no clock.
 fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
     let mut started = BTreeSet::new();
     let mut reported = BTreeSet::new();
@@ -291,7 +298,8 @@ fn overlapping_jobs(ticks: &[Tick]) -> Vec<String> {
             && reported.insert(identity(tick))
         {
             violations.push(format!(
-                "at {:.2?}, a job at {} was still running, although a job at {} had started at {:.2?}",
+                "at {:.2?}, a job at {} was still running, although a job at {} had started at \
+                 {:.2?}",
                 tick.at,
                 name(tick.agent),
                 name(latest.agent),

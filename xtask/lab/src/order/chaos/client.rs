@@ -1,4 +1,5 @@
-//! A client for consistent keys that uses either Consul's API or the RPC, and reconnects after any error.
+//! A client for consistent keys that uses either Consul's API or the RPC, and reconnects after any
+//! error.
 
 use super::history::{Consistency, Entrance, Source};
 use crate::{
@@ -28,7 +29,8 @@ pub(super) struct Entry {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) source: Source,
-    /// Empty while a request is in progress, so that a failed or abandoned request closes its connection.
+    /// Empty while a request is in progress, so that a failed or abandoned request closes its
+    /// connection.
     connection: Option<Connection>,
 }
 
@@ -68,7 +70,8 @@ impl Client {
         Ok(entry)
     }
 
-    /// Sets or deletes a key, if it has the expected version. Returns false if the write was rejected for that reason.
+    /// Sets or deletes a key, if it has the expected version. Returns false if the write was
+    /// rejected for that reason.
     pub(super) async fn write(
         &mut self,
         key: &str,
@@ -195,7 +198,8 @@ fn entry_in(response: &Response) -> Result<Option<Entry>> {
     }))
 }
 
-/// A corrupted value becomes a number that no client writes, so that the linearizability check reports it.
+/// A corrupted value becomes a number that no client writes, so that the linearizability check
+/// reports it.
 fn number(value: &[u8]) -> u64 {
     String::from_utf8_lossy(value).parse().unwrap_or(u64::MAX)
 }

@@ -1,4 +1,5 @@
-//! The agents under test, each with its own network namespace and a small disk, and the current set of voters.
+//! The agents under test, each with its own network namespace and a small disk, and the current set
+//! of voters.
 
 use super::client::TIMEOUT;
 use super::preload::{self, Control};
@@ -22,12 +23,14 @@ use thane_wire::rpc::{ChangeOrder, ConsistentEdit, OrderVoter, WriteConsistentKe
 use tokio::time::timeout;
 
 pub(super) const AGENTS: usize = VOTERS + 3;
-/// The number of agents that have a data directory, and can therefore become voters. The last agent has none.
+/// The number of agents that have a data directory, and can therefore become voters. The last agent
+/// has none.
 pub(super) const DISKS: usize = AGENTS - 1;
 /// The file, next to the agents' logs, with the messages of `thane lock`.
 pub(super) const JOBS_LOG: &str = "jobs";
 
-/// A restarted agent has to load this many large keys over a slow link. That takes about a second, during which its clients read.
+/// A restarted agent has to load this many large keys over a slow link. That takes about a second,
+/// during which its clients read.
 const BALLAST_KEYS: usize = 4;
 const BALLAST_BYTES: usize = 500_000;
 const SLOW_LINK_MEGABITS: u32 = 16;
@@ -88,7 +91,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// An identity needs a data directory, so the last agent gets one too. It never becomes a voter, so it has the role `locks`.
+    /// An identity needs a data directory, so the last agent gets one too. It never becomes a
+    /// voter, so it has the role `locks`.
     fn flags_with_identities(program: &Path, folders: &Folders) -> Result<Extra> {
         let operator = Operator::new(program, &folders.0)?;
         let common = folders.flags_with_http(PLACE, AGENTS);
@@ -158,7 +162,8 @@ impl Cluster {
         .await?
     }
 
-    /// Waits until all voters have caught up, so that the cluster can tolerate the next fault. Fails if an agent has crashed.
+    /// Waits until all voters have caught up, so that the cluster can tolerate the next fault.
+    /// Fails if an agent has crashed.
     pub(super) async fn settle(&mut self) -> Result<()> {
         let voters = &self.voters;
         let leader = retry(|| async {
@@ -184,7 +189,8 @@ impl Cluster {
         self.change_voters("remove", agent).await
     }
 
-    /// Requests a change until the voters' status reflects it. It goes through a non-voter, unless roles forbid that.
+    /// Requests a change until the voters' status reflects it. It goes through a non-voter, unless
+    /// roles forbid that.
     async fn change_voters(&mut self, change: &str, agent: usize) -> Result<()> {
         let request = ChangeOrder {
             change: change.to_owned(),

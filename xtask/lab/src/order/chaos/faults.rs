@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum time that an agent may take to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of times that the ballast is written to a full disk. Together they exceed a voter's journal.
+/// Maximum number of times that the ballast is written to a full disk. Together they exceed a
+/// voter's journal.
 const BALLAST_ROUNDS_MAX: usize = 24;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,9 +54,11 @@ pub(super) enum Kind {
     RevertDisk,
     /// SIGKILL, and a restart with an empty data directory.
     Wipe,
-    /// A non-voter is added to the voters, and then the target is removed. It keeps running as a non-voter.
+    /// A non-voter is added to the voters, and then the target is removed. It keeps running as a
+    /// non-voter.
     ReplaceVoter,
-    /// All agents are killed. The target and the non-voters restart first, and run for a while without a quorum.
+    /// All agents are killed. The target and the non-voters restart first, and run for a while
+    /// without a quorum.
     KillAll,
 }
 
@@ -330,7 +333,8 @@ impl Fault {
         Ok(fs::remove_dir_all(image)?)
     }
 
-    /// Fills the target's disk, and writes enough to use up its preallocated journal, unless the voter is suspended earlier.
+    /// Fills the target's disk, and writes enough to use up its preallocated journal, unless the
+    /// voter is suspended earlier.
     async fn fill_disk(&self, cluster: &Cluster) -> Result<()> {
         let filled = io::copy(
             &mut io::repeat(0),

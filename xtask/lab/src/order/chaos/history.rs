@@ -50,7 +50,8 @@ pub(super) struct Source {
 pub(super) struct Operation {
     pub(super) source: Source,
     pub(super) called: Duration,
-    /// `None` after an error or a timeout. Such a write may take effect at any later time, or never.
+    /// `None` after an error or a timeout. Such a write may take effect at any later time, or
+    /// never.
     pub(super) returned: Option<Duration>,
     pub(super) action: Action,
 }
@@ -72,7 +73,8 @@ pub(super) enum Action {
     },
 }
 
-/// A successful read, with the version of the key, or `None` if the agent reported the key as missing.
+/// A successful read, with the version of the key, or `None` if the agent reported the key as
+/// missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Observation {
     pub(super) source: Source,
@@ -82,7 +84,8 @@ pub(super) struct Observation {
     pub(super) version: Option<u64>,
 }
 
-/// A version of the watched key. The key is not written again until the watchers have had time to receive it.
+/// A version of the watched key. The key is not written again until the watchers have had time to
+/// receive it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub(super) version: u64,
@@ -136,7 +139,8 @@ impl Recorder {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the start of an operation, so that the history is complete at every moment. Returns its index.
+    /// Records the start of an operation, so that the history is complete at every moment. Returns
+    /// its index.
     pub(super) fn call(&self, source: Source, action: Action) -> usize {
         let mut history = self.history();
         history.operations.push(Operation {

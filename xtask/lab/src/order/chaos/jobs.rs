@@ -22,8 +22,8 @@ use std::{
 /// The lease is short because each fault that hits the holder lasts until the lease has expired.
 const LOOP: &str = r#"while :; do "$THANE" lock -lease=4s "$LOCK" sh -c "$JOB"; sleep 0.2; done"#;
 
-/// Ticks twice, and in between for as long as it is pinned. The work runs in a child process, so stopping only the shell that
-/// `thane lock` started is not enough.
+/// Ticks twice, and in between for as long as it is pinned. The work runs in a child process, so
+/// stopping only the shell that `thane lock` started is not enough.
 const JOB: &str = r#"
     tick() { echo "$AGENT $$ $((THANE_FENCE & TOKEN_MASK))"; }
     (tick; while sleep 0.1; [ -e "$PIN" ]; do tick; done; tick) &

@@ -1,4 +1,5 @@
-//! A publisher at each agent for a totally ordered topic. The simulator's checker compares what the members have in the end.
+//! A publisher at each agent for a totally ordered topic. The simulator's checker compares what the
+//! members have in the end.
 
 use super::{client::TIMEOUT, cluster::AGENTS};
 use crate::{
@@ -102,7 +103,8 @@ impl Ledger {
     }
 }
 
-/// Publishes one message after another. A message that fails is not retried, and may or may not be in the topic.
+/// Publishes one message after another. A message that fails is not retried, and may or may not be
+/// in the topic.
 async fn publish(
     agent: usize,
     pause: Duration,

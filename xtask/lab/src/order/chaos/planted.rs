@@ -1,6 +1,8 @@
-//! One planted bug for each check, which shows that the clients record enough for the check to fail.
+//! One planted bug for each check, which shows that the clients record enough for the check to
+//! fail.
 //!
-//! The bugs sit between a healthy agent and the recorder, and imitate a faulty agent. The agent itself has no switch for them.
+//! The bugs sit between a healthy agent and the recorder, and imitate a faulty agent. The agent
+//! itself has no switch for them.
 
 use super::{
     checks::Check,
@@ -13,7 +15,8 @@ use anyhow::Result;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// A shorter timeout than in the main run, because two of the bugs are detected only when it expires.
+/// A shorter timeout than in the main run, because two of the bugs are detected only when it
+/// expires.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Maximum time for a check to catch its bug.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -87,7 +90,8 @@ impl Proxy {
     }
 }
 
-/// Runs a separate workload for each bug, at one voter and one non-voter. Returns whether every bug was caught.
+/// Runs a separate workload for each bug, at one voter and one non-voter. Returns whether every bug
+/// was caught.
 pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
     let mut proofs = JoinSet::new();
     for check in Check::ALL {
@@ -115,7 +119,8 @@ pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
 async fn first_violation(setup: Setup, check: Check) -> Result<Option<String>> {
     let agents = setup.agents.clone();
     let workload = Workload::start(setup).await?;
-    // Short jobs would overlap only by luck. A correct lock makes the other job wait for the pinned one.
+    // Short jobs would overlap only by luck. A correct lock makes the other job wait for the pinned
+    // one.
     let _pin = if check == Check::Exclusion {
         Some(workload.pin_job(agents[0]).await?)
     } else {

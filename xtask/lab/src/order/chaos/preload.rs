@@ -1,4 +1,5 @@
-//! Faults that need a library inside the agent's process: a hung disk, and a monotonic clock that misses a suspension.
+//! Faults that need a library inside the agent's process: a hung disk, and a monotonic clock that
+//! misses a suspension.
 
 use anyhow::Result;
 use std::{
@@ -32,7 +33,8 @@ pub(super) fn wrap(program: &Path, directory: &Path) -> Result<PathBuf> {
     )?;
     let script = directory.join("thane");
     let text = format!(
-        "#!/bin/sh\n[ \"$1\" = agent ] && export LD_PRELOAD='{}' THANE_FAULTS='{}/faults-'$$\nexec '{}' \"$@\"\n",
+        "#!/bin/sh\n[ \"$1\" = agent ] && export LD_PRELOAD='{}' THANE_FAULTS='{}/faults-'$$\nexec \
+         '{}' \"$@\"\n",
         library.display(),
         directory.display(),
         std::path::absolute(program)?.display(),

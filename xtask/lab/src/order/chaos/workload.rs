@@ -24,7 +24,8 @@ use tokio::{task::JoinSet, time::sleep};
 
 /// The interval at which a wait looks at the history, and at which a watcher retries.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause of a poller after an error. It is short, so that a read arrives as soon as a restarted agent listens.
+/// The pause of a poller after an error. It is short, so that a read arrives as soon as a restarted
+/// agent listens.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// The number of consecutive ticks that shows that a job has noticed its pin.
 const PINNED_TICKS: usize = 3;
@@ -111,11 +112,11 @@ impl Workload {
         self.recorder.now()
     }
 
-    /// Records a period in which the clients at the `served` agents must make progress, and returns the longest stall of
-    /// their reads and writes.
+    /// Records a period in which the clients at the `served` agents must make progress, and returns
+    /// the longest stall of their reads and writes.
     ///
-    /// The period lasts at least `hold`, and then until each client has succeeded or has timed out. A fast
-    /// machine therefore moves on quickly, and a slow one does not fail.
+    /// The period lasts at least `hold`, and then until each client has succeeded or has timed out.
+    /// A fast machine therefore moves on quickly, and a slow one does not fail.
     pub(super) async fn observe(
         &self,
         label: String,
@@ -147,7 +148,8 @@ impl Workload {
         }
     }
 
-    /// Writes the watched key through the first of these agents that works, and returns the new version.
+    /// Writes the watched key through the first of these agents that works, and returns the new
+    /// version.
     pub(super) async fn announce(&self, agents: &[usize]) -> Option<u64> {
         for &agent in agents {
             let mut client = Client::new(agent, Entrance::Rpc);
@@ -164,7 +166,8 @@ impl Workload {
         None
     }
 
-    /// Records that all watchers must now get this version, and waits until they have it or have timed out.
+    /// Records that all watchers must now get this version, and waits until they have it or have
+    /// timed out.
     pub(super) async fn wait_for_watchers(&self, version: Option<u64>) {
         let Some(version) = version else { return };
         let announced = Announcement {

@@ -1,6 +1,7 @@
-//! Exercises everything that the `serf-rpc` 0.2.0 crate can do with a Serf agent. The arguments are two RPC addresses:
-//! an agent with the token `sesame`, and an agent with no token and an IPv6 address. (Even with Serf, the crate cannot
-//! handle IPv4 addresses, events, missing coordinates or failed joins.)
+//! Exercises everything that the `serf-rpc` 0.2.0 crate can do with a Serf agent. The arguments are
+//! two RPC addresses: an agent with the token `sesame`, and an agent with no token and an IPv6
+//! address. (Even with Serf, the crate cannot handle IPv4 addresses, events, missing coordinates or
+//! failed joins.)
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,12 +14,14 @@ use serf_rpc::Client;
 static LEAVING: AtomicBool = AtomicBool::new(false);
 
 fn main() {
-    // If one of the crate's threads cannot parse a response, it panics and would leave us waiting forever.
+    // If one of the crate's threads cannot parse a response, it panics and would leave us waiting
+    // forever.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("{panic}");
         if LEAVING.load(Ordering::SeqCst) {
-            // The crate panics when the agent closes the connection after responding to the leave. If the main thread
-            // got the response, it exits the process immediately. Otherwise this hook does.
+            // The crate panics when the agent closes the connection after responding to the leave.
+            // If the main thread got the response, it exits the process immediately. Otherwise this
+            // hook does.
             std::thread::sleep(Duration::from_secs(5));
         }
         std::process::exit(1);

@@ -1,4 +1,5 @@
-//! The frames of a link. A later release must announce new kinds of frames in the greeting before it sends them.
+//! The frames of a link. A later release must announce new kinds of frames in the greeting before
+//! it sends them.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use crate::trust::grant::Role;
 
 /// Maximum number of frames in one message.
 pub(in crate::layers::cells) const FRAMES_MAX: usize = 256;
-/// The fixed weight that a frame adds to the size of its body, so that empty bodies fill the window too.
+/// The fixed weight that a frame adds to the size of its body, so that empty bodies fill the window
+/// too.
 const FRAME_WEIGHT: u64 = 16;
 
 /// The end that opened a link makes the calls, and numbers them in ascending order.
@@ -21,7 +23,8 @@ pub(in crate::layers::cells) enum Frame {
         call: u64,
         bytes: Bytes,
     },
-    /// The last chunk, or the error that ends a call. A request is not executed before this frame arrives.
+    /// The last chunk, or the error that ends a call. A request is not executed before this frame
+    /// arrives.
     End {
         call: u64,
         outcome: Result<Bytes, CallError>,

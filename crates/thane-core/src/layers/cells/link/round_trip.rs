@@ -6,7 +6,8 @@ use std::time::Duration;
 pub(in crate::layers::cells) struct RoundTrip {
     smoothed: Duration,
     variation: Duration,
-    /// Whether the estimate still comes from connection setup, which the first real sample replaces.
+    /// Whether the estimate still comes from connection setup, which the first real sample
+    /// replaces.
     is_guess: bool,
 }
 

@@ -1,18 +1,21 @@
 //! The limit on a link's unacknowledged bytes.
 //!
-//! TCP fills every buffer on the path, and a new call would wait behind all of that. This window instead follows the
-//! delay of acknowledgments, like LEDBAT (RFC 6817): it grows until a queue starts to build, and then shrinks.
+//! TCP fills every buffer on the path, and a new call would wait behind all of that. This window
+//! instead follows the delay of acknowledgments, like LEDBAT (RFC 6817): it grows until a queue
+//! starts to build, and then shrinks.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::util::time::Time;
 
-/// The window's bounds and initial size. The maximum stays below what the driver queues for one stream.
+/// The window's bounds and initial size. The maximum stays below what the driver queues for one
+/// stream.
 const BYTES_MIN: u64 = 64 << 10;
 const BYTES_MAX: u64 = 4 << 20;
 const BYTES_INITIAL: u64 = 128 << 10;
-/// The queueing delay that is always tolerated. On a slow path, up to half of the round-trip time is tolerated.
+/// The queueing delay that is always tolerated. On a slow path, up to half of the round-trip time
+/// is tolerated.
 const QUEUEING: Duration = Duration::from_millis(25);
 
 #[derive(Debug)]

@@ -1,6 +1,8 @@
-//! The connections on which calls travel: opening, sharing and closing them, and what that means for their calls.
+//! The connections on which calls travel: opening, sharing and closing them, and what that means
+//! for their calls.
 //!
-//! A greeting offers a link. An older release ignores the offer, and then its connection carries a single call.
+//! A greeting offers a link. An older release ignores the offer, and then its connection carries a
+//! single call.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,14 +24,17 @@ use crate::membership::cell::is_name;
 use crate::trust::grant::Role;
 use crate::util::time::Time;
 
-/// Time that a contact has to accept a connection, and again to reply to the greeting. It is three round trips, but at
-/// least this many probe timeouts. If the round trip is unknown, it is long enough for a round trip of 3 s.
+/// Time that a contact has to accept a connection, and again to reply to the greeting. It is three
+/// round trips, but at least this many probe timeouts. If the round trip is unknown, it is long
+/// enough for a round trip of 3 s.
 const GREETING_TIMEOUTS: u32 = 4;
 const GREETING_UNKNOWN: Duration = Duration::from_secs(4);
 const GREETING_MAX: Duration = Duration::from_secs(30);
-/// No connection is opened once this many streams are in use. The remaining streams are left for anti-entropy.
+/// No connection is opened once this many streams are in use. The remaining streams are left for
+/// anti-entropy.
 const CONNECTIONS_MAX: usize = STREAMS_MAX - 32;
-/// Maximum number of connections to gateways. An older gateway needs two streams for each connection.
+/// Maximum number of connections to gateways. An older gateway needs two streams for each
+/// connection.
 const RELAYED_MAX: usize = STREAMS_MAX / 5;
 
 #[derive(Debug)]
@@ -42,7 +47,8 @@ pub(super) struct Connection {
 
 #[derive(Debug)]
 enum State {
-    /// `extension` is the additional time that the contact gets if it has accepted the connection by the deadline.
+    /// `extension` is the additional time that the contact gets if it has accepted the connection
+    /// by the deadline.
     Greeting {
         since: Time,
         offer: u64,
@@ -107,8 +113,9 @@ impl Outbound {
         self.session(stream).is_some_and(Session::is_stalled)
     }
 
-    /// Whether a call can be sent without first checking that the link is alive. A request that vanishes in a dead link
-    /// ends as uncertain, so a call that would otherwise be retried is always worth the additional round trip.
+    /// Whether a call can be sent without first checking that the link is alive. A request that
+    /// vanishes in a dead link ends as uncertain, so a call that would otherwise be retried is
+    /// always worth the additional round trip.
     pub(super) fn is_usable(&self, now: Time, stream: StreamId, call: &Call) -> bool {
         self.session(stream).is_some_and(|session| {
             call.may_repeat() || call.request.retry_for.is_zero() && session.is_fresh(now)
@@ -262,7 +269,8 @@ impl Cells {
         self.disconnect(cx, stream, &Ending::Failed(obstacle));
     }
 
-    /// Gives the stream to one of the waiting calls. Each of the other calls opens a separate stream.
+    /// Gives the stream to one of the waiting calls. Each of the other calls opens a separate
+    /// stream.
     fn single_is_ready(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
         let outbound = &mut self.outbound;
         cx.set_idle_timeout(stream, Duration::ZERO);
@@ -373,7 +381,8 @@ impl Cells {
                 ..
             } = call.delivery;
             let needs_locks_role = needs_locks_role && cx.own_identity().is_some();
-            // The flag can only follow a role. The highest role has no effect, because the receiver uses the lower one.
+            // The flag can only follow a role. The highest role has no effect, because the receiver
+            // uses the lower one.
             let role = role.or(needs_locks_role.then_some(Role::Voter));
             let members = call.round.members;
             session.open(
@@ -389,7 +398,8 @@ impl Cells {
             )
         } else {
             connection.state = State::Single(Some(caller));
-            // This cannot fail: the stream has just delivered a message, and the size was already checked.
+            // This cannot fail: the stream has just delivered a message, and the size was already
+            // checked.
             _ = cx.answer(stream, &wire::encode(&Message::Request(request)));
             0
         };
@@ -519,7 +529,8 @@ impl Cells {
                         .agenda
                         .set(Due::Connection(stream), now + extension);
                 }
-                // The path may have become slower, so the next attempt must not rely on the old measurement.
+                // The path may have become slower, so the next attempt must not rely on the old
+                // measurement.
                 self.outbound.distances.remove(&contact.cell);
                 self.disconnect(cx, stream, &silence);
             }
@@ -533,9 +544,9 @@ impl Cells {
         }
     }
 
-    /// Tries other connections for the calls that can still be rerouted. That includes a new connection to the same
-    /// contact, because a firewall may have dropped this one. The stalled link stays a candidate, since it may only
-    /// have lost a packet.
+    /// Tries other connections for the calls that can still be rerouted. That includes a new
+    /// connection to the same contact, because a firewall may have dropped this one. The stalled
+    /// link stays a candidate, since it may only have lost a packet.
     fn link_stalled(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, contact: &Contact) {
         let Some(session) = self.outbound.session_mut(stream) else {
             return;
@@ -642,7 +653,7 @@ impl Cells {
             } else if call.may_repeat() {
                 cx.counters().cell_calls_repeated += 1;
                 // A blocking query may have outlived the contacts that its round began with.
-                call.repeats = call.repeats + 1;
+                call.repeats += 1;
                 call.round = Round::default();
             } else {
                 self.end_call(cx, caller, call, Err(CallError::Uncertain));

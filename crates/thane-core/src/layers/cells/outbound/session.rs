@@ -1,7 +1,8 @@
 //! The calling end of a link: its open calls, their credit, and whether the contact is still there.
 //!
-//! A ping accompanies new calls, and repeats while calls are open. If nothing at all arrives within the timeout that
-//! the round trip suggests, the link is *stalled*: new calls avoid it. If it stays silent, it is dead.
+//! A ping accompanies new calls, and repeats while calls are open. If nothing at all arrives within
+//! the timeout that the round trip suggests, the link is *stalled*: new calls avoid it. If it stays
+//! silent, it is dead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +33,8 @@ pub(super) struct Session {
     last_number: u64,
     /// The number of calls whose response has begun to arrive.
     receiving: usize,
-    /// The last call that the contact is known to have received, because it has replied to a later ping.
+    /// The last call that the contact is known to have received, because it has replied to a later
+    /// ping.
     confirmed: u64,
     /// The last call that was made before the outstanding ping, if there is one.
     pinged: Option<u64>,
@@ -109,7 +111,8 @@ impl Session {
         number
     }
 
-    /// Counts a chunk of a response against its credit. Returns `None` if the call has been canceled.
+    /// Counts a chunk of a response against its credit. Returns `None` if the call has been
+    /// canceled.
     pub(super) fn receive(
         &mut self,
         number: u64,

@@ -81,7 +81,8 @@ fn checkpoint(view: &View, scope: Scope<'_>, cutoff: u64) -> Vec<Record> {
     records
 }
 
-/// Applies checkpoints about tokens and policies as Thane 0.1.1 signed them: only the listed records stay.
+/// Applies checkpoints about tokens and policies as Thane 0.1.1 signed them: only the listed
+/// records stay.
 fn checkpoint_by_list(view: &View, horizon: u64, staying: &[Record]) -> Vec<Record> {
     let sha256 = |bytes: &[u8]| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
     let entries = staying
@@ -414,7 +415,8 @@ fn node_with(records: Vec<Record>) -> (Node, View) {
     (node, view)
 }
 
-/// Returns the records of a replica that has applied a checkpoint, and a replica of an earlier release with one more token.
+/// Returns the records of a replica that has applied a checkpoint, and a replica of an earlier
+/// release with one more token.
 fn mixed_releases() -> (Vec<Record>, View) {
     let history = [
         token("a", 1, None),
@@ -458,7 +460,7 @@ fn an_older_initiator_delivers_its_history_only_once() {
                 panic!("{answer:?}")
             };
             next = session.step(&older, &response).unwrap().request;
-            count = count + 1;
+            count += 1;
         }
         count
     };

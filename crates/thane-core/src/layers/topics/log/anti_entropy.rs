@@ -26,7 +26,8 @@ impl KnownMessages {
     pub(crate) const BYTES: usize = 48;
 }
 
-/// The share of a log's publishers that a list covers. A log with too many for one message compares a random share.
+/// The share of a log's publishers that a list covers. A log with too many for one message compares
+/// a random share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slice {
     pub(crate) index: u32,
@@ -53,7 +54,8 @@ fn by_sender(known: &[KnownMessages]) -> BTreeMap<&Sender, &IntervalSet> {
 }
 
 impl Log {
-    /// A digest of all sequence numbers that are known here. In era 0, it does not depend on `compared`.
+    /// A digest of all sequence numbers that are known here. In era 0, it does not depend on
+    /// `compared`.
     pub(crate) fn digest(&self, compared: Compared) -> u64 {
         let era = |era: u32| {
             if compared == Compared::LiveState {
@@ -105,7 +107,8 @@ impl Log {
             .collect()
     }
 
-    /// Compares this log with a peer's. Returns the ranges that the peer retains and this log is missing.
+    /// Compares this log with a peer's. Returns the ranges that the peer retains and this log is
+    /// missing.
     pub(crate) fn compare(
         &mut self,
         theirs: &[KnownMessages],
@@ -145,8 +148,8 @@ impl Log {
         wanted
     }
 
-    /// Gives up on messages that peers have but that cannot be verified. Unlike lost messages, they count as known, so
-    /// that peers stop sending them. Returns whether any of them was missing.
+    /// Gives up on messages that peers have but that cannot be verified. Unlike lost messages, they
+    /// count as known, so that peers stop sending them. Returns whether any of them was missing.
     pub(crate) fn reject(&mut self, sender: &Sender, numbers: Range<u64>, now: Time) -> bool {
         let known = match self.senders.get(sender) {
             Some(publisher) if publisher.known.ranges().len() < GAPS_MAX => &publisher.known,
@@ -159,7 +162,8 @@ impl Log {
             self.give_up(sender, range.clone(), GapReason::Lost, now);
             let publisher = self.sender(sender);
             publisher.known.add(range.clone());
-            // An earlier gap may have expired, and then nothing would ever remove the numbers again.
+            // An earlier gap may have expired, and then nothing would ever remove the numbers
+            // again.
             if !has_gap_already && publisher.rejected.ranges().len() < GAPS_MAX {
                 publisher.rejected.add(range.clone());
             }
@@ -213,8 +217,8 @@ impl Log {
         batches
     }
 
-    /// Returns whether a peer is missing messages that were trimmed here. The peer needs to know, or it would wait for
-    /// them.
+    /// Returns whether a peer is missing messages that were trimmed here. The peer needs to know,
+    /// or it would wait for them.
     pub(crate) fn has_trimmed(&self, theirs: &[KnownMessages], slice: Slice) -> bool {
         let theirs = by_sender(theirs);
         self.shared()

@@ -1,7 +1,7 @@
 //! Log persistence: storing entries as rows in the application's storage.
 //!
-//! Subscribers read only what is on disk. A position therefore means the same after a crash, and a subscriber that
-//! resumes from it misses nothing and reads nothing twice.
+//! Subscribers read only what is on disk. A position therefore means the same after a crash, and a
+//! subscriber that resumes from it misses nothing and reads nothing twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,7 +89,8 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
     }
 }
 
-/// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into later messages.
+/// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into
+/// later messages.
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
     let entries = entry_key(topic, 0)..=entry_key(topic, u64::MAX);
     let next = topic_key(NEXT, topic);
@@ -187,8 +188,8 @@ impl Entry {
 }
 
 impl PublisherState {
-    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart. `unshared` is the
-    /// first of this member's own messages that no peer is known to have.
+    /// Encodes the state. Waiting batches are omitted, and are fetched again after a restart.
+    /// `unshared` is the first of this member's own messages that no peer is known to have.
     pub(super) fn write(&self, order: Order, log_era: u32, unshared: Option<u64>) -> Vec<u8> {
         let visible = if order == Order::None {
             self.known.clone()
@@ -220,7 +221,8 @@ impl PublisherState {
 }
 
 impl Log {
-    /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is on disk.
+    /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is
+    /// on disk.
     pub(in crate::layers::topics) fn keep_on_disk(&mut self, is_awaited: bool) {
         self.disk.is_there = true;
         self.disk.is_awaited = is_awaited;
@@ -257,7 +259,8 @@ impl Log {
             .extend(self.disk.is_there.then(|| sender.digest()));
     }
 
-    /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they are all rewritten.
+    /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they
+    /// are all rewritten.
     pub(super) fn leaves_era(&mut self) {
         self.disk.is_era_changed = true;
         if self.disk.is_there && self.era() == 0 {
@@ -281,7 +284,8 @@ impl Log {
             .min(self.entries.len())
     }
 
-    /// Adds unpersisted entries to `changes`, up to about `room` bytes. Returns whether all were added.
+    /// Adds unpersisted entries to `changes`, up to about `room` bytes. Returns whether all were
+    /// added.
     pub(in crate::layers::topics) fn write(
         &mut self,
         topic: u64,
@@ -313,7 +317,7 @@ impl Log {
             let key = sender_key(topic, &sender);
             match self.senders.get(&sender) {
                 Some(publisher) => {
-                    changes.put(&key, &publisher.write(self.order, self.era(), unshared))
+                    changes.put(&key, &publisher.write(self.order, self.era(), unshared));
                 }
                 None => changes.remove_one(&key),
             }
@@ -325,9 +329,11 @@ impl Log {
         true
     }
 
-    /// Returns the sequence number below which all of a publisher's messages are delivered and persisted.
+    /// Returns the sequence number below which all of a publisher's messages are delivered and
+    /// persisted.
     pub(in crate::layers::topics) fn persisted_until(&self, sender: &Sender) -> u64 {
-        // While the disk is failing, subscribers do not wait for it, but the authority must still wait.
+        // While the disk is failing, subscribers do not wait for it, but the authority must still
+        // wait.
         let persisted = if self.disk.is_there {
             self.persisted()
         } else {
@@ -415,7 +421,8 @@ impl Log {
         Ok(())
     }
 
-    /// Restores the era. It follows the entries and precedes the publishers' rows, which hold their stamps.
+    /// Restores the era. It follows the entries and precedes the publishers' rows, which hold their
+    /// stamps.
     pub(in crate::layers::topics) fn restore_era(
         &mut self,
         value: &Bytes,
@@ -440,8 +447,8 @@ impl Log {
         Ok(())
     }
 
-    /// Assigns generations to entries in the first format. `at` returns the generation that was running at a given
-    /// time.
+    /// Assigns generations to entries in the first format. `at` returns the generation that was
+    /// running at a given time.
     pub(in crate::layers::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
         for entry in self
             .entries
@@ -452,7 +459,8 @@ impl Log {
         }
     }
 
-    /// Sets the arrival times of restored entries. `age` returns the age of a time on a given generation's clock.
+    /// Sets the arrival times of restored entries. `age` returns the age of a time on a given
+    /// generation's clock.
     pub(in crate::layers::topics) fn ages(&mut self, now: Time, age: impl Fn(u32, u64) -> u64) {
         let now = self.clock(now).cast_signed();
         for entry in &mut self.entries {
@@ -537,7 +545,8 @@ pub(in crate::layers::topics) fn sender_of(key: &[u8]) -> Option<(u64, Sender)> 
     ))
 }
 
-/// Reads the topic, and the index of an entry or the digest of a publisher, from a key without its first byte.
+/// Reads the topic, and the index of an entry or the digest of a publisher, from a key without its
+/// first byte.
 pub(in crate::layers::topics) fn entry_of(key: &[u8]) -> Option<(u64, u64)> {
     let (topic, number) = key.split_first_chunk()?;
     Some((

@@ -1,15 +1,16 @@
 //! Eras: how all members stop comparing the same publishers, without consulting a clock.
 //!
-//! Every process that publishes leaves an entry in the log, which recognizes its messages when a peer offers them again.
-//! Comparing all these entries would cost more every year.
+//! Every process that publishes leaves an entry in the log, which recognizes its messages when a
+//! peer offers them again. Comparing all these entries would cost more every year.
 //!
-//! A topic counts eras, and each publisher is stamped with the last era in which it was running or some member retained
-//! its messages. Members merge both numbers by taking the maximum. A publisher whose stamp is more than [`ERAS_KEPT`] eras
-//! old is forgotten, and a peer cannot bring it back with that stamp. An era ends only when many publishers have ended, so
-//! a topic with few publishers stays in era 0.
+//! A topic counts eras, and each publisher is stamped with the last era in which it was running or
+//! some member retained its messages. Members merge both numbers by taking the maximum. A publisher
+//! whose stamp is more than [`ERAS_KEPT`] eras old is forgotten, and a peer cannot bring it back
+//! with that stamp. An era ends only when many publishers have ended, so a topic with few
+//! publishers stays in era 0.
 //!
-//! A member that was away may still offer a forgotten publisher's messages. Each log therefore keeps the numbers that it
-//! knew in a local table, which it never sends.
+//! A member that was away may still offer a forgotten publisher's messages. Each log therefore
+//! keeps the numbers that it knew in a local table, which it never sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +54,8 @@ pub(crate) struct Merged {
     pub(crate) current: Vec<KnownMessages>,
     /// Whether this member has a later era, or a later stamp for one of them.
     pub(crate) is_ahead: bool,
-    /// Whether this member was away for so long that its peers may have forgotten publishers that it never saw.
+    /// Whether this member was away for so long that its peers may have forgotten publishers that
+    /// it never saw.
     pub(crate) was_away: bool,
 }
 
@@ -102,7 +104,8 @@ impl Log {
         self.era().saturating_sub(ERAS_KEPT)
     }
 
-    /// The publishers that members compare. The others remain only while local subscribers can still read their messages.
+    /// The publishers that members compare. The others remain only while local subscribers can
+    /// still read their messages.
     pub(super) fn shared(&self) -> impl Iterator<Item = (&Sender, &PublisherState)> + Clone {
         let horizon = self.horizon();
         self.senders
@@ -135,8 +138,8 @@ impl Log {
         }
     }
 
-    /// Notes which of this member's messages a peer has. `end` returns the first number that the peer is missing.
-    /// Returns whether anything changed.
+    /// Notes which of this member's messages a peer has. `end` returns the first number that the
+    /// peer is missing. Returns whether anything changed.
     pub(super) fn confirm(&mut self, end: impl Fn(&Sender) -> u64) -> bool {
         let mut has_changed = false;
         for (sender, first) in std::mem::take(&mut self.eras.unshared) {
@@ -199,8 +202,9 @@ impl Log {
                 .map(|publisher| publisher.era);
             let stamp = match stamps {
                 Some(stamps) => stamps.of(index),
-                // An older release forgets nothing, so a publisher without messages is probably one that was forgotten
-                // here. It is adopted so that the digests match, unless the peer's table is full and they cannot.
+                // An older release forgets nothing, so a publisher without messages is probably one
+                // that was forgotten here. It is adopted so that the digests match, unless the
+                // peer's table is full and they cannot.
                 None if horizon == 0 || known.retained_from < known.numbers.end() => era,
                 None if theirs.len() < SENDERS_MAX => horizon,
                 None => 0,
@@ -222,7 +226,8 @@ impl Log {
         merged
     }
 
-    /// Adds a publisher whose first messages the peer has trimmed. Any other publisher is added with its first message.
+    /// Adds a publisher whose first messages the peer has trimmed. Any other publisher is added
+    /// with its first message.
     fn adopt(&mut self, known: &KnownMessages, stamp: u32, era_before: u32) {
         if known
             .numbers
@@ -253,8 +258,9 @@ impl Log {
         }
     }
 
-    /// Moves to a later era, and stamps the publishers that this member needs. Returns whether subscribers were told of
-    /// a gap, because the log was too far behind to tell what it has missed.
+    /// Moves to a later era, and stamps the publishers that this member needs. Returns whether
+    /// subscribers were told of a gap, because the log was too far behind to tell what it has
+    /// missed.
     fn enter(&mut self, era: u32, now: Time) -> bool {
         let is_far_behind = era - self.era() > ERAS_KEPT;
         let has_gap = is_far_behind && (self.is_restored || self.has_compared && self.is_used());
@@ -304,8 +310,9 @@ impl Log {
         has_gap
     }
 
-    /// Returns the publishers whose messages a member that was away must still offer: those that it received live,
-    /// as on one side of a partition, and its own if they never left it. Peers would deliver all others a second time.
+    /// Returns the publishers whose messages a member that was away must still offer: those that it
+    /// received live, as on one side of a partition, and its own if they never left it. Peers would
+    /// deliver all others a second time.
     fn possibly_unseen(&mut self) -> BTreeSet<Sender> {
         let live = self
             .entries
@@ -333,8 +340,8 @@ impl Log {
 
     // ---- forgetting ----
 
-    /// Ends the era if it is due, and returns whether it did. Unless the log is crowded, that requires `is_unanimous`:
-    /// there are other members, and all of them forget in the same way.
+    /// Ends the era if it is due, and returns whether it did. Unless the log is crowded, that
+    /// requires `is_unanimous`: there are other members, and all of them forget in the same way.
     pub(crate) fn advance_era(
         &mut self,
         now: Time,
@@ -364,7 +371,8 @@ impl Log {
         next.map(|era| self.enter(era, now)).is_some()
     }
 
-    /// Trims the oldest messages while too many publishers have some. Returns whether it trimmed any.
+    /// Trims the oldest messages while too many publishers have some. Returns whether it trimmed
+    /// any.
     pub(crate) fn limit_publishers(&mut self) -> bool {
         if self.senders.len() <= RETAINED_PUBLISHERS_MAX {
             return false;

@@ -1,4 +1,5 @@
-//! Subscriber reads from a position or a time, and the state that a subscriber carries to another member.
+//! Subscriber reads from a position or a time, and the state that a subscriber carries to another
+//! member.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +22,8 @@ pub enum Delivery {
         sender: Sender,
         /// The sequence number, per publisher or in the total order. See [`SequencedBy::id`].
         number: u64,
-        /// When the message was published, in milliseconds since the Unix epoch on the publisher's clock.
+        /// When the message was published, in milliseconds since the Unix epoch on the publisher's
+        /// clock.
         time: u64,
         /// The payload.
         payload: Bytes,
@@ -68,7 +70,8 @@ impl SequencedBy {
 pub enum GapReason {
     /// They are older than the topic's retained history.
     Trimmed,
-    /// No member has them anymore, or their publisher's [identity](crate::identity) is no longer valid.
+    /// No member has them anymore, or their publisher's [identity](crate::identity) is no longer
+    /// valid.
     Lost,
 }
 
@@ -77,13 +80,14 @@ pub(crate) struct Found {
     pub(crate) item: Delivery,
     /// The position after the item.
     pub(crate) end: u64,
-    /// When the message was written or arrived, whichever is earlier, since the publisher's clock may be ahead. 0 for a
-    /// gap.
+    /// When the message was written or arrived, whichever is earlier, since the publisher's clock
+    /// may be ahead. 0 for a gap.
     pub(crate) time: u64,
 }
 
 impl Entry {
-    /// Returns whether a message was written or arrived at or after this time. For history, only the write time counts.
+    /// Returns whether a message was written or arrived at or after this time. For history, only
+    /// the write time counts.
     fn is_since(&self, time: u64) -> bool {
         match &self.what {
             EntryKind::Batch(batch) if self.is_history => batch.time >= time,
@@ -99,8 +103,8 @@ fn is_settled(read: &VersionVector, sender: &Sender, publisher: &PublisherState)
 }
 
 impl Log {
-    /// The starting position for a subscriber from another member that has read up to this time and has no version
-    /// vector.
+    /// The starting position for a subscriber from another member that has read up to this time and
+    /// has no version vector.
     pub(crate) fn position_of_time(&self, time: u64) -> u64 {
         let is_message = |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
         let entry = self
@@ -111,8 +115,8 @@ impl Log {
         entry.map_or(self.next, |entry| entry.position)
     }
 
-    /// When the newest of these messages was written, capped at its arrival time because publishers' clocks may be
-    /// ahead.
+    /// When the newest of these messages was written, capped at its arrival time because
+    /// publishers' clocks may be ahead.
     pub(crate) fn latest_time(&self, positions: &Range<u64>) -> Option<u64> {
         let start = self
             .entries
@@ -128,7 +132,8 @@ impl Log {
         times.max()
     }
 
-    /// The end of a generation's positions. A cursor from that generation is not valid beyond this position.
+    /// The end of a generation's positions. A cursor from that generation is not valid beyond this
+    /// position.
     pub(crate) fn end_of_generation(&self, generation: u32) -> u64 {
         let later = self
             .entries
@@ -154,8 +159,8 @@ impl Log {
             .map_or(self.next, |entry| entry.position)
     }
 
-    /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`. Also returns the next
-    /// position.
+    /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`.
+    /// Also returns the next position.
     pub(crate) fn read(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
         if from & WITHOUT_HISTORY == 0 {
             return self.read_all(from, count, bytes);
@@ -228,7 +233,8 @@ impl Log {
         (items, next)
     }
 
-    /// Like [`Log::read`], but skips what the subscriber has read on another member, and returns each item's position.
+    /// Like [`Log::read`], but skips what the subscriber has read on another member, and returns
+    /// each item's position.
     pub(crate) fn read_unread(
         &self,
         from: u64,
@@ -256,12 +262,13 @@ impl Log {
         let is_read = |batch: &MessageBatch, number| self.seen(read, batch, number) == Seen::Yes;
         let mut items = Vec::new();
         let next = self.scan(from, count, bytes, is_read, |item, end, time| {
-            items.push(Found { item, end, time })
+            items.push(Found { item, end, time });
         });
         (items, next)
     }
 
-    /// Passes each item to `take`, with the position after it and its write time. Returns the next position.
+    /// Passes each item to `take`, with the position after it and its write time. Returns the next
+    /// position.
     fn scan(
         &self,
         from: u64,
@@ -301,8 +308,8 @@ impl Log {
                     if taken >= count {
                         return at;
                     }
-                    at = at + 1;
-                    taken = taken + 1;
+                    at += 1;
+                    taken += 1;
                     take(
                         Delivery::Gap {
                             sender: sender.clone(),
@@ -325,8 +332,8 @@ impl Log {
                             return at;
                         }
                         bytes = bytes.saturating_sub(payload.len());
-                        at = at + 1;
-                        taken = taken + 1;
+                        at += 1;
+                        taken += 1;
                         let item = Delivery::Message {
                             sender: batch.author(index).clone(),
                             number,
@@ -344,7 +351,8 @@ impl Log {
 
     // ---- subscribers that switch members ----
 
-    /// Whether a subscriber has read a message, or was past it when its publisher's entry was dropped.
+    /// Whether a subscriber has read a message, or was past it when its publisher's entry was
+    /// dropped.
     fn seen(&self, read: &VersionVector, batch: &MessageBatch, number: u64) -> Seen {
         let sender = &batch.id.sender;
         let is_settled = self
@@ -363,8 +371,9 @@ impl Log {
         read.can_be_completed() || read.era() < Some(self.era())
     }
 
-    /// Returns what a subscriber at this position has read from each publisher. With an `earlier` vector, the result has an
-    /// era, omits idle publishers, and includes what the subscriber has read on other members.
+    /// Returns what a subscriber at this position has read from each publisher. With an `earlier`
+    /// vector, the result has an era, omits idle publishers, and includes what the subscriber has
+    /// read on other members.
     pub(crate) fn version_vector(
         &self,
         position: u64,
@@ -419,7 +428,8 @@ impl Log {
                 .iter()
                 .map(|(sender, it)| (version_vector::hash(sender), is_idle(sender, it)));
             let idle: BTreeMap<_, _> = idle.collect();
-            // An unknown publisher has yet to arrive here, unless the vector is old enough for it to be forgotten.
+            // An unknown publisher has yet to arrive here, unless the vector is old enough for it
+            // to be forgotten.
             let is_obsolete = |hash| {
                 idle.get(&hash)
                     .copied()
@@ -434,15 +444,16 @@ impl Log {
         vector
     }
 
-    /// Whether publishers that were active when this vector was last updated may have been forgotten.
+    /// Whether publishers that were active when this vector was last updated may have been
+    /// forgotten.
     fn has_forgotten_since(&self, read: &VersionVector) -> bool {
         read.era()
             .is_some_and(|era| era.saturating_sub(1) < self.horizon())
     }
 
-    /// Returns the position of the first message that a subscriber from another member has not read, and whether that
-    /// position is exact. The position is inexact if some publishers did not fit in the version vector, so that `time`
-    /// was used for them instead.
+    /// Returns the position of the first message that a subscriber from another member has not
+    /// read, and whether that position is exact. The position is inexact if some publishers did not
+    /// fit in the version vector, so that `time` was used for them instead.
     pub(crate) fn first_unread(&self, read: &VersionVector, time: u64) -> (u64, bool) {
         let mut first = None;
         let mut is_exact = true;
@@ -471,7 +482,8 @@ impl Log {
         (first.unwrap_or(self.next), is_exact)
     }
 
-    /// Advances a subscriber past messages that are no longer retained here. Returns how many of them it had not read.
+    /// Advances a subscriber past messages that are no longer retained here. Returns how many of
+    /// them it had not read.
     pub(crate) fn skip_trimmed(&self, read: &mut VersionVector) -> u64 {
         let trimmed = self.senders.iter().map(|(sender, publisher)| {
             if is_settled(read, sender, publisher) {

@@ -94,8 +94,8 @@ fn node(name: &str, last: u8, interner: Option<&Interner>) -> Node {
     Node::new(config, Seed::from(u64::from(last)), NOW).unwrap()
 }
 
-/// Opens a stream to the node, writes `pieces` and returns the outputs, except the node's own list, whose order may
-/// vary.
+/// Opens a stream to the node, writes `pieces` and returns the outputs, except the node's own list,
+/// whose order may vary.
 fn told(node: &mut Node, pieces: &[&[u8]]) -> Vec<Output> {
     while node.poll_output().is_some() {}
     let stream = node
@@ -139,7 +139,8 @@ fn list_of(node: &mut Node) -> Bytes {
     written.unwrap()
 }
 
-/// A variant of the initial list, in which members are missing, newer, older, suspect, dead, gone or back.
+/// A variant of the initial list, in which members are missing, newer, older, suspect, dead, gone
+/// or back.
 fn otherwise() -> Vec<Listed> {
     let changed = |number: u8| {
         let listed = Listed::alive(number);
@@ -195,7 +196,8 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
                 let _ = told(receiver, &[&list(learned)]);
             }
         }
-        // At first the sender itself is new. After that, only suspects and records considered newer differ.
+        // At first the sender itself is new. After that, only suspects and records considered newer
+        // differ.
         for round in 0..3 {
             let bytes = list_of(&mut sender);
             let message = shares
@@ -214,7 +216,8 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
                 shares.shared_message(Role::Acceptor, &copy).is_none(),
                 "a copy is read in full"
             );
-            // Send it whole, then in two pieces, then in two pieces of which only one points into the shared buffer.
+            // Send it whole, then in two pieces, then in two pieces of which only one points into
+            // the shared buffer.
             let (begin, rest) = bytes.split_at(bytes.len() / 2);
             let pieces = match round {
                 0 => vec![&bytes[..]],

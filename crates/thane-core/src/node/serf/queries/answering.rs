@@ -19,7 +19,8 @@ use crate::context::Context;
 use crate::util::encoded;
 use crate::util::time::Time;
 
-/// Maximum number of delivered queries awaiting the application's response. The oldest is evicted first.
+/// Maximum number of delivered queries awaiting the application's response. The oldest is evicted
+/// first.
 pub(crate) const UNANSWERED_MAX: usize = 1024;
 
 /// Minimum memberlist protocol version that supports relaying responses.
@@ -129,7 +130,8 @@ impl Queries {
         Ok(())
     }
 
-    /// Sends a response or ack directly to the requester, and the requested number of copies through relays.
+    /// Sends a response or ack directly to the requester, and the requested number of copies
+    /// through relays.
     pub(crate) fn reply(
         &mut self,
         cx: &mut Context,

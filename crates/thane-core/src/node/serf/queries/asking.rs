@@ -1,4 +1,5 @@
-//! Outgoing queries: sending them, collecting replies, and detecting when all recipients have responded.
+//! Outgoing queries: sending them, collecting replies, and detecting when all recipients have
+//! responded.
 //!
 //! Source: Serf `serf.go` (`Query`, `handleQueryResponse`), `query.go`.
 
@@ -23,7 +24,8 @@ use crate::util::formulas::query_timeout;
 
 /// Maximum number of concurrent outgoing queries.
 pub(crate) const ASKED_MAX: usize = 1024;
-/// Once a query has this many acks or responses plus two per member, further replies from non-members are dropped.
+/// Once a query has this many acks or responses plus two per member, further replies from
+/// non-members are dropped.
 const STRANGERS_MAX: usize = 64;
 
 /// Identifies a query on the wire.
@@ -44,8 +46,9 @@ struct OpenQuery {
     is_relayed: bool,
     acks: BTreeSet<Arc<str>>,
     responses: BTreeSet<Arc<str>>,
-    /// Members that have yet to respond, if the query ends with the last response. A member that fails or leaves is
-    /// removed. A member that joins later may respond, but the query does not wait for it.
+    /// Members that have yet to respond, if the query ends with the last response. A member that
+    /// fails or leaves is removed. A member that joins later may respond, but the query does not
+    /// wait for it.
     awaited: Option<BTreeSet<Arc<str>>>,
     deadline: TimerKey,
 }
@@ -104,7 +107,8 @@ impl Queries {
         let source_node = cx.own_name();
         let at = cx.own_addr();
         let (addr, addr_len) = ip_bytes(at.ip());
-        // Members drop a query whose ID they have seen, so the ID must differ between clones of this node.
+        // Members drop a query whose ID they have seen, so the ID must differ between clones of
+        // this node.
         let drawn = cx.rng.u32();
         let wire = (self.clock.time(), cx.sealing.freshen(drawn));
         let query = Query {
@@ -170,7 +174,8 @@ impl Queries {
         }
     }
 
-    /// Stops waiting for a member that has failed or left, and ends any query that was waiting only for that member.
+    /// Stops waiting for a member that has failed or left, and ends any query that was waiting only
+    /// for that member.
     pub(crate) fn no_longer_awaited(&mut self, cx: &mut Context, name: &str) {
         let mut over = Vec::new();
         for (wire, asked) in &mut self.asking.asked {

@@ -27,7 +27,8 @@ impl QueryBuffer {
         }
     }
 
-    /// Treats queries before this time as history, such as those that a Serf snapshot recorded in a previous run.
+    /// Treats queries before this time as history, such as those that a Serf snapshot recorded in a
+    /// previous run.
     pub(crate) fn ignore_before(&mut self, time: u64) {
         self.min_time = self.min_time.max(time);
     }
@@ -42,7 +43,8 @@ impl QueryBuffer {
         self.remembered
     }
 
-    /// Returns whether the query is new, or `None` if it is too old to check. `clock` must already be past `ltime`.
+    /// Returns whether the query is new, or `None` if it is too old to check. `clock` must already
+    /// be past `ltime`.
     pub(crate) fn admit(&mut self, ltime: u64, id: u32, clock: u64) -> Option<bool> {
         let oldest = clock.saturating_sub(self.size).max(self.min_time);
         if ltime < oldest {

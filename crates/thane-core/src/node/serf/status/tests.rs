@@ -1,4 +1,5 @@
-//! Tests Serf's state machine against scenarios recorded from a real Serf, plus cases that a table cannot express.
+//! Tests Serf's state machine against scenarios recorded from a real Serf, plus cases that a table
+//! cannot express.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -78,12 +79,12 @@ impl Play {
             "memberlist_join" => self.member_is_alive(name, step),
             // In the recording, this hook does nothing for unknown or forgotten members.
             "memberlist_update" if self.node.member(name).is_some() => {
-                self.member_is_alive(name, step)
+                self.member_is_alive(name, step);
             }
             "start" | "memberlist_update" => {}
             "memberlist_leave" => {
-                // The hook does not distinguish a death notice from a leave message. Here, only a death notice can be a
-                // failure (see `member_gone`).
+                // The hook does not distinguish a death notice from a leave message. Here, only a
+                // death notice can be a failure (see `member_gone`).
                 let dead = Dead {
                     incarnation: self.incarnation,
                     node: name,
@@ -157,8 +158,8 @@ impl Play {
         let meta = unhex(step["meta_hex"].as_str().unwrap_or_default());
         let versions = versions(&step["vsn"]);
         let port = step["port"].as_u64().unwrap() as u16;
-        // Serf's hook ignores earlier addresses, but the detector allows an address change only once the old holder is
-        // gone.
+        // Serf's hook ignores earlier addresses, but the detector allows an address change only
+        // once the old holder is gone.
         let moved = self
             .node
             .member(name)
@@ -192,13 +193,14 @@ impl Play {
         }));
     }
 
-    /// Merges a state, either as the reply to a local join without replay or as an exchange started by a peer.
+    /// Merges a state, either as the reply to a local join without replay or as an exchange started
+    /// by a peer.
     fn merge(&mut self, user_state: &[u8], join: bool) {
         let mut message = Vec::new();
         PushPull::encode(join, 0, &[], user_state, &mut message);
         let stream = if join {
-            // The recorded step is only the merge, so add a second address that never responds to keep the join from
-            // completing.
+            // The recorded step is only the merge, so add a second address that never responds to
+            // keep the join from completing.
             let peers = [PEER.parse().unwrap(), "127.0.0.201:7946".parse().unwrap()];
             self.node
                 .join(self.node.cx.now, &peers, Replay::Ignore)
@@ -362,7 +364,8 @@ fn versions(list: &Value) -> Vec<u8> {
 
 /// Converts the recorded summary to the format of [`Play::local_state`].
 ///
-/// Differs from Serf: it keeps sending events that are too old for any member to accept, until their slot is reused.
+/// Differs from Serf: it keeps sending events that are too old for any member to accept, until
+/// their slot is reused.
 fn recorded_state(result: &Value) -> Value {
     let oldest = result["EventLTime"].as_u64().unwrap().saturating_sub(512);
     let slots = result["events_non_nil"].as_array().into_iter().flatten();
@@ -446,7 +449,8 @@ fn deliberate(scenario: &str, at: usize, wanted: &mut Value) -> Instead {
             wanted["queued_broadcasts"]["intent"] = json!([]);
             Instead::Different
         }
-        // Serf ignores a leave with exactly the time of the node's own join. Thane refutes it like any other.
+        // Serf ignores a leave with exactly the time of the node's own join. Thane refutes it like
+        // any other.
         ("refute_own_leave", 4) => {
             wanted["queued_broadcasts"]["intent"] =
                 json!(["0182a54c54696d6520a44e6f6465a473656c66"]);

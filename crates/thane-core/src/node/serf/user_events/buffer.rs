@@ -1,7 +1,7 @@
 //! Recent user events. Each is delivered once, and sent to peers that have missed it.
 //!
-//! Events that the application skips are remembered too, because other members may want them, and so that two members
-//! with the same events have the same digest.
+//! Events that the application skips are remembered too, because other members may want them, and
+//! so that two members with the same events have the same digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,8 +13,8 @@ use thane_wire::gossip::digest;
 use crate::snapshot::SeenEvent;
 use crate::util::digest::mix;
 
-/// Maximum bytes of names and payloads remembered for deduplication. Beyond this, the oldest Lamport times are evicted,
-/// and events that old are rejected from then on.
+/// Maximum bytes of names and payloads remembered for deduplication. Beyond this, the oldest
+/// Lamport times are evicted, and events that old are rejected from then on.
 pub(crate) const EVENT_BUFFER_BYTES_MAX: usize = 8 << 20;
 /// Per-event overhead that counts toward the limit above, in addition to the name and payload.
 const EVENT_COST: usize = 64;
@@ -64,7 +64,8 @@ impl EventBuffer {
         self.min_time = self.min_time.max(time);
     }
 
-    /// Resumes from a previous run. Events up to `declined`, and the events in `seen`, are not delivered again.
+    /// Resumes from a previous run. Events up to `declined`, and the events in `seen`, are not
+    /// delivered again.
     pub(crate) fn restore(&mut self, newest: u64, declined: u64, seen: Vec<SeenEvent>) {
         self.ignore_before(declined + 1);
         self.newest = self.newest.max(newest);
@@ -97,7 +98,8 @@ impl EventBuffer {
         self.newest.max(self.declined())
     }
 
-    /// Returns whether any Lamport time in the range has no event, ignoring times before the first remembered event.
+    /// Returns whether any Lamport time in the range has no event, ignoring times before the first
+    /// remembered event.
     pub(crate) fn has_gap(&self, from: u64, until: u64) -> bool {
         let first = self
             .slots
@@ -172,9 +174,9 @@ impl EventBuffer {
         Verdict::News
     }
 
-    /// Evicts events before `oldest`. Differs from Serf: there, a slot remains, and is sent in state exchanges, until
-    /// an event with the same time modulo the buffer size replaces it. By then, all of its events are too old to be
-    /// accepted.
+    /// Evicts events before `oldest`. Differs from Serf: there, a slot remains, and is sent in
+    /// state exchanges, until an event with the same time modulo the buffer size replaces it. By
+    /// then, all of its events are too old to be accepted.
     fn forget_before(&mut self, oldest: u64) {
         while let Some(first) = self.slots.first_entry()
             && *first.key() < oldest
@@ -190,8 +192,9 @@ impl EventBuffer {
         }
     }
 
-    /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old are rejected from then
-    /// on. Differs from Serf: it remembers any number of events per Lamport time, of any size.
+    /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old
+    /// are rejected from then on. Differs from Serf: it remembers any number of events per Lamport
+    /// time, of any size.
     fn keep_to_the_limit(&mut self) {
         while self.bytes > EVENT_BUFFER_BYTES_MAX
             && let Some((ltime, events)) = self.slots.pop_first()

@@ -1,9 +1,11 @@
-//! Recovery of user events that other members drop because the sender's Lamport clock was rolled back.
+//! Recovery of user events that other members drop because the sender's Lamport clock was rolled
+//! back.
 //!
-//! A virtual machine that is restored from a memory snapshot reuses Lamport times. Other members drop its next events,
-//! either as too old or as duplicates of earlier events with the same time, name and payload. Each event therefore also
-//! has a random ID, in a key that Serf ignores. A member that drops an event with an unknown ID returns it to the
-//! sender, along with its own clock's time. The sender advances its clock and sends the event once more.
+//! A virtual machine that is restored from a memory snapshot reuses Lamport times. Other members
+//! drop its next events, either as too old or as duplicates of earlier events with the same time,
+//! name and payload. Each event therefore also has a random ID, in a key that Serf ignores. A
+//! member that drops an event with an unknown ID returns it to the sender, along with its own
+//! clock's time. The sender advances its clock and sends the event once more.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -68,7 +70,8 @@ impl Extra {
         extra
     }
 
-    /// Appends the extra fields to an encoded user event, which is a map small enough for a one-byte header.
+    /// Appends the extra fields to an encoded user event, which is a map small enough for a
+    /// one-byte header.
     pub(super) fn write(self, message: &mut Vec<u8>) {
         let id = self
             .id
@@ -153,8 +156,8 @@ impl Sends {
         self.known.get(&id).is_some_and(|known| known.is_delivered)
     }
 
-    /// Returns whether the sender has sent another event with the same time, name and payload, which only happens if
-    /// its clock was rolled back.
+    /// Returns whether the sender has sent another event with the same time, name and payload,
+    /// which only happens if its clock was rolled back.
     pub(super) fn has_twin(&self, id: SendId, event: &UserEvent<'_>) -> bool {
         let hash = hash_of(event);
         let of_sender = SendId { number: 0, ..id }..=SendId {
@@ -166,7 +169,8 @@ impl Sends {
             .any(|(other, known)| *other != id && known.event == hash)
     }
 
-    /// Returns whether this member sent the returned event recently. Returns true only once per event.
+    /// Returns whether this member sent the returned event recently. Returns true only once per
+    /// event.
     pub(super) fn came_back(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) -> bool {
         let known = self
             .known

@@ -1,10 +1,12 @@
 //! Events with the same name that several members send at the same moment.
 //!
-//! For each name, a coalescing receiver keeps only the events with the newest Lamport time. In Serf, gossip takes a few
-//! hundred milliseconds, so members that send at the same moment use the same time and receivers keep all of their
-//! events. In Thane, it takes a few milliseconds. Each sender would see the previous event, pick a later time, and
-//! supersede the earlier events. An event that can be coalesced therefore reuses the Lamport time of same-named events
-//! that other members sent within the time Serf's gossip would take. A member's own events still replace each other.
+//! For each name, a coalescing receiver keeps only the events with the newest Lamport time. In
+//! Serf, gossip takes a few hundred milliseconds, so members that send at the same moment use the
+//! same time and receivers keep all of their events. In Thane, it takes a few milliseconds. Each
+//! sender would see the previous event, pick a later time, and supersede the earlier events. An
+//! event that can be coalesced therefore reuses the Lamport time of same-named events that other
+//! members sent within the time Serf's gossip would take. A member's own events still replace each
+//! other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,8 @@ use crate::util::time::Time;
 
 /// How long Serf's gossip takes to reach most members of a small cluster, in rounds.
 const ROUNDS: u32 = 2;
-/// Maximum duration of a volley, in rounds, even if each event follows the previous one within that time.
+/// Maximum duration of a volley, in rounds, even if each event follows the previous one within that
+/// time.
 const ROUNDS_MAX: u32 = 10;
 /// Maximum number of names remembered. The oldest is evicted first.
 const NAMES_MAX: usize = 64;
@@ -65,8 +68,8 @@ impl Volleys {
         });
     }
 
-    /// Returns the time of the current volley with this name, unless this node has already sent an event at that time
-    /// or later.
+    /// Returns the time of the current volley with this name, unless this node has already sent an
+    /// event at that time or later.
     pub(super) fn to_join(&self, name: &str, now: Time, gossip_interval: Duration) -> Option<u64> {
         let volley = self.recent.iter().find(|volley| *volley.name == *name)?;
         let is_open = now.since(volley.last) <= gossip_interval * ROUNDS

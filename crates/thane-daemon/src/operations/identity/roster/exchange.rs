@@ -16,7 +16,8 @@ use crate::operations::doctor::some_peers;
 const SERVICE: u8 = 30;
 const PAGE_MAX: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two copies doubles from the first value to the second, because the first peers may be as new as this agent.
+/// The time between two copies doubles from the first value to the second, because the first peers
+/// may be as new as this agent.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// The number of members that a routine copy asks.
@@ -77,7 +78,8 @@ impl Roster {
         }
     }
 
-    /// Copies the rosters of up to `count` live members. Returns whether any of them responded, or `None` if there are none.
+    /// Copies the rosters of up to `count` live members. Returns whether any of them responded, or
+    /// `None` if there are none.
     pub(crate) async fn copy_from_some(&self, node: &Node, count: usize) -> Option<bool> {
         let peers = some_peers(node, count).await;
         let results = join_all(peers.iter().map(|peer| self.copy_from(node, peer))).await;

@@ -12,7 +12,8 @@ use thane_config::document::folder::contents;
 use super::Entry;
 
 const NAME: &str = "admitted-members.json";
-/// The file of earlier releases, which would overwrite the roster after a downgrade if it had the same name.
+/// The file of earlier releases, which would overwrite the roster after a downgrade if it had the
+/// same name.
 const FORMER_NAME: &str = "recent-members.json";
 const VERSION: u32 = 1;
 const BYTES_MAX: u64 = 512 << 20;

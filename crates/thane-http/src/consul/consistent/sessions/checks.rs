@@ -1,4 +1,5 @@
-//! Invalidates this agent's sessions when their health checks fail. The Raft leader watches the health of the member itself.
+//! Invalidates this agent's sessions when their health checks fail. The Raft leader watches the
+//! health of the member itself.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
@@ -12,10 +13,12 @@ use tokio::time::timeout;
 use super::MEMBER_CHECK;
 use crate::{Api, Parts};
 
-/// Maximum time between two scans. A scan also finds sessions that another agent created for a check that was already critical.
+/// Maximum time between two scans. A scan also finds sessions that another agent created for a
+/// check that was already critical.
 const SCAN: Duration = Duration::from_millis(500);
 
-/// Returns a check of the session that has been critical or missing since `mark`. Only the session's own member has this information.
+/// Returns a check of the session that has been critical or missing since `mark`. Only the
+/// session's own member has this information.
 pub(super) fn failed_check<'a>(
     api: &Api,
     session: &'a Session,
@@ -51,7 +54,8 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
         );
     }
     let mut scanned = FailureMark::default();
-    // Keep each session in this set until it is gone, because its check may recover while the voters are unavailable.
+    // Keep each session in this set until it is gone, because its check may recover while the
+    // voters are unavailable.
     let mut invalid = BTreeSet::new();
     let mut requests = JoinSet::new();
     while let Some(api) = api.upgrade().map(Api) {
@@ -88,7 +92,8 @@ pub(in crate::consul) async fn watch_checks(api: Weak<Parts>) {
     }
 }
 
-/// Loads the consistent keys without waiting for a client to use them: sessions from before a restart depend on this agent's checks too.
+/// Loads the consistent keys without waiting for a client to use them: sessions from before a
+/// restart depend on this agent's checks too.
 async fn replica(api: &Weak<Parts>) -> Option<ConsistentKv> {
     loop {
         let node = api.upgrade()?.node.clone();

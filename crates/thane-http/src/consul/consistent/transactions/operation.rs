@@ -207,7 +207,8 @@ impl Operation {
         pair.into_iter().chain(tree.into_iter().flatten())
     }
 
-    /// The key of a `check-index` or `check-session`, for which Consul returns the pair without its value.
+    /// The key of a `check-index` or `check-session`, for which Consul returns the pair without its
+    /// value.
     pub(super) const fn checked_key(&self) -> Option<&Arc<str>> {
         match self {
             Self::Step(Step::Check {

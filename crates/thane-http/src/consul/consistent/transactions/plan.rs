@@ -1,8 +1,9 @@
-//! Translates a write transaction into steps for the replicated state machine, and translates the outcome back.
+//! Translates a write transaction into steps for the replicated state machine, and translates the
+//! outcome back.
 //!
-//! The state machine has no `get-or-empty`, and adding it would break replicas on earlier releases. The plan therefore
-//! predicts whether the key will exist, and either reads it or checks that it is missing. If a prediction is wrong, the
-//! whole transaction is rejected and then retried.
+//! The state machine has no `get-or-empty`, and adding it would break replicas on earlier releases.
+//! The plan therefore predicts whether the key will exist, and either reads it or checks that it is
+//! missing. If a prediction is wrong, the whole transaction is rejected and then retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,8 +79,8 @@ fn read_or_miss(key: &Arc<str>, exists: bool) -> Step {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(operations: &'a [Operation], store: &ConsistentStore) -> Self {
-        // A check step returns no result, so an additional step must read the checked pair. These extra steps must not
-        // turn a small transaction into a large one.
+        // A check step returns no result, so an additional step must read the checked pair. These
+        // extra steps must not turn a small transaction into a large one.
         let steps_max = if operations.len() > limits::STEPS_MAX {
             limits::LARGE_STEPS_MAX
         } else {
@@ -126,7 +127,8 @@ impl<'a> Plan<'a> {
         bytes
     }
 
-    /// Corrects the wrong predictions, and returns the remaining rejections. If there are none, the plan can be retried.
+    /// Corrects the wrong predictions, and returns the remaining rejections. If there are none, the
+    /// plan can be retried.
     pub(super) fn revise(&mut self, refusals: &[Refusal]) -> Vec<Failure> {
         let mut failures = Vec::new();
         for refusal in refusals {
@@ -135,10 +137,10 @@ impl<'a> Plan<'a> {
             };
             match &self.operations[*at] {
                 Operation::GetOrEmpty(key) => {
-                    *step = read_or_miss(key, !matches!(step, Step::Get(_)))
+                    *step = read_or_miss(key, !matches!(step, Step::Get(_)));
                 }
                 operation @ Operation::Step(_) => {
-                    failures.push(operation.failure(*at, refusal.why))
+                    failures.push(operation.failure(*at, refusal.why));
                 }
             }
         }
@@ -160,7 +162,8 @@ impl<'a> Plan<'a> {
                     results.extend(pairs.next().map(without_value));
                 }
                 (_, Step::GetTree(prefix)) => {
-                    // The results of a prefix read end where the keys stop ascending, or at a key that a later step creates.
+                    // The results of a prefix read end where the keys stop ascending, or at a key
+                    // that a later step creates.
                     let start = results.len();
                     while let Some(pair) = pairs.next_if(|pair| {
                         pair.key.starts_with(&**prefix)

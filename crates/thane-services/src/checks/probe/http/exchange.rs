@@ -13,7 +13,8 @@ use crate::checks::output::OUTPUT_BYTES_MAX;
 use crate::checks::probe::connect::{Problem, Stream, connect, reason};
 use crate::checks::probe::{http2, tls};
 
-/// Sends a request on a new connection. The status counts even if the body is incomplete at the deadline, as in Consul.
+/// Sends a request on a new connection. The status counts even if the body is incomplete at the
+/// deadline, as in Consul.
 pub(super) async fn send(
     request: &Request<'_>,
     tls: tls::Client<'_>,
@@ -51,7 +52,8 @@ pub(super) async fn send(
     received.ok_or_else(|| Problem::Service(error.unwrap_or_else(timeout)))
 }
 
-/// Stores the response in `received` as soon as its head is complete, and then adds the beginning of its body.
+/// Stores the response in `received` as soon as its head is complete, and then adds the beginning
+/// of its body.
 async fn over_http1(
     stream: Stream,
     request: &Request<'_>,
@@ -75,8 +77,9 @@ async fn over_http1(
         request.body
     );
 
-    // A script behind xinetd or socat responds without reading the request, and may close the connection before the
-    // request is written. We therefore read the response concurrently, and ignore write errors.
+    // A script behind xinetd or socat responds without reading the request, and may close the
+    // connection before the request is written. We therefore read the response concurrently, and
+    // ignore write errors.
     let (reader, mut writer) = tokio::io::split(stream);
     let write = async {
         if writer.write_all(message.as_bytes()).await.is_ok() {
@@ -119,7 +122,8 @@ async fn over_http2(
                 .get(LOCATION)
                 .map_or(&[], http::HeaderValue::as_bytes),
         );
-        // The output is smaller than the initial flow-control window, so no capacity has to be released.
+        // The output is smaller than the initial flow-control window, so no capacity has to be
+        // released.
         while response.body.len() < OUTPUT_BYTES_MAX
             && let Some(data) = download.data().await
         {

@@ -1,7 +1,8 @@
 //! A lenient reader for HTTP/1 responses.
 //!
-//! Health endpoints are often shell scripts that print their response with `echo`. General-purpose parsers reject their mistakes to prevent
-//! response smuggling, which cannot affect a check: it never reuses a connection or forwards a response.
+//! Health endpoints are often shell scripts that print their response with `echo`. General-purpose
+//! parsers reject their mistakes to prevent response smuggling, which cannot affect a check: it
+//! never reuses a connection or forwards a response.
 
 use std::io;
 
@@ -11,7 +12,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::checks::output::OUTPUT_BYTES_MAX;
 
-/// Maximum number of bytes read from one response, which in practice limits its headers. Go has the same limit.
+/// Maximum number of bytes read from one response, which in practice limits its headers. Go has the
+/// same limit.
 const RESPONSE_BYTES_MAX: u64 = 10 << 20;
 /// Maximum number of bytes kept of one line. The rest is discarded.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -46,7 +48,8 @@ impl Response {
         }
     }
 
-    /// Sets the location from the first header that has one. Servers send paths in any encoding, so bytes outside ASCII are escaped.
+    /// Sets the location from the first header that has one. Servers send paths in any encoding, so
+    /// bytes outside ASCII are escaped.
     pub(super) fn set_location(&mut self, value: &[u8]) {
         if !value.is_empty() {
             self.location
@@ -63,7 +66,8 @@ enum Framing {
     UntilClosed,
 }
 
-/// Stores the response in `received` as soon as its head is complete, so that the caller has it even if the body fails or never ends.
+/// Stores the response in `received` as soon as its head is complete, so that the caller has it
+/// even if the body fails or never ends.
 pub(super) async fn read(
     reader: impl AsyncBufRead + Unpin,
     method: &Method,
@@ -119,7 +123,7 @@ async fn read_head(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<(Resp
         match &name.to_ascii_lowercase()[..] {
             b"location" => response.set_location(value),
             b"transfer-encoding" if value.eq_ignore_ascii_case(b"chunked") => {
-                framing = Framing::Chunked
+                framing = Framing::Chunked;
             }
             b"content-length" if framing != Framing::Chunked => {
                 framing = String::from_utf8_lossy(value)
@@ -232,8 +236,10 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\nfine",
             "HTTP/1.1 200 OK\r\nContent-Length: four\r\n\r\nfine",
             "HTTP/1.1 200 OK\r\nX-Folded: a\r\n b\r\nContent Type: ä\r\nno colon\r\n\r\nfine",
-            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 200 OK\r\n\r\nfine",
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n1;x\r\nf\r\n3\r\nine\r\n0\r\n\r\n",
+            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nLink: x\r\n\r\nHTTP/1.1 200 \
+             OK\r\n\r\nfine",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n1;x\r\nf\r\n\
+             3\r\nine\r\n0\r\n\r\n",
             &format!(
                 "HTTP/1.1 200 OK\r\n{}\r\nfine",
                 "X-Many: 1\r\n".repeat(1000)

@@ -1,5 +1,5 @@
-//! Parses URLs like Go's `net/url`: characters that are not allowed in a path are escaped rather than rejected, and the
-//! rest of the URL is sent as written.
+//! Parses URLs like Go's `net/url`: characters that are not allowed in a path are escaped rather
+//! than rejected, and the rest of the URL is sent as written.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -113,7 +113,8 @@ impl Url {
             .ok_or_else(|| Problem::service(format!("invalid port in {:?}", self.authority)))
     }
 
-    /// The value of the `Host` header. It omits the brackets that some clients put around an IPv4 address.
+    /// The value of the `Host` header. It omits the brackets that some clients put around an IPv4
+    /// address.
     pub(super) fn host_header(&self) -> String {
         let authority = self.authority.trim_end_matches(':');
         match self.host_and_port() {
@@ -206,8 +207,8 @@ pub(super) fn redacted(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Locates a password that contains `/`, `?` or `#`. Such a character ends the authority early, so that the start of the
-/// password looks like an invalid port and the rest like a path.
+/// Locates a password that contains `/`, `?` or `#`. Such a character ends the authority early, so
+/// that the start of the password looks like an invalid port and the rest like a path.
 fn unescaped_password(text: &str) -> Option<Range<usize>> {
     let start = text.find("//")? + "//".len();
     let end_of_authority = start + text[start..].find(['/', '?', '#'])?;

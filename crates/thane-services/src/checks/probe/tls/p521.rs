@@ -1,5 +1,5 @@
-//! Key exchange on the curve P-521, which Go offers and rustls does not. A TLS 1.2 server with a P-521 certificate rejects every client that
-//! does not list that curve.
+//! Key exchange on the curve P-521, which Go offers and rustls does not. A TLS 1.2 server with a
+//! P-521 certificate rejects every client that does not list that curve.
 
 use aws_lc_rs::agreement::{ECDH_P521, PrivateKey, PublicKey, UnparsedPublicKey, agree};
 use rustls::crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup};

@@ -17,7 +17,8 @@ const CLIENT: &str = r#"{"Config": {"Version": "1.17.0", "Datacenter": "dc1", "S
 /// A path, and its responses in order. The last response repeats.
 type Route = (&'static str, &'static [(u16, &'static str)]);
 
-/// Fetches from a server with these routes. A path ends in `@anonymous` for the requests of the anonymous token.
+/// Fetches from a server with these routes. A path ends in `@anonymous` for the requests of the
+/// anonymous token.
 fn fetch_from(routes: &[Route]) -> Result<ConsulAcl, String> {
     let defaults: [Route; 3] = [
         ("agent/self", &[(200, SERVER)]),

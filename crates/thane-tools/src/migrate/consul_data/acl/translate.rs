@@ -1,7 +1,7 @@
 //! Translates Consul's tokens into tokens that have only policies, and that grant the same access.
 //!
-//! The names of generated policies contain a colon. Consul does not allow colons in names, so generated policies cannot
-//! collide with copied policies.
+//! The names of generated policies contain a colon. Consul does not allow colons in names, so
+//! generated policies cannot collide with copied policies.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -81,8 +81,8 @@ impl<'a> Translation<'a> {
         translation
     }
 
-    /// Returns the policies and the tokens. `root_token` is not copied: the agent already accepts it, and it may be too
-    /// short for a Thane token.
+    /// Returns the policies and the tokens. `root_token` is not copied: the agent already accepts
+    /// it, and it may be too short for a Thane token.
     pub(super) fn finish(
         mut self,
         now: SystemTime,
@@ -109,7 +109,8 @@ impl<'a> Translation<'a> {
                 }
                 Err(_) if !root_token.is_empty() && token.secret == root_token => {
                     tokens.notes.push(format!(
-                        "The token {name} is not copied. It keeps working on agents that have it as rpc_auth."
+                        "The token {name} is not copied. It keeps working on agents that have it \
+                         as rpc_auth."
                     ));
                 }
                 Err(reason) => {
@@ -135,11 +136,13 @@ impl<'a> Translation<'a> {
                 .collect::<Vec<_>>(),
         ));
         tokens.notes.extend(note_about(
-            "Consul limits these policies and tokens to some datacenters, but in Thane they apply in every cell",
+            "Consul limits these policies and tokens to some datacenters, but in Thane they apply \
+             in every cell",
             &Vec::from_iter(self.limited),
         ));
         tokens.notes.extend(note_about(
-            "These policies apply only in other datacenters, so they are left out and their tokens do not get their rules",
+            "These policies apply only in other datacenters, so they are left out and their tokens \
+             do not get their rules",
             &Vec::from_iter(self.elsewhere),
         ));
         tokens.notes.extend(note_about(
@@ -158,7 +161,8 @@ impl<'a> Translation<'a> {
     fn token(&mut self, token: &ConsulToken, name: String) -> anyhow::Result<Token> {
         if token.secret.len() < SECRET_CHARS_MIN {
             bail!(
-                "its secret has {} characters, and Thane requires {SECRET_CHARS_MIN}; give its clients a new token",
+                "its secret has {} characters, and Thane requires {SECRET_CHARS_MIN}; give its \
+                 clients a new token",
                 token.secret.len()
             );
         }
@@ -181,7 +185,8 @@ impl<'a> Translation<'a> {
         })
     }
 
-    /// Thane has no anonymous token. A setting of each agent names the policy for requests without a token.
+    /// Thane has no anonymous token. A setting of each agent names the policy for requests without
+    /// a token.
     fn add_anonymous(&mut self, token: &ConsulToken) {
         let rules = self.merged_rules(token);
         if rules.as_ref().is_ok_and(|rules| rules.iter().len() == 0) {
@@ -189,12 +194,14 @@ impl<'a> Translation<'a> {
         }
         self.policies.add(ANONYMOUS_POLICY.to_owned(), rules);
         self.policies.notes.push(format!(
-            "To give clients without a token the access that they have in Consul, set acl_anonymous_policy = \"{ANONYMOUS_POLICY}\" \
-             on every agent, except where Consul's HTTPS required client certificates."
+            "To give clients without a token the access that they have in Consul, set \
+             acl_anonymous_policy = \"{ANONYMOUS_POLICY}\" on every agent, except where Consul's \
+             HTTPS required client certificates."
         ));
     }
 
-    /// Returns the names of a token's policies, and generates the policies that are only implicit in Consul.
+    /// Returns the names of a token's policies, and generates the policies that are only implicit
+    /// in Consul.
     fn policies_of(&mut self, token: &ConsulToken) -> anyhow::Result<BTreeSet<String>> {
         let acl = self.acl;
         let mut names = BTreeSet::new();
@@ -242,8 +249,9 @@ impl<'a> Translation<'a> {
         }
         let rules = self.merge(&names)?;
         if acl.allows_by_default {
-            // A default-allow rule would override the token's own weaker rule for the empty prefix. Each kind of
-            // resource therefore gets a separate policy, which is added only if the token has no such rule.
+            // A default-allow rule would override the token's own weaker rule for the empty prefix.
+            // Each kind of resource therefore gets a separate policy, which is added only if the
+            // token has no such rule.
             let has_default = |kind| {
                 rules.iter().any(|rule| {
                     rule.kind == kind
@@ -281,7 +289,8 @@ impl<'a> Translation<'a> {
         Ok(merged)
     }
 
-    /// Whether a policy or identity that Consul limits to these datacenters applies in the datacenter being copied.
+    /// Whether a policy or identity that Consul limits to these datacenters applies in the
+    /// datacenter being copied.
     fn applies(&mut self, name: &str, datacenters: &[String]) -> bool {
         if datacenters.is_empty() {
             return true;
@@ -297,8 +306,8 @@ impl<'a> Translation<'a> {
     }
 }
 
-/// Leaves out the tokens that have one of these policies. Such a token could have more access than in Consul, whether
-/// it got Thane's version of the policy or lost the policy.
+/// Leaves out the tokens that have one of these policies. Such a token could have more access than
+/// in Consul, whether it got Thane's version of the policy or lost the policy.
 pub(super) fn hold_back(tokens: &mut Source<Token>, missed: &BTreeSet<String>) {
     tokens.items.retain(|id, token| {
         let Some(policy) = token.policies.intersection(missed).next() else {
@@ -360,7 +369,8 @@ fn token_name(token: &ConsulToken) -> String {
     )
 }
 
-/// Returns the name and the rules of the policy that Consul generates for an identity. (Consul: `agent/structs/acltemplatedpolicy`.)
+/// Returns the name and the rules of the policy that Consul generates for an identity. (Consul:
+/// `agent/structs/acltemplatedpolicy`.)
 fn identity_policy(identity: &Identity) -> anyhow::Result<(String, Rules)> {
     let reads = |kinds: &[Kind]| {
         kinds
@@ -406,7 +416,8 @@ fn identity_policy(identity: &Identity) -> anyhow::Result<(String, Rules)> {
             reads(&[Kind::Service, Kind::Node, Kind::Query]),
         )),
         other => Err(anyhow!(
-            "its templated policy {other:?} has no translation; give it an ordinary policy with the same rules"
+            "its templated policy {other:?} has no translation; give it an ordinary policy with \
+             the same rules"
         )),
     }
 }

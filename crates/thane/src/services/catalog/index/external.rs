@@ -1,4 +1,5 @@
-//! Merges the system store into the catalog: external nodes, and deregistrations of the records of failed members.
+//! Merges the system store into the catalog: external nodes, and deregistrations of the records of
+//! failed members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,8 +18,8 @@ use crate::services::record::{Check, Health, Record, RecordId, Service};
 /// The owner of external nodes. No member has an empty name.
 const CLUSTER: &str = "";
 /// The output shown for a check that a node or service refers to, but whose record is missing.
-const MISSING_OUTPUT: &str = "This check has not arrived yet, or was removed by a concurrent deregistration. \
-                              If this persists, register or deregister the check.";
+const MISSING_OUTPUT: &str = "This check has not arrived yet, or was removed by a concurrent deregistration. If this \
+     persists, register or deregister the check.";
 
 impl Node {
     /// Whether this node belongs to the cluster, so that every member can change it.
@@ -35,7 +36,8 @@ impl Index {
             .flatten()
     }
 
-    /// The [definition](crate::services::external::ExternalCheck::definition) of a check on an external node, if it has one.
+    /// The [definition](crate::services::external::ExternalCheck::definition) of a check on an
+    /// external node, if it has one.
     pub fn check_definition(&self, node: &Node, check: &str) -> Option<&str> {
         let check = node
             .is_external()
@@ -66,8 +68,9 @@ impl Index {
         }
     }
 
-    /// Returns a node's name and one of its parts as they are spelled in the catalog. Case is ignored, as in Consul, but an exact match
-    /// takes precedence. A name without a match is returned unchanged.
+    /// Returns a node's name and one of its parts as they are spelled in the catalog. Case is
+    /// ignored, as in Consul, but an exact match takes precedence. A name without a match is
+    /// returned unchanged.
     pub fn as_registered(&self, name: &str, part: &Part) -> (String, Part) {
         let node = self.node(name).or_else(|| {
             self.nodes()
@@ -111,7 +114,8 @@ impl Index {
     }
 
     pub(super) fn apply_updates(&mut self, updates: Vec<Update>, touched: &mut Touched) {
-        // Pairs of a node and a service ID. The node itself has an empty ID, so it comes before its services.
+        // Pairs of a node and a service ID. The node itself has an empty ID, so it comes before its
+        // services.
         let mut outdated = BTreeSet::new();
         for update in updates {
             touched.needs_upkeep = true;
@@ -186,8 +190,8 @@ impl Index {
         checks
     }
 
-    /// A hash of the fields that only external nodes have. It is 0 if they are absent, so that indexes stay compatible
-    /// with earlier releases.
+    /// A hash of the fields that only external nodes have. It is 0 if they are absent, so that
+    /// indexes stay compatible with earlier releases.
     pub(super) fn digest_of_details(&self, (name, owner): &NodeKey) -> u64 {
         let node = (**owner == *CLUSTER)
             .then(|| self.external.node(name))
@@ -234,8 +238,8 @@ impl Index {
 
     fn removal_changed(&mut self, Removal { owner, node, part }: Removal, touched: &mut Touched) {
         match &part {
-            // Remove the instance directly. Rereading all of the member's records would take quadratic time for a job
-            // that deregisters the services one by one.
+            // Remove the instance directly. Rereading all of the member's records would take
+            // quadratic time for a job that deregisters the services one by one.
             Part::Service(id) if self.is_deregistered(&owner, &node, &part) => {
                 self.remove_instance(&((node.into(), owner.into()), id.as_str().into()), touched);
             }
@@ -244,12 +248,14 @@ impl Index {
         }
     }
 
-    /// Whether a part of a node that `owner` announces is hidden. A deregistration applies only while the owner is failed.
+    /// Whether a part of a node that `owner` announces is hidden. A deregistration applies only
+    /// while the owner is failed.
     pub(super) fn is_deregistered(&self, owner: &str, node: &str, part: &Part) -> bool {
         self.has_failed(owner) && self.external.has_removal(owner, node, part)
     }
 
-    /// Returns the record without the checks that were deregistered, or `None` if its service or node was deregistered.
+    /// Returns the record without the checks that were deregistered, or `None` if its service or
+    /// node was deregistered.
     pub(super) fn without_deregistered(
         &self,
         owner: &str,

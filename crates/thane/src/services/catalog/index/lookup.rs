@@ -1,7 +1,8 @@
 //! The rule that silence never empties a result. Every entrance selects its instances here.
 //!
-//! A member is *silent* while it is unreachable, or has failed while this member may be the one that is cut off. Its node check is
-//! critical, so lookups prefer other instances. A lookup that finds no others *keeps* the silent instances, with a passing node check.
+//! A member is *silent* while it is unreachable, or has failed while this member may be the one
+//! that is cut off. Its node check is critical, so lookups prefer other instances. A lookup that
+//! finds no others *keeps* the silent instances, with a passing node check.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,8 +14,9 @@ use crate::services::Health;
 const KEPT_OUTPUT: &str = "Agent unreachable; kept because no other instance is available";
 
 impl Index {
-    /// Returns the instances to send traffic to: those that `is_wanted` accepts, or else the last known ones on silent members.
-    /// `is_wanted` must check the [health](Instance::health), as well as any tags or permissions.
+    /// Returns the instances to send traffic to: those that `is_wanted` accepts, or else the last
+    /// known ones on silent members. `is_wanted` must check the [health](Instance::health), as well
+    /// as any tags or permissions.
     ///
     /// # Errors
     /// If there are none, and the catalog is [incomplete](Index::ensure_complete).
@@ -31,8 +33,9 @@ impl Index {
         })
     }
 
-    /// Like [`Index::select`], for clients that filter by health themselves. A silent instance is kept unless a reachable instance is at
-    /// least as healthy. Otherwise, `is_wanted` sees it as critical.
+    /// Like [`Index::select`], for clients that filter by health themselves. A silent instance is
+    /// kept unless a reachable instance is at least as healthy. Otherwise, `is_wanted` sees it as
+    /// critical.
     ///
     /// # Errors
     /// Like [`Index::select`].
@@ -61,14 +64,16 @@ impl Index {
     /// Checks that a service or node that is missing from this catalog does not exist.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if this member has restarted, and has not reached its cluster since.
+    /// [`ErrorKind::Unavailable`](crate::ErrorKind::Unavailable) if this member has restarted, and
+    /// has not reached its cluster since.
     pub fn ensure_complete(&self) -> Result<(), Error> {
         if self.doubts.missing.is_empty() {
             return Ok(());
         }
         Err(Error::unavailable(format!(
-            "this agent has not reached its former members since it restarted, so it does not know their services; \
-             restore the connection, or remove those members with 'thane force-leave', starting with {}",
+            "this agent has not reached its former members since it restarted, so it does not know \
+             their services; restore the connection, or remove those members with 'thane \
+             force-leave', starting with {}",
             self.doubts.missing.join(", ")
         )))
     }
@@ -85,7 +90,8 @@ impl Index {
         Ok(found)
     }
 
-    /// Returns the instances that are wanted as they are, and those that are wanted only if they are kept.
+    /// Returns the instances that are wanted as they are, and those that are wanted only if they
+    /// are kept.
     pub(crate) fn partition<'a>(
         &self,
         instances: impl Iterator<Item = &'a Instance>,
@@ -162,7 +168,8 @@ impl Index {
         true
     }
 
-    /// Applies the rule to each changed service as a whole, for applications that read [`Index::service`] directly.
+    /// Applies the rule to each changed service as a whole, for applications that read
+    /// [`Index::service`] directly.
     pub(super) fn keep_last_instances(&mut self, touched: &Touched) {
         if self.kept_nodes.is_empty() {
             return;

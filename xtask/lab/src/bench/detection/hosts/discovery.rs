@@ -111,7 +111,8 @@ fn follow(lan: Lan, agent: usize, counts: &[AtomicUsize], news: &Sender<News>) {
     }
 }
 
-/// Sends a blocking query. Returns the new index and the body, or `None` if the agent is not serving.
+/// Sends a blocking query. Returns the new index and the body, or `None` if the agent is not
+/// serving.
 fn query(socket: &str, index: u64) -> Option<(u64, String)> {
     let mut stream = UnixStream::connect(socket).ok()?;
     let request = format!(

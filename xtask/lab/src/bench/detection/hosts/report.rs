@@ -10,7 +10,8 @@ const SIGNS: [(Sign, &str); 2] = [
 
 /// The target for the median time until all members know of a killed process.
 const KILLED_MS: f64 = 50.0;
-/// The target for the time until a silent host is out of discovery, as a fraction of Serf's time until it has failed.
+/// The target for the time until a silent host is out of discovery, as a fraction of Serf's time
+/// until it has failed.
 const SILENT_RATIO: f64 = 0.25;
 
 impl Results {

@@ -1,8 +1,10 @@
-//! Prepares the register's history for the simulator's linearizability checker, and locates a violation.
+//! Prepares the register's history for the simulator's linearizability checker, and locates a
+//! violation.
 //!
-//! The checker's search is exponential in the number of concurrent operations, and a write without a response is concurrent with
-//! everything after it. An outage leaves hundreds of those. Because no value is written twice, each of them can be removed or
-//! given an end without changing the verdict.
+//! The checker's search is exponential in the number of concurrent operations, and a write without
+//! a response is concurrent with everything after it. An outage leaves hundreds of those. Because
+//! no value is written twice, each of them can be removed or given an end without changing the
+//! verdict.
 
 use crate::order::chaos::history::{Action, Operation};
 use std::{collections::BTreeMap, time::Duration};
@@ -56,7 +58,8 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
     let translate = |(index, operation): (usize, &Operation)| {
         let returned = match (operation.returned, operation.action) {
             (Some(returned), _) => Some(returned),
-            // The write took effect before its value was first read. If no client read it, nothing depends on it.
+            // The write took effect before its value was first read. If no client read it, nothing
+            // depends on it.
             (None, Action::Put(new) | Action::Swap { new, .. }) => {
                 Some(operation.called.max(*first_reads.get(&new)?))
             }
@@ -75,13 +78,15 @@ fn known_at(operations: &[Operation], now: Duration) -> Vec<register::Operation>
                 new: Some(new),
                 is_done: Some(true),
             },
-            // Consul's API also reports success if the key is already gone, so the response says nothing.
+            // Consul's API also reports success if the key is already gone, so the response says
+            // nothing.
             Action::Delete { expected } => register::Action::CompareAndSet {
                 expected: Some(expected),
                 new: None,
                 is_done: None,
             },
-            // A removed write may be the reason for a rejection. If the rejected value is read, it appears as never written.
+            // A removed write may be the reason for a rejection. If the rejected value is read, it
+            // appears as never written.
             Action::Rejected => return None,
         };
         let nanos = |time: Duration| time.as_nanos() as u64;
