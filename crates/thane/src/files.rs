@@ -203,22 +203,19 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+    use tempfile::tempdir;
 
     const OVERWRITTEN: &str = "THANE_TEST_OVERWRITTEN";
 
-    fn scratch(name: &str) -> PathBuf {
-        std::env::temp_dir().join(format!("thane-files-{name}-{}", std::process::id()))
-    }
-
     #[test]
     fn a_file_is_overwritten_with_less_and_with_more() {
-        let path = scratch("overwritten");
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("file");
         for content in ["first", "a longer second", "3"] {
             fs::write(&path, "before").unwrap();
             overwrite(&path, content.as_bytes()).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), content);
         }
-        fs::remove_file(&path).unwrap();
     }
 
     /// Runs only in the other test's child process, where files are limited to 1 KiB.
@@ -233,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_full_disk_preserves_the_old_contents() {
-        let path = scratch("full");
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("file");
         let old = vec![b'o'; 300];
         fs::write(&path, &old).unwrap();
         let child = Command::new("sh")
@@ -250,12 +248,12 @@ mod tests {
             "{said}"
         );
         assert_eq!(fs::read(&path).unwrap(), old);
-        fs::remove_file(&path).unwrap();
     }
 
     #[test]
     fn a_link_is_preserved_even_if_its_target_is_missing() {
-        let directory = scratch("links");
+        let temporary = tempdir().unwrap();
+        let directory = temporary.path();
         fs::create_dir_all(directory.join("real")).unwrap();
         let link = directory.join("link");
         std::os::unix::fs::symlink("real/file", &link).unwrap();
@@ -267,7 +265,6 @@ mod tests {
             );
             assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         }
-        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
@@ -285,20 +282,19 @@ mod tests {
     #[test]
     fn where_the_directory_cannot_be_written_the_file_is_overwritten() {
         use std::os::unix::fs::PermissionsExt as _;
-        let directory = scratch("directory");
-        fs::create_dir_all(&directory).unwrap();
+        let temporary = tempdir().unwrap();
+        let directory = temporary.path();
         let path = directory.join("file");
         fs::write(&path, "before").unwrap();
-        fs::set_permissions(&directory, fs::Permissions::from_mode(0o555)).unwrap();
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o555)).unwrap();
         let replaced = replace(&path, b"after");
-        fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
         replaced.unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "after");
         assert_eq!(
-            fs::read_dir(&directory).unwrap().count(),
+            fs::read_dir(directory).unwrap().count(),
             1,
             "no temporary file is left behind"
         );
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

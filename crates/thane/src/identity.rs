@@ -8,8 +8,8 @@
 //! use thane::access::OperatorKey;
 //! use thane::identity::{Grant, Mode, Role};
 //!
-//! # let directory = std::env::temp_dir().join(format!("thane-identity-example-{}", std::process::id()));
-//! # std::fs::create_dir_all(&directory)?;
+//! # let temporary = tempfile::tempdir()?;
+//! # let directory = temporary.path();
 //! let operator = OperatorKey::generate()?;
 //! let token = operator.join_token(&Grant::new("web-*", Role::Member)?, std::time::SystemTime::now())?;
 //! let start = |name: &str| {
@@ -21,7 +21,6 @@
 //!
 //! let stranger = Node::builder().name("web-3").bind("127.0.0.1:0").start().await?;
 //! assert!(stranger.join(first.local_addr()).await.is_err());
-//! # std::fs::remove_dir_all(&directory)?;
 //! # Ok(())
 //! # }
 //! ```

@@ -184,7 +184,6 @@ fn write(path: &Path, ring: &Keyring) -> Result<(), Error> {
 #[cfg(test)]
 #[cfg(unix)]
 mod tests {
-    use std::fs;
 
     use thane_core::Key;
 
@@ -221,8 +220,8 @@ mod tests {
     /// or the next.
     #[test]
     fn a_keyring_is_replaced_atomically_even_if_the_node_is_killed() {
-        let path =
-            std::env::temp_dir().join(format!("thane-keyring-killed-{}", std::process::id()));
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keyring");
         let mut last = 0;
         for wait in moments(12, Duration::from_millis(200)) {
             let victim = Victim::start("keyring_file::tests::victim", &path, last + 1);
@@ -242,7 +241,5 @@ mod tests {
             );
             last = found;
         }
-        fs::remove_file(&path).unwrap();
-        drop(fs::remove_file(files::with_suffix(&path, ".thane.tmp")));
     }
 }

@@ -116,6 +116,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     ("thane-bench-launcher", &[]),
     (FEATURES, &[]),
+    (TEST_SUPPORT, &[]),
     // It is compiled before the first check runs, so it must not wait for Thane to compile.
     ("xtask", &[]),
     (
@@ -134,8 +135,11 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
 /// The crate that unifies the features of dependencies.
 pub(super) const FEATURES: &str = "thane-features";
 
+/// The crate with the helpers that tests share.
+const TEST_SUPPORT: &str = "thane-test-support";
+
 /// Additional crates that are allowed as dev-dependencies.
-const FOR_TESTS: [&str; 3] = ["thane-sim", "thane-order", FEATURES];
+const FOR_TESTS: [&str; 4] = ["thane-sim", "thane-order", FEATURES, TEST_SUPPORT];
 
 /// The checked-in list of direct dependencies, which makes a new dependency visible in review.
 const LIST: &str = "xtask/dependencies.txt";

@@ -7,8 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 mod harness;
-#[path = "../../../thane/tests/nodes/loopback.rs"]
-mod loopback;
 
 mod acl;
 mod addresses;
@@ -77,3 +75,5 @@ mod unix_sockets;
 #[cfg(target_os = "linux")]
 mod unreachable;
 mod voters;
+
+use thane_test_support::loopback;

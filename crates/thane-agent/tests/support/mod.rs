@@ -5,10 +5,10 @@
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 pub(crate) mod fake_agent;
-#[path = "../../../thane/tests/nodes/loopback.rs"]
-pub(crate) mod loopback;
 pub(crate) mod manual;
 pub(crate) mod terminal;
+
+pub(crate) use thane_test_support::loopback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};

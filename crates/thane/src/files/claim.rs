@@ -156,19 +156,13 @@ fn is_at(_file: &File, path: &Path) -> bool {
 #[cfg(unix)]
 mod tests {
     use super::*;
-
-    fn scratch(name: &str) -> PathBuf {
-        let path = std::env::temp_dir().join(format!("thane-claim-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap();
-        path
-    }
+    use tempfile::tempdir;
 
     #[test]
     fn a_file_has_one_owner_by_whichever_name() {
-        let directory = scratch("owner");
-        let file = directory.join("file");
-        let link = directory.join("link");
+        let directory = tempdir().unwrap();
+        let file = directory.path().join("file");
+        let link = directory.path().join("link");
         std::os::unix::fs::symlink("file", &link).unwrap();
         let claim = Claim::take(&file).unwrap();
         assert_eq!(
@@ -176,13 +170,13 @@ mod tests {
             Taken { path: link.clone() }
         );
         // Replace the file, as compaction does.
-        fs::write(directory.join("new"), "new").unwrap();
-        fs::rename(directory.join("new"), &file).unwrap();
+        fs::write(directory.path().join("new"), "new").unwrap();
+        fs::rename(directory.path().join("new"), &file).unwrap();
         assert!(
             Claim::take_at_once(&file).is_err(),
             "a file that is replaced stays claimed"
         );
-        assert!(Claim::take_at_once(&directory.join("other")).is_ok());
+        assert!(Claim::take_at_once(&directory.path().join("other")).is_ok());
         drop(claim);
         drop(Claim::take_at_once(&link).unwrap());
         assert_eq!(
@@ -190,14 +184,13 @@ mod tests {
             2,
             "no lock file is left"
         );
-        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
     fn competing_claims_never_overlap() {
-        let directory = scratch("turns");
-        let file = directory.join("file");
-        let busy = directory.join("busy");
+        let directory = tempdir().unwrap();
+        let file = directory.path().join("file");
+        let busy = directory.path().join("busy");
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {
@@ -212,16 +205,14 @@ mod tests {
                 });
             }
         });
-        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
     fn every_claim_succeeds_if_locking_is_impossible() {
-        let directory = scratch("unlocked");
-        fs::create_dir(directory.join("file.lock")).unwrap();
-        let _first = Claim::take_at_once(&directory.join("file")).unwrap();
-        Claim::take_at_once(&directory.join("file")).unwrap();
+        let directory = tempdir().unwrap();
+        fs::create_dir(directory.path().join("file.lock")).unwrap();
+        let _first = Claim::take_at_once(&directory.path().join("file")).unwrap();
+        Claim::take_at_once(&directory.path().join("file")).unwrap();
         Claim::take_at_once(Path::new("/no/such/directory/file")).unwrap();
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

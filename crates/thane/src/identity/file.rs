@@ -160,37 +160,25 @@ mod tests {
     use super::*;
     use crate::access::OperatorKey;
     use crate::identity::{Grant, Role};
+    use tempfile::{TempDir, tempdir};
 
     const FIRST_VERSION: &str = include_str!("../../tests/vectors/identity-1");
 
-    struct Directory(PathBuf);
-
-    impl Directory {
-        fn new(test: &str) -> Self {
-            let path =
-                std::env::temp_dir().join(format!("thane-identity-{test}-{}", std::process::id()));
-            fs::create_dir_all(&path).unwrap();
-            Self(path)
-        }
-
-        fn file(&self) -> PathBuf {
-            self.0.join("identity")
-        }
-
-        fn load(&self, name: &str, token: Option<&JoinToken>) -> Result<Identity, String> {
-            let settings = Settings {
-                mode: Mode::Required,
-                path: self.file(),
-                token: token.cloned(),
-            };
-            settings.load(name).map_err(|error| error.to_string())
-        }
+    fn file(directory: &TempDir) -> PathBuf {
+        directory.path().join("identity")
     }
 
-    impl Drop for Directory {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.0));
-        }
+    fn load(
+        directory: &TempDir,
+        name: &str,
+        token: Option<&JoinToken>,
+    ) -> Result<Identity, String> {
+        let settings = Settings {
+            mode: Mode::Required,
+            path: file(directory),
+            token: token.cloned(),
+        };
+        settings.load(name).map_err(|error| error.to_string())
     }
 
     fn token(names: &str) -> JoinToken {
@@ -203,50 +191,52 @@ mod tests {
 
     #[test]
     fn a_token_is_needed_only_once_and_another_one_replaces_the_identity() {
-        let directory = Directory::new("once");
+        let directory = tempdir().unwrap();
         let first = token("web-*");
         assert!(
-            directory
-                .load("web-1", None)
+            load(&directory, "web-1", None)
                 .unwrap_err()
                 .contains("no identity")
         );
-        let identity = directory.load("web-1", Some(&first)).unwrap();
+        let identity = load(&directory, "web-1", Some(&first)).unwrap();
         #[cfg(unix)]
         assert_eq!(
-            std::os::unix::fs::MetadataExt::mode(&fs::metadata(directory.file()).unwrap()) & 0o777,
+            std::os::unix::fs::MetadataExt::mode(&fs::metadata(file(&directory)).unwrap()) & 0o777,
             0o600
         );
-        assert_eq!(directory.load("web-1", Some(&first)).unwrap(), identity);
-        assert_eq!(directory.load("web-1", None).unwrap(), identity);
+        assert_eq!(load(&directory, "web-1", Some(&first)).unwrap(), identity);
+        assert_eq!(load(&directory, "web-1", None).unwrap(), identity);
 
-        let renewed = directory.load("web-1", Some(&token("web-1"))).unwrap();
+        let renewed = load(&directory, "web-1", Some(&token("web-1"))).unwrap();
         assert_ne!(renewed.credential().key(), identity.credential().key());
         let previous = format!("identity.previous-{}", &format_key(&first.id())[..12]);
-        assert_eq!(read(&directory.0.join(previous)).unwrap(), Some(identity));
+        assert_eq!(
+            read(&directory.path().join(previous)).unwrap(),
+            Some(identity)
+        );
     }
 
     #[test]
     fn a_copied_directory_gets_its_own_key_or_an_error_that_names_what_is_covered() {
-        let directory = Directory::new("copied");
+        let directory = tempdir().unwrap();
         let token = token("web-*");
-        let original = directory.load("web-1", Some(&token)).unwrap();
+        let original = load(&directory, "web-1", Some(&token)).unwrap();
         for (name, token) in [("web-2", None), ("db-1", Some(&token))] {
-            assert!(directory.load(name, token).unwrap_err().contains("web-*"));
-            assert_eq!(read(&directory.file()).unwrap().as_ref(), Some(&original));
+            assert!(load(&directory, name, token).unwrap_err().contains("web-*"));
+            assert_eq!(read(&file(&directory)).unwrap().as_ref(), Some(&original));
         }
         assert_ne!(
-            directory.load("web-2", Some(&token)).unwrap().seed(),
+            load(&directory, "web-2", Some(&token)).unwrap().seed(),
             original.seed()
         );
-        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
     }
 
     #[test]
     fn a_file_of_the_first_version_is_still_read() {
-        let directory = Directory::new("first");
-        fs::write(directory.file(), FIRST_VERSION).unwrap();
-        let identity = directory.load("web-1", None).unwrap();
+        let directory = tempdir().unwrap();
+        fs::write(file(&directory), FIRST_VERSION).unwrap();
+        let identity = load(&directory, "web-1", None).unwrap();
         assert!(FIRST_VERSION.contains(&format_key(&identity.credential().key())));
         assert_eq!(
             identity.credential().grant(),
@@ -256,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_damaged_file_is_never_overwritten() {
-        let directory = Directory::new("damaged");
+        let directory = tempdir().unwrap();
         let mut flipped = read_secret(FIRST_VERSION, PREFIX).unwrap();
         *flipped.last_mut().unwrap() ^= 1;
         for text in [
@@ -264,14 +254,13 @@ mod tests {
             &FIRST_VERSION[..FIRST_VERSION.len() - 9],
             &write_secret("", PREFIX, &flipped),
         ] {
-            fs::write(directory.file(), text).unwrap();
+            fs::write(file(&directory), text).unwrap();
             assert!(
-                directory
-                    .load("web-1", Some(&token("web-*")))
+                load(&directory, "web-1", Some(&token("web-*")))
                     .unwrap_err()
                     .contains("Restore the file")
             );
-            assert_eq!(fs::read_to_string(directory.file()).unwrap(), text);
+            assert_eq!(fs::read_to_string(file(&directory)).unwrap(), text);
         }
     }
 }

@@ -1,28 +1,10 @@
 use std::fs;
 
 use bytes::Bytes;
+use tempfile::tempdir;
 use thane_core::recording::{Entry, Recording};
 
 use super::*;
-
-/// A temporary directory that is removed when the test ends.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let path =
-            std::env::temp_dir().join(format!("thane-recorder-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
 
 fn config() -> Config {
     Config::lan("a", "127.0.0.1:7946".parse().unwrap())
@@ -47,8 +29,8 @@ fn read(file: &[u8]) -> (u64, Option<End>) {
 
 #[tokio::test]
 async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
-    let directory = Directory::new("behind");
-    let path = directory.0.join("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     let mut recorder = open(path, u64::MAX)
         .unwrap()
         .start(&config(), Seed::from(1))
@@ -78,7 +60,8 @@ async fn a_disk_that_does_not_keep_up_ends_the_recording_without_a_gap() {
 #[tokio::test]
 async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
     let file = OpenOptions::new().write(true).open("/dev/full").unwrap();
-    let claim = Claim::take(&std::env::temp_dir().join("thane-full-disk")).unwrap();
+    let directory = tempdir().unwrap();
+    let claim = Claim::take(&directory.path().join("trace")).unwrap();
     let opened = Opened {
         path: "trace".into(),
         file,
@@ -100,8 +83,8 @@ async fn a_disk_that_is_full_ends_the_recording_and_nothing_else() {
 
 #[tokio::test]
 async fn buffered_entries_are_written_when_the_core_is_dropped() {
-    let directory = Directory::new("dropped");
-    let path = directory.0.join("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     let mut recorder = open(path.clone(), u64::MAX)
         .unwrap()
         .start(&config(), Seed::from(1))
@@ -116,8 +99,8 @@ async fn buffered_entries_are_written_when_the_core_is_dropped() {
 
 #[test]
 fn other_files_are_left_alone() {
-    let directory = Directory::new("other");
-    let path = directory.0.join("notes");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("notes");
     fs::write(&path, "not a recording").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
     assert!(
@@ -125,14 +108,16 @@ fn other_files_are_left_alone() {
         "{problem}"
     );
     assert_eq!(fs::read(&path).unwrap(), b"not a recording");
-    let problem = open(directory.0.clone(), u64::MAX).unwrap_err().to_string();
+    let problem = open(directory.path().to_owned(), u64::MAX)
+        .unwrap_err()
+        .to_string();
     assert!(
         problem.contains("exists and is not a recording"),
         "{problem}"
     );
     // The path to which the previous recording would be moved.
-    let path = directory.0.join("trace");
-    let beside = directory.0.join("trace.1");
+    let path = directory.path().join("trace");
+    let beside = directory.path().join("trace.1");
     fs::write(&path, MAGIC).unwrap();
     fs::write(&beside, "not a recording either").unwrap();
     let problem = open(path.clone(), u64::MAX).unwrap_err().to_string();
@@ -144,7 +129,7 @@ fn other_files_are_left_alone() {
         (fs::read(&path).unwrap(), fs::read(&beside).unwrap()),
         (MAGIC.to_vec(), b"not a recording either".to_vec())
     );
-    let problem = open(directory.0.join("missing/trace"), u64::MAX)
+    let problem = open(directory.path().join("missing/trace"), u64::MAX)
         .unwrap_err()
         .to_string();
     assert!(problem.contains("no such file or directory"), "{problem}");

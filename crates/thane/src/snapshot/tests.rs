@@ -2,29 +2,8 @@ use std::fs;
 use std::sync::Arc;
 
 use super::*;
-
-/// A temporary directory that is removed when the test ends.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let path =
-            std::env::temp_dir().join(format!("thane-snapshot-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn file(&self) -> PathBuf {
-        self.0.join("snapshot")
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
+use tempfile::tempdir;
+use thane_test_support::wait_until;
 
 fn alive(name: &str) -> Record {
     Record::Alive(Peer {
@@ -44,23 +23,17 @@ fn names(path: &Path) -> Vec<Arc<str>> {
         .collect()
 }
 
-/// Waits, with a deadline, until the file contains `what`.
+/// Waits until the file contains `what`.
 fn wait_for(path: &Path, what: &str) {
-    let end = Instant::now() + Duration::from_secs(20);
-    while !fs::read_to_string(path).is_ok_and(|text| text.contains(what)) {
-        assert!(
-            Instant::now() < end,
-            "{what:?} never appeared in {}",
-            path.display()
-        );
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until(&format!("{what:?} in {}", path.display()), || {
+        fs::read_to_string(path).is_ok_and(|text| text.contains(what))
+    });
 }
 
 #[tokio::test]
 async fn records_are_flushed_automatically_and_read_back() {
-    let directory = Directory::new("written");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
     writer.hand_over(alive("a"));
     wait_for(&path, "alive: a 127.0.0.1:7946\n");
@@ -78,8 +51,8 @@ async fn records_are_flushed_automatically_and_read_back() {
 
 #[test]
 fn a_line_that_was_cut_off_is_removed_before_the_next_is_written() {
-    let directory = Directory::new("cut");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     fs::write(&path, "alive: a 127.0.0.1:7946\nalive: b 127.").unwrap();
     assert_eq!(names(&path), ["a".into()]);
     assert_eq!(
@@ -90,8 +63,8 @@ fn a_line_that_was_cut_off_is_removed_before_the_next_is_written() {
 
 #[test]
 fn a_compaction_that_was_cut_off_between_its_last_steps_loses_nothing() {
-    let directory = Directory::new("leftover");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let compact = files::with_suffix(&path, ".compact");
     fs::write(&compact, "alive: a 127.0.0.1:7946\nclock: 3\n").unwrap();
     assert_eq!(names(&path), ["a".into()]);
@@ -104,8 +77,8 @@ fn a_compaction_that_was_cut_off_between_its_last_steps_loses_nothing() {
 /// None of these files may be truncated, either immediately or by a later write.
 #[tokio::test]
 async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
-    let directory = Directory::new("foreign");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     for (content, kind) in [
         (
             "[\"MDEyMzQ1Njc4OWFiY2RlZg==\"]",
@@ -150,8 +123,8 @@ async fn a_file_that_is_something_else_is_refused_and_stays_as_it_is() {
 
 #[tokio::test]
 async fn a_second_node_does_not_get_the_file_of_the_first() {
-    let directory = Directory::new("shared");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let writer = open(path.clone(), false).unwrap().start().unwrap();
     let second = {
         let path = path.clone();
@@ -171,9 +144,9 @@ async fn a_second_node_does_not_get_the_file_of_the_first() {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_link_to_a_snapshot_stays_a_link() {
-    let directory = Directory::new("link");
-    let link = directory.0.join("link");
-    let real = directory.file();
+    let directory = tempdir().unwrap();
+    let link = directory.path().join("link");
+    let real = directory.path().join("snapshot");
     fs::write(&real, "alive: a 127.0.0.1:7946\n".repeat(20_000)).unwrap();
     std::os::unix::fs::symlink("snapshot", &link).unwrap();
     let mut writer = open(link.clone(), false).unwrap().start().unwrap();
@@ -189,8 +162,8 @@ async fn a_link_to_a_snapshot_stays_a_link() {
 
 #[tokio::test]
 async fn a_long_file_is_compacted_to_the_same_state() {
-    let directory = Directory::new("compaction");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     fs::write(&path, "alive: a 127.0.0.1:7946\n".repeat(20_000)).unwrap();
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
     writer.hand_over(Record::Marks(Marks {
@@ -212,8 +185,8 @@ async fn a_long_file_is_compacted_to_the_same_state() {
 /// If the compacted file cannot be created, the old file keeps growing and nothing is lost.
 #[tokio::test]
 async fn a_file_that_cannot_be_compacted_is_written_on() {
-    let directory = Directory::new("uncompacted");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let long = "alive: a 127.0.0.1:7946\n".repeat(20_000);
     fs::write(&path, &long).unwrap();
     // Block the compacted file's path with a directory.
@@ -231,8 +204,8 @@ async fn a_file_that_cannot_be_compacted_is_written_on() {
 
 #[tokio::test]
 async fn a_deleted_file_is_rewritten_in_full() {
-    let directory = Directory::new("removed");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let mut writer = open(path.clone(), false).unwrap().start().unwrap();
     writer.hand_over(alive("a"));
     wait_for(&path, "alive: a");
@@ -246,8 +219,8 @@ async fn a_deleted_file_is_rewritten_in_full() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn unwritten_data_is_kept_until_the_disk_has_space() {
-    let directory = Directory::new("full");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     fs::write(&path, "").unwrap();
     let opened = open(path.clone(), false).unwrap();
     let full = OpenOptions::new().append(true).open("/dev/full").unwrap();
@@ -316,8 +289,8 @@ async fn a_queue_that_is_full_is_made_up_for_with_the_whole_state() {
 /// either.
 #[tokio::test]
 async fn a_lost_member_that_is_given_up_is_given_up_in_the_file() {
-    let directory = Directory::new("given-up");
-    let path = directory.0.join("snapshot");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     fs::write(&path, "# lost: b 10.0.0.2:7946\n# lost: c 10.0.0.3:7946\n").unwrap();
     let opened = open(path.clone(), false).unwrap();
     let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
@@ -339,10 +312,10 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
     use thane_core::Time;
     use thane_wire::gossip::{Alive, Message};
 
-    let directory = Directory::new("departed");
+    let directory = tempdir().unwrap();
     let lines = "alive: b 10.0.0.2:7946\nalive: c 10.0.0.3:7946\n# failed: d 10.0.0.4:7946\n";
-    fs::write(directory.file(), lines).unwrap();
-    let opened = open(directory.file(), false).unwrap();
+    fs::write(directory.path().join("snapshot"), lines).unwrap();
+    let opened = open(directory.path().join("snapshot"), false).unwrap();
     let config = thane_core::Config::lan("a", "127.0.0.1:7946".parse().unwrap());
     let mut core = thane_core::Node::new(config, thane_core::Seed::from(1), Time::ZERO).unwrap();
     core.restore(Time::ZERO, opened.log.restored("a"));
@@ -373,15 +346,18 @@ async fn members_that_departed_while_the_node_was_down_are_recorded_as_lost() {
         failed,
         lost,
         ..
-    } = open(directory.file(), false).unwrap().log.restored("a");
+    } = open(directory.path().join("snapshot"), false)
+        .unwrap()
+        .log
+        .restored("a");
     let names = |peers: Vec<Peer>| peers.iter().map(|peer| &*peer.name).collect::<String>();
     assert_eq!([alive, failed, lost].map(names), ["b", "", "cd"]);
 }
 
 #[test]
 fn a_file_that_cannot_be_opened_is_named_in_serfs_words() {
-    let directory = Directory::new("unopened");
-    let path = directory.0.join("missing").join("snapshot");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("missing").join("snapshot");
     let error = open(path.clone(), false).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -464,8 +440,8 @@ fn start_node(restored: Restored) {
 
 #[test]
 fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_writable() {
-    let directory = Directory::new("cut-anywhere");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     let whole = LIFE.map(|line| format!("{line}\n")).concat();
     for end in 0..=whole.len() {
         // A failed write may also leave trailing garbage.
@@ -509,8 +485,8 @@ fn sf_333_a_snapshot_truncated_at_any_byte_keeps_its_complete_lines_and_stays_wr
 /// other lines or prevents startup.
 #[test]
 fn sf_333_a_damaged_byte_costs_no_more_than_its_line() {
-    let directory = Directory::new("damaged");
-    let path = directory.file();
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("snapshot");
     // One line per member, so that no line cancels another.
     let names = ["alpha", "bravo", "charlie", "delta", "echo"];
     let lines = names.map(|name| match name {
@@ -632,8 +608,8 @@ mod killed {
     /// previously held may be lost.
     #[test]
     fn a_node_killed_at_any_moment_keeps_what_it_had_saved() {
-        let directory = Directory::new("killed");
-        let path = directory.file();
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("snapshot");
         let mut known = Known::new();
         let mut last = 0;
         let mut seen = 0;

@@ -18,7 +18,6 @@ mod joined;
 mod keys;
 mod layers;
 mod lifecycle;
-mod loopback;
 mod measurements;
 #[cfg(all(target_os = "linux", feature = "dns"))]
 mod member_watch;
@@ -40,6 +39,7 @@ use std::time::Duration;
 
 use thane::testing::Network;
 use thane::{Builder, Config, Event, Events, Node, Profile, Status};
+use thane_test_support::loopback;
 
 /// Long enough for a busy machine. The awaited conditions normally take well under a second.
 const DEADLINE: Duration = Duration::from_secs(60);

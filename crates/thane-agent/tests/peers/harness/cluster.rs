@@ -2,7 +2,6 @@
 
 use super::{
     Agent, BOTH, Kind, Machine, Monitor, logs,
-    loopback::Block,
     members::{members_through, statuses},
     program::with_programs,
     recorder,
@@ -20,6 +19,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use thane_test_support::loopback::Block;
 
 /// Maximum time to wait for a condition. The slowest one, a failure seen by ten agents with LAN
 /// timing, takes about 15 s on an idle machine.

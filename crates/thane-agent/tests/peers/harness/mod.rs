@@ -5,8 +5,6 @@ mod cluster;
 mod halves;
 mod load;
 mod logs;
-#[path = "../../../../thane/tests/nodes/loopback.rs"]
-mod loopback;
 mod machine;
 mod members;
 mod program;

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_test_support::wait_until_async;
 
 use super::record::Stored;
 use super::table::Table;
@@ -129,14 +130,10 @@ async fn partitions_that_created_the_same_name_keep_both_queries() {
     );
 
     nodes[0].join(nodes[1].advertise_addr()).await.unwrap();
-    let merged = async {
-        while a.list().await.unwrap().len() + b.list().await.unwrap().len() < 4 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), merged)
-        .await
-        .unwrap();
+    wait_until_async("both queries on both members", async || {
+        a.list().await.unwrap().len() + b.list().await.unwrap().len() >= 4
+    })
+    .await;
     assert_eq!(a.resolve("web").await, b.resolve("web").await);
 
     let shadowed = a

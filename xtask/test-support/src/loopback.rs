@@ -2,9 +2,7 @@
 //! another one.
 //!
 //! A reservation is a bound UDP socket, so the kernel arbitrates between processes and releases it
-//! when its owner exits. The agent's tests include this file too.
-
-#![allow(dead_code, reason = "each test binary uses a different part")]
+//! when its owner exits.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::process;
@@ -24,14 +22,14 @@ const LOCK_HOST: Ipv4Addr = Ipv4Addr::new(127, 99, 0, 1);
 
 /// A /24 of loopback addresses, reserved until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Block {
+pub struct Block {
     number: u32,
     _lock: UdpSocket,
 }
 
 impl Block {
     /// Reserves a free block.
-    pub(crate) fn take() -> Self {
+    pub fn take() -> Self {
         reserve("block of addresses", BLOCKS, |number| {
             let lock = UdpSocket::bind((address_in(number, 254), LOCK_PORT)).ok()?;
             Some(Self {
@@ -42,7 +40,10 @@ impl Block {
     }
 
     /// The `host`th address of the block, from 1.
-    pub(crate) fn address(&self, host: u8) -> Ipv4Addr {
+    ///
+    /// # Panics
+    /// If `host` is not between 1 and 253.
+    pub fn address(&self, host: u8) -> Ipv4Addr {
         assert!(
             (1..254).contains(&host),
             "a block has hosts 1 to 253, not {host}"
@@ -58,13 +59,13 @@ fn address_in(number: u32, host: u8) -> Ipv4Addr {
 
 /// An address in this process's block. The tests of one binary must agree on which test uses which
 /// `host`.
-pub(crate) fn own_host(host: u8) -> String {
+pub fn own_host(host: u8) -> String {
     static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
     BLOCK.address(host).to_string()
 }
 
 /// A different address on each call, reserved until the process exits.
-pub(crate) fn fresh_host() -> String {
+pub fn fresh_host() -> String {
     let Block {
         number,
         _lock: lock,
@@ -75,7 +76,7 @@ pub(crate) fn fresh_host() -> String {
 
 /// Like [`fresh_host`], but with the same length as `127.0.0.1`, for comparing with recorded
 /// output.
-pub(crate) fn short_host() -> String {
+pub fn short_host() -> String {
     reserve("short address", 8 * 9 * 9, |number| {
         let [second, third, host] =
             [2 + number % 8, 1 + number / 8 % 9, 1 + number / 72].map(|octet| octet as u8);
@@ -86,7 +87,7 @@ pub(crate) fn short_host() -> String {
 }
 
 /// A four-digit port of 127.0.0.1 that is free for TCP and UDP, reserved until the process exits.
-pub(crate) fn short_port() -> u16 {
+pub fn short_port() -> u16 {
     reserve("port below 10000", 8000, |number| {
         let port = 2000 + number as u16;
         // Tests rely on the default ports being unused, and on the ports of the examples being
