@@ -298,7 +298,7 @@ impl Context {
     }
 
     /// Returns whether suspicions are currently prevented from expiring.
-    pub(crate) fn verdict_must_wait(&self) -> bool {
+    pub(crate) fn are_suspicions_paused(&self) -> bool {
         self.held.is_some() && self.config.detector.pause_doubt
     }
 }

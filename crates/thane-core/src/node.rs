@@ -180,7 +180,7 @@ impl Node {
             gatekeeper: Gatekeeper::default(),
         };
         node.detector
-            .announce_ourselves(&mut node.cx, Cause::Started, None);
+            .announce_self(&mut node.cx, Cause::Started, None);
         node.start_ticking();
         node.cx.quarantine();
         node.settle();
@@ -510,7 +510,7 @@ impl Node {
     /// Returns whether this node knows live members, but none has reached it at its advertised
     /// address yet. That normally lasts only a moment after a join.
     pub fn is_unreached(&self) -> bool {
-        !self.detector.reach.is_reached && self.cx.has_company()
+        !self.detector.reach.is_reached && self.cx.has_peers()
     }
 
     /// Returns the node's counters.
@@ -643,12 +643,12 @@ impl Node {
         );
         self.cx.awareness.apply(1);
         self.detector.abandon_probe(&mut self.cx);
-        self.detector.abandon_looks(&mut self.cx);
+        self.detector.abandon_checks(&mut self.cx);
         self.detector.abandon_trials();
-        self.detector.repeat_inquiry(&mut self.cx);
-        FailureDetector::excuse_suspects(&mut self.cx, late);
+        self.detector.restart_holder_check(&mut self.cx);
+        FailureDetector::extend_suspicions(&mut self.cx, late);
         if let Some(held) = &mut self.cx.held {
-            held.excused += late;
+            held.extension += late;
         }
         self.push_pull_with_random_peer();
     }
@@ -660,15 +660,15 @@ impl Node {
                 self.detector.observation_tick(&mut self.cx);
                 self.review_udp();
             }
-            Timer::Heartbeat => self.detector.observation.beat(&mut self.cx),
+            Timer::Heartbeat => self.detector.observation.send_next_heartbeat(&mut self.cx),
             Timer::HeartbeatLate { member } => {
                 self.detector.heartbeat_is_late(&mut self.cx, member);
             }
             Timer::Verification { member } => self.detector.verification_step(&mut self.cx, member),
-            Timer::ProbeLook { seq } => self.detector.probe_look(&mut self.cx, seq),
+            Timer::ProbeOverTcp { seq } => self.detector.probe_ack_is_late(&mut self.cx, seq),
             Timer::ProbeTimeout { seq } => self.detector.probe_timeout(&mut self.cx, seq),
             Timer::ProbeDeadline { seq } => self.detector.probe_deadline(&mut self.cx, seq),
-            Timer::LookStep { seq } => self.detector.look_step(&mut self.cx, seq),
+            Timer::CheckStep { seq } => self.detector.check_step(&mut self.cx, seq),
             Timer::TrialStep { number } => self.detector.trial_step(&mut self.cx, number),
             Timer::SteadyTick => self.detector.steady_tick(&mut self.cx),
             Timer::RelayExpired { seq } => self.detector.relay_expired(&mut self.cx, seq),
@@ -679,7 +679,9 @@ impl Node {
             Timer::Rush => self.dissemination.rush_tick(&mut self.cx),
             Timer::MissingEvents => {
                 let may_compare = self.may_compare();
-                self.serf.user_events.look(&mut self.cx, may_compare);
+                self.serf
+                    .user_events
+                    .search_missing(&mut self.cx, may_compare);
             }
             Timer::PushPullTick => self.push_pull_tick(),
             Timer::ExtraPushPull => self.extra_push_pull(),
@@ -690,11 +692,11 @@ impl Node {
             Timer::ReapTick => self.serf.reap_tick(&mut self.cx),
             Timer::ReconnectTick => Serf::reconnect_tick(&mut self.cx),
             Timer::QueueTick => Dissemination::queue_tick(&mut self.cx),
-            Timer::OpStage { op } => self.op_stage_over(op),
+            Timer::OpStage { op } => self.op_stage_ended(op),
             Timer::QueryEnd { ltime, id } => {
                 self.serf.queries.over(&mut self.cx, (ltime, id));
             }
-            Timer::PruneWait { name } => Serf::prune_wait_over(&mut self.cx, &name),
+            Timer::PruneWait { name } => Serf::prune_wait_ended(&mut self.cx, &name),
             Timer::RejoinTick => self.rejoin_step(),
             Timer::JoinTurn => self.next_join_turn(),
             Timer::SeedsTick => self.seeds_step(),
@@ -711,7 +713,7 @@ impl Node {
     /// debug builds, checks the invariants.
     pub(crate) fn settle(&mut self) {
         self.settle_identities();
-        self.release_without_audience();
+        self.finish_broadcasts_if_alone();
         loop {
             for name in std::mem::take(&mut self.cx.gone) {
                 self.serf.queries.no_longer_awaited(&mut self.cx, &name);
@@ -730,7 +732,7 @@ impl Node {
             }
         }
         self.layers.tell_changes(&mut self.cx);
-        self.run_errands();
+        self.run_layer_requests();
         Dissemination::spread_news(&mut self.cx, &mut self.layers);
         self.dissemination
             .wake_gossip(&mut self.cx, &mut self.layers);

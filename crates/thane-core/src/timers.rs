@@ -12,13 +12,13 @@ pub(crate) enum Timer {
     /// Begin the next probe.
     ProbeTick,
     /// The direct ping of probe `seq` is later than usual: check whether the port is open.
-    ProbeLook { seq: u32 },
+    ProbeOverTcp { seq: u32 },
     /// The direct ping of probe `seq` has timed out: try relays.
     ProbeTimeout { seq: u32 },
     /// Probe `seq` has reached its deadline.
     ProbeDeadline { seq: u32 },
     /// The current stage of check `seq` has ended.
-    LookStep { seq: u32 },
+    CheckStep { seq: u32 },
     /// Send the heartbeat that falls between two probes.
     Heartbeat,
     /// A heartbeat of this member has not arrived.

@@ -40,7 +40,7 @@ pub struct Recovered {
 ///
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
-pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, String> {
+pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, String> {
     if !folder.join(crate::disk::FILE).exists() {
         return Err(format!("{} contains no voter data", folder.display()));
     }
@@ -64,7 +64,7 @@ pub fn recover(folder: &Path, name: &str, only_look: bool) -> Result<Recovered, 
         last.push(end);
         writes.extend(changes);
     }
-    if !only_look {
+    if !dry_run {
         file.commit(&writes)?;
     }
     Ok(Recovered { last })

@@ -646,7 +646,7 @@ impl Shared {
 
     fn apply(&self, changed: BTreeMap<RecordId, Option<Entry>>) {
         let now = self.now();
-        let has_programs = changed.values().flatten().any(Entry::is_by_program);
+        let has_programs = changed.values().flatten().any(Entry::is_client_registered);
         self.state().apply(changed, now);
         self.applied.send_modify(|count| *count += 1);
         self.has_programs

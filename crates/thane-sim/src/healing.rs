@@ -22,7 +22,7 @@ const LONGEST: Duration = Duration::from_secs(72 * 3600);
 /// Maximum size of a generated cluster.
 const LARGEST: usize = 500;
 /// How often the cluster's state is checked.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The cluster counts as healed once all members have listed each other for this long. Waiting
 /// matters because a short partition may end before any member has noticed it.
 const STEADY: Duration = Duration::from_secs(10);
@@ -188,14 +188,14 @@ impl Division {
                 }
                 // Each check compares all pairs of members, so check less often at a slow pace,
                 // when little changes.
-                world.run_for(LOOK * pace);
+                world.run_for(POLL_INTERVAL * pace);
                 continue;
             }
             since = None;
             if now >= deadline {
                 return None;
             }
-            world.run_for(LOOK);
+            world.run_for(POLL_INTERVAL);
         }
     }
 
@@ -301,7 +301,7 @@ fn until(world: &mut World, within: Duration, condition: impl Fn(&World) -> bool
         if world.now() >= deadline {
             return false;
         }
-        world.run_for(LOOK);
+        world.run_for(POLL_INTERVAL);
     }
     true
 }

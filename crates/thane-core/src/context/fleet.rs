@@ -43,8 +43,8 @@ pub(crate) struct Fleet {
     /// closed.
     pub(crate) is_closing_cell: bool,
     /// Requests from the layer, which the node carries out at the end of the input.
-    pub(crate) errands: Vec<Errand>,
-    /// The joins in progress for [`Errand::Join`], each with its targets.
+    pub(crate) layer_requests: Vec<LayerRequest>,
+    /// The joins in progress for [`LayerRequest::Join`], each with its targets.
     pub(crate) joins: BTreeMap<OpId, Vec<Peer>>,
     /// When the latest join in `joins` was requested.
     pub(crate) last_join: Time,
@@ -63,7 +63,7 @@ pub(crate) enum StreamFault {
 }
 
 #[derive(Debug)]
-pub(crate) enum Errand {
+pub(crate) enum LayerRequest {
     /// Join these members, if they are still at their addresses.
     Join(Vec<Peer>, History),
     /// Join the member at this address, if it is in the local cell.
@@ -116,9 +116,11 @@ impl Fleet {
     /// Returns whether a join requested by the cells layer is pending.
     pub(crate) fn is_joining(&self) -> bool {
         !self.joins.is_empty()
-            || self
-                .errands
-                .iter()
-                .any(|errand| matches!(errand, Errand::Join(..) | Errand::JoinStranger(_)))
+            || self.layer_requests.iter().any(|errand| {
+                matches!(
+                    errand,
+                    LayerRequest::Join(..) | LayerRequest::JoinStranger(_)
+                )
+            })
     }
 }

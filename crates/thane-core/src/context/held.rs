@@ -11,7 +11,7 @@ pub(crate) struct Held {
     pub(crate) since: Time,
     /// How much of the blocked time has already been added to suspicions, because this node was
     /// also paused during it.
-    pub(crate) excused: Duration,
+    pub(crate) extension: Duration,
     /// Whether a gossip round came due.
     pub(crate) gossip: bool,
     /// Whether a state exchange came due.

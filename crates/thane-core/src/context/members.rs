@@ -122,13 +122,13 @@ impl Context {
 
     /// Returns whether another member is alive in Serf's view. If not, there is no need to wait for
     /// broadcasts.
-    pub(crate) fn has_company(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         let own_is_alive = self.table[self.own].status == Some(Status::Alive);
         self.table.status_alive() > usize::from(own_is_alive)
     }
 
     /// Returns whether another member is alive or suspect in the detector's view.
-    pub(crate) fn detector_has_company(&self) -> bool {
+    pub(crate) fn detector_has_peers(&self) -> bool {
         let own_is_live = matches!(self.table[self.own].state, State::Alive | State::Suspect);
         self.table.live() > usize::from(own_is_live)
     }

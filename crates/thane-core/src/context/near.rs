@@ -41,12 +41,12 @@ const SAMPLE: usize = 64;
 /// Minimum number of acks before any member is considered near.
 const SAMPLE_MIN: usize = 16;
 /// Number of acks between recomputations of which members are near.
-const LOOK_EVERY: u32 = 8;
+const RECOMPUTE_INTERVAL: u32 = 8;
 /// Minimum ratio between consecutive round-trip times that separates near from far members.
 const GAP: u32 = 3;
 /// If there is no such gap, members count as near only if the median round trip is this many times
 /// the round trip of the nearest eighth.
-const SLOPE: u32 = 4;
+const MEDIAN_RATIO_MIN: u32 = 4;
 /// Minimum round trip of a far member, in microseconds. Within a datacenter, differences are noise.
 const FAR_MIN: u32 = 2000;
 /// Maximum number of nearby members remembered. More would not change how updates spread.
@@ -57,7 +57,7 @@ const NEAR_MIN: usize = 3;
 const DRAWS: usize = 4;
 /// Members are in the same region if the distance between them is within this fraction of their
 /// distance from this node.
-const TOGETHER: f32 = 0.25;
+const SAME_REGION_SHARE: f32 = 0.25;
 /// Number of members sampled to find a relay near the probe target.
 const RELAYS_DRAWN: usize = 16;
 /// Number of dimensions considered, which is all that Serf's coordinates have.
@@ -65,12 +65,12 @@ const AXES: usize = 8;
 
 /// A member's position, in seconds.
 #[derive(Debug, Clone, Copy)]
-struct Spot {
+struct Position {
     axes: [f32; AXES],
     height: f32,
 }
 
-impl Spot {
+impl Position {
     fn of(coordinate: &Coordinate) -> Self {
         let mut axes: [f32; AXES] = [0.0; AXES];
         axes.iter_mut()
@@ -98,7 +98,7 @@ impl Spot {
 struct Answer {
     /// In microseconds.
     rtt: u32,
-    from: Spot,
+    from: Position,
 }
 
 /// Round-trip statistics that distinguish near members from far members.
@@ -121,7 +121,7 @@ impl Near {
         }
         self.answers.push_back(answer);
         self.answered = self.answered.wrapping_add(1);
-        if self.answers.len() >= SAMPLE_MIN && self.answered.is_multiple_of(LOOK_EVERY) {
+        if self.answers.len() >= SAMPLE_MIN && self.answered.is_multiple_of(RECOMPUTE_INTERVAL) {
             self.reach = reach(self.answers.iter().map(|answer| answer.rtt).collect());
         }
         self.members.retain(|member| *member != id);
@@ -134,13 +134,13 @@ impl Near {
     }
 
     /// Returns whether some members are far away and enough members are nearby.
-    fn is_apart(&self) -> bool {
+    fn has_regions(&self) -> bool {
         self.reach.is_some() && self.members.len() >= NEAR_MIN
     }
 
     /// Returns the fraction of the messages drawn for this member that are actually sent to it. The
     /// rest go to a nearby member.
-    fn share_of(&self, entry: &Entry, ours: &Spot, members: usize) -> f32 {
+    fn share_of(&self, entry: &Entry, ours: &Position, members: usize) -> f32 {
         let rtt = entry.answered().and_then(Answered::usual_rtt);
         let (Some(reach), Some(rtt), Some(measured)) = (self.reach, rtt, entry.measured()) else {
             return 1.0;
@@ -149,14 +149,14 @@ impl Near {
             return 1.0;
         }
         let rtt = rtt.as_secs_f32();
-        let there = Spot::of(&measured.coordinate);
+        let there = Position::of(&measured.coordinate);
         // If the coordinates mispredict the round trip to this member, they cannot be trusted for
         // other distances.
         if !(rtt / 2.0..=rtt * 2.0).contains(&there.apart(ours)) {
             return 1.0;
         }
         let here = self.part(|answer| answer.rtt <= reach);
-        let together = self.part(|answer| answer.from.apart(&there) <= rtt * TOGETHER);
+        let together = self.part(|answer| answer.from.apart(&there) <= rtt * SAME_REGION_SHARE);
         let wanted = COPIES_MIN.max(COPIES * here);
         // The number of messages that this region would send to the other region if distance were
         // ignored.
@@ -179,7 +179,7 @@ fn reach(mut rtts: Vec<u32>) -> Option<u32> {
     // Look for a gap between round trips within the region and round trips that leave it.
     let gap = (few..=rtts.len() - few).find(|at| is_far(rtts[*at], GAP, rtts[at - 1]));
     let nearest = rtts[rtts.len() / 8];
-    let is_steep = is_far(rtts[rtts.len() / 2], SLOPE, nearest);
+    let is_steep = is_far(rtts[rtts.len() / 2], MEDIAN_RATIO_MIN, nearest);
     gap.map(|at| rtts[at - 1]).or(is_steep.then_some(nearest))
 }
 
@@ -194,14 +194,14 @@ impl Context {
             id,
             Answer {
                 rtt,
-                from: Spot::of(&measured.coordinate),
+                from: Position::of(&measured.coordinate),
             },
         );
     }
 
     /// Whether some members are much nearer than others.
     fn prefers_near(&self) -> bool {
-        self.config.near_first && self.near.is_apart()
+        self.config.near_first && self.near.has_regions()
     }
 
     /// Like [`crate::membership::table::Table::choose`], but prefers nearby members.
@@ -214,7 +214,7 @@ impl Context {
         let Some(vivaldi) = self.vivaldi.as_ref().filter(|_| self.prefers_near()) else {
             return chosen;
         };
-        let ours = Spot::of(vivaldi.coordinate());
+        let ours = Position::of(vivaldi.coordinate());
         let live = self.table.live();
         for at in 0..chosen.len() {
             let entry = &self.table[chosen[at]];

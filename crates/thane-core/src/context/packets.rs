@@ -104,7 +104,7 @@ impl Context {
 
     /// Returns the address at which to reach a member. A shared network is used only if the
     /// member's announced address is `announced`.
-    pub(crate) fn way_to(&self, name: &str, announced: SocketAddr) -> SocketAddr {
+    pub(crate) fn address_of(&self, name: &str, announced: SocketAddr) -> SocketAddr {
         let known = self.table.find(name).map(|id| &self.table[id]);
         known
             .filter(|entry| entry.addr() == announced)

@@ -92,7 +92,7 @@ impl Context {
         match self.search.seeds {
             Attempt::Pending { deadline } if self.now < deadline => true,
             Attempt::Pending { .. } | Attempt::Failed => {
-                self.has_seeds && !self.detector_has_company()
+                self.has_seeds && !self.detector_has_peers()
             }
             Attempt::NotConfigured | Attempt::Succeeded => false,
         }

@@ -95,7 +95,7 @@ impl Context {
                 &self.send_rate.events,
             ),
         };
-        if self.config.gossip_interval.is_zero() || !self.detector_has_company() {
+        if self.config.gossip_interval.is_zero() || !self.detector_has_peers() {
             return Ok(());
         }
         let mut retry_after = pace.wait(self.now, self.allowance(remembered));
@@ -140,7 +140,7 @@ impl Context {
     /// Returns whether user events are arriving so fast that some may be lost.
     pub(crate) fn hurries(&self) -> bool {
         let busy = self.send_rate.events.busy_until.since(self.now);
-        busy >= self.config.gossip_interval.mul_f64(HURRY) && self.detector_has_company()
+        busy >= self.config.gossip_interval.mul_f64(HURRY) && self.detector_has_peers()
     }
 }
 

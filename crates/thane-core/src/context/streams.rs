@@ -47,7 +47,7 @@ pub(crate) enum Purpose {
     /// The TCP half of a probe.
     Ping { seq: u32, target: Arc<str> },
     /// The TCP half of a direct check.
-    Look { seq: u32, target: Arc<str> },
+    Check { seq: u32, target: Arc<str> },
     /// Notifies a member that this node's name has moved to this node's address.
     HandOver,
     /// A state exchange that begins with a digest (see `digests`). It includes the user events in
@@ -117,7 +117,7 @@ pub(crate) struct Conversation {
 
 impl Stream {
     /// Returns whether the stream is a conversation of this layer.
-    pub(crate) fn talks_of(&self, number: u8) -> bool {
+    pub(crate) fn is_conversation_of(&self, number: u8) -> bool {
         self.talk.is_some_and(|talk| talk.layer == number)
     }
 
@@ -241,10 +241,10 @@ impl Context {
     }
 
     /// The number of connections opened by checks, including checks that have ended.
-    pub(crate) fn look_streams(&self) -> usize {
+    pub(crate) fn check_streams(&self) -> usize {
         self.streams
             .values()
-            .filter(|stream| matches!(stream.purpose, Purpose::Look { .. }))
+            .filter(|stream| matches!(stream.purpose, Purpose::Check { .. }))
             .count()
     }
 
@@ -307,7 +307,7 @@ impl Context {
     }
 
     /// Sends a layer's message on a stream.
-    pub(crate) fn say_on(&mut self, id: StreamId, layer: u8, message: &[u8]) {
+    pub(crate) fn write_conversation(&mut self, id: StreamId, layer: u8, message: &[u8]) {
         self.rearm(id, self.config.tcp_timeout);
         let framed = encoded(|out| stream::encode_talk(layer, message, out));
         // The label is sent only at the start of a stream.

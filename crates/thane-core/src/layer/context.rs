@@ -290,7 +290,7 @@ impl LayerContext<'_> {
             .cx
             .streams
             .values()
-            .filter(|stream| stream.talks_of(self.number))
+            .filter(|stream| stream.is_conversation_of(self.number))
             .count();
         if talks >= TALKS_MAX {
             return Err(Refused::TooMany {
@@ -315,11 +315,11 @@ impl LayerContext<'_> {
             .cx
             .streams
             .get(&stream)
-            .is_some_and(|open| open.talks_of(self.number) && open.connected)
+            .is_some_and(|open| open.is_conversation_of(self.number) && open.connected)
         {
             return Err(Refused::Over);
         }
-        self.cx.say_on(stream, self.number, message);
+        self.cx.write_conversation(stream, self.number, message);
         Ok(())
     }
 
@@ -329,7 +329,7 @@ impl LayerContext<'_> {
             .cx
             .streams
             .get(&stream)
-            .is_some_and(|open| open.talks_of(self.number))
+            .is_some_and(|open| open.is_conversation_of(self.number))
         {
             self.cx.take_stream(stream);
             self.cx.close(stream);

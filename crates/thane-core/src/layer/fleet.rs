@@ -9,7 +9,7 @@ use super::LayerContext;
 use crate::api::member::Status;
 use crate::api::output::StreamId;
 use crate::context::LifeState;
-use crate::context::fleet::{Errand, Fleet, History, StreamFault};
+use crate::context::fleet::{Fleet, History, LayerRequest, StreamFault};
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::cell::is_gateway;
@@ -108,7 +108,10 @@ impl LayerContext<'_> {
         });
         if !peers.is_empty() && self.cx.fleet.joins.len() < JOINS_MAX {
             self.cx.fleet.last_join = self.cx.now;
-            self.cx.fleet.errands.push(Errand::Join(peers, history));
+            self.cx
+                .fleet
+                .layer_requests
+                .push(LayerRequest::Join(peers, history));
         }
     }
 
@@ -119,7 +122,10 @@ impl LayerContext<'_> {
             && let Some(addr) = self.cx.fleet.last_stranger.take()
         {
             self.cx.fleet.last_join = self.cx.now;
-            self.cx.fleet.errands.push(Errand::JoinStranger(addr));
+            self.cx
+                .fleet
+                .layer_requests
+                .push(LayerRequest::JoinStranger(addr));
         }
     }
 
@@ -154,7 +160,7 @@ impl LayerContext<'_> {
 
     /// Asks the node to exchange state with a random member.
     pub(crate) fn exchange_state(&mut self) {
-        self.cx.fleet.errands.push(Errand::Exchange);
+        self.cx.fleet.layer_requests.push(LayerRequest::Exchange);
     }
 
     /// Whether this node has not begun to leave.

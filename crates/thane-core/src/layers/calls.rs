@@ -40,7 +40,7 @@ pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024
 /// respond thus blocks no calls to other members.
 pub const WAITING_MAX: usize = 1024;
 /// Interval between keep-alive checks. A line that has been idle since the last check is closed.
-const LOOK: Duration = Duration::from_secs(3);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// A keep-alive ping is an empty call to this service, which every member rejects immediately.
 const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
@@ -130,7 +130,7 @@ pub struct Calls {
     /// Outstanding calls, by stream.
     waiting: BTreeMap<StreamId, BTreeSet<u64>>,
     /// Incoming streams, each with the caller's name once it has been authenticated.
-    heard: BTreeMap<StreamId, Option<String>>,
+    inbound: BTreeMap<StreamId, Option<String>>,
     /// Lines without a call since the last check.
     quiet: BTreeSet<StreamId>,
     /// Lines with outstanding calls whose last keep-alive ping has had no response.
@@ -177,7 +177,7 @@ impl Command {
 }
 
 impl Message {
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         !matches!(self, Self::Call { by, .. } if by.len() > config::NAME_BYTES_MAX)
     }
 }
@@ -220,7 +220,7 @@ impl Calls {
                 proof,
             })
         };
-        self.look_later(cx);
+        self.schedule_keep_alive(cx);
         let key = (member, line);
         if let Some(stream) = self.lines.get(&key) {
             if self
@@ -270,7 +270,7 @@ impl Calls {
                 cx.own_name()
             )));
         }
-        let caller = self.heard.entry(stream).or_default();
+        let caller = self.inbound.entry(stream).or_default();
         if !OWN_SERVICES.contains(&service) || caller.as_deref() == Some(by) {
             return Ok(());
         }
@@ -279,14 +279,14 @@ impl Calls {
         Ok(())
     }
 
-    fn look_later(&mut self, cx: &mut LayerContext<'_>) {
+    fn schedule_keep_alive(&mut self, cx: &mut LayerContext<'_>) {
         if !self.looks {
-            self.looks = cx.set_timer(0, LOOK).is_ok();
+            self.looks = cx.set_timer(0, KEEP_ALIVE_INTERVAL).is_ok();
         }
     }
 
     fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
-        self.heard.remove(&stream);
+        self.inbound.remove(&stream);
         self.lines.retain(|_, open: &mut StreamId| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
             cx.tell_owned(wire::encode(&Notification::Ended {
@@ -336,9 +336,9 @@ impl command::Command for Command {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
-                if calls.heard.range(..stream).count() >= INBOUND_STREAMS_MAX {
+                if calls.inbound.range(..stream).count() >= INBOUND_STREAMS_MAX {
                     cx.close(stream);
-                    calls.heard.remove(&stream);
+                    calls.inbound.remove(&stream);
                 }
             }
         }
@@ -401,7 +401,7 @@ impl Layer for Calls {
         }
         self.quiet = self.lines.values().copied().collect();
         if !self.quiet.is_empty() {
-            self.look_later(cx);
+            self.schedule_keep_alive(cx);
         }
     }
 
@@ -411,7 +411,7 @@ impl Layer for Calls {
             Talk::Over => return self.over(cx, stream, Status::Broken),
             Talk::Unreached => return self.over(cx, stream, Status::Unreached),
         };
-        match wire::decode(said).ok().filter(Message::is_possible) {
+        match wire::decode(said).ok().filter(Message::is_valid) {
             // The built-in services need the topics layer, which holds the keys that authenticate
             // their callers.
             Some(Message::Call { id, service, .. })
@@ -442,7 +442,7 @@ impl Layer for Calls {
                     // new stream. Its first call may have arrived before this member had learned of
                     // the caller.
                     cx.close(stream);
-                    self.heard.remove(&stream);
+                    self.inbound.remove(&stream);
                     return cx.drop_message("call_not_proven", || format!("refused a call: {why}"));
                 }
                 let called = Notification::Called {
@@ -570,6 +570,6 @@ mod tests {
         }
         let proven = call("ada", Bytes::from_static(b"proof"));
         assert_eq!(wire::decode(&wire::encode(&proven).into()), Ok(proven));
-        assert!(!call(&"a".repeat(256), Bytes::new()).is_possible());
+        assert!(!call(&"a".repeat(256), Bytes::new()).is_valid());
     }
 }

@@ -87,9 +87,9 @@ pub const SYSTEM_NUMBER: u8 = 22;
 mod timer {
     pub(super) use crate::layers::replication::timer::{COMPARE, DISK, ROUND};
 
-    pub(super) const END: u64 = crate::layers::replication::timer::OWN;
-    pub(super) const IDENTITY: u64 = END + 1;
-    pub(super) const FRESHNESS: u64 = END + 2;
+    pub(super) const EXPIRY: u64 = crate::layers::replication::timer::OWN;
+    pub(super) const IDENTITY: u64 = EXPIRY + 1;
+    pub(super) const FRESHNESS: u64 = EXPIRY + 2;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -167,8 +167,8 @@ impl Kv {
         *seen = memory.seen;
         *identity = memory.identity;
         *latest = memory.latest;
-        self.replica.break_off_sessions();
-        self.replica.forget_news();
+        self.replica.abort_sessions();
+        self.replica.drop_rumors();
     }
 
     /// Starts with the contents of another replica, and shares their memory until they change.
@@ -185,7 +185,7 @@ impl Kv {
     /// writes.
     #[doc(hidden)]
     pub fn blind(&mut self) {
-        self.replica.identity.is_blind = true;
+        self.replica.identity.ignores_reuse = true;
     }
 
     /// Makes the store faulty.
@@ -204,7 +204,7 @@ impl Kv {
         contents.now = cx.now();
         let result = run(&mut self.replica, cx, contents);
         self.replica.correct_counters(cx, contents);
-        self.replica.delete_needless_resets(cx, contents);
+        self.replica.delete_obsolete_resets(cx, contents);
         contents.epoch = self.replica.epoch;
         self.replica.persist(cx, contents);
         self.replica
@@ -219,7 +219,7 @@ impl Layer for Kv {
     crate::layer::forward_deprecated!(hear, talk, kept);
 
     fn number(&self) -> u8 {
-        self.replica.scope.terms().layer
+        self.replica.scope.parameters().layer
     }
 
     fn on_message(
@@ -243,9 +243,9 @@ impl Layer for Kv {
         self.with(cx, |replica, cx, contents| match timer {
             timer::ROUND => replica.round(cx),
             timer::DISK => replica.persistence.journal.retry(),
-            timer::IDENTITY => replica.ask_for_fingerprints(cx, contents),
+            timer::IDENTITY => replica.request_fingerprints(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
-            timer::END => {
+            timer::EXPIRY => {
                 replica.end(cx, contents);
                 Replica::schedule_expiry(cx, contents);
             }
@@ -291,10 +291,10 @@ impl Layer for Kv {
             .publish(&mut self.view.change(), self.replica.judge.verdict());
     }
 
-    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+    fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, event: Talk<'_>) {
         self.with(cx, |replica, cx, contents| {
             replica.imports.begin_message(stream);
-            replica.on_stream(cx, contents, stream, &what);
+            replica.on_stream(cx, contents, stream, &event);
             replica.gossip_imports(cx);
         });
     }

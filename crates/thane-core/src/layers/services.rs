@@ -114,7 +114,7 @@ impl Services {
         contents.take_members_of(&present);
         *present = contents;
         drop(present);
-        self.replica.break_off();
+        self.replica.abort_work();
     }
 
     /// Makes this member falsely claim that another member wrote a record. Anti-entropy spreads the
@@ -128,7 +128,7 @@ impl Services {
     /// bug.
     #[doc(hidden)]
     pub fn believe_others(&mut self) {
-        self.replica.is_credulous = true;
+        self.replica.believes_all_claims = true;
     }
 
     /// Makes this member publish every change without pacing, to prove that a checker detects the
@@ -289,7 +289,7 @@ impl Layer for Services {
                     if cx.lacks_layer(name) {
                         contents.forget_records(name);
                     }
-                    contents.member_is(change.member.clone());
+                    contents.upsert_member(change.member.clone());
                     if matches!(event, Event::Joined(_)) && name != contents.own_name() {
                         replica.member_joined(cx, name);
                         replica.anti_entropy.member_joined(cx, name);

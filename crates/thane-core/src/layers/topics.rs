@@ -24,7 +24,6 @@ pub mod authority;
 mod batch;
 pub mod command;
 mod definitions;
-mod doubts;
 mod endorsements;
 mod execute;
 mod forgetting;
@@ -45,6 +44,7 @@ mod rollback;
 pub mod settings;
 mod undelivered;
 mod unendorsed;
+mod verdicts;
 mod version_vector;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -56,15 +56,14 @@ use bytes::Bytes;
 use thane_wire::{Error, wire};
 
 use self::archive::Archive;
-use self::authority::Inquiry;
+use self::authority::Discovery;
 pub use self::batch::Sender;
 use self::batch::{BatchId, MessageBatch};
 use self::command::TopicCommand;
-use self::doubts::Doubts;
 use self::forgetting::Forgetting;
 pub use self::freshness::{TRACK_FRESHNESS, View};
 use self::generations::Generations;
-use self::keys::{Claim, Claimed, KeyDirectory, OwnKey};
+use self::keys::{Claim, ClaimResult, KeyDirectory, OwnKey};
 #[deprecated(note = "renamed to Delivery")]
 pub use self::log::Delivery as Item;
 #[deprecated(note = "renamed to GapReason")]
@@ -83,6 +82,7 @@ pub(crate) use self::relocation::{
 use self::settings::{Settings, Token};
 use self::undelivered::Stall;
 use self::unendorsed::Unendorsed;
+use self::verdicts::Verdicts;
 pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::event::Event;
 use crate::api::notice::Level;
@@ -98,14 +98,14 @@ pub const NUMBER: u8 = 16;
 
 /// Batches larger than this many bytes are offered instead of pushed, unless the topic sets its own
 /// rule.
-const OFFERED_FROM: usize = 1024;
+const OFFER_THRESHOLD_BYTES: usize = 1024;
 /// Space reserved in a packet for the header before a batch: the sending member's name and a few
 /// numbers.
 const PACKET_OVERHEAD: usize = 16 + crate::config::NAME_BYTES_MAX;
 
 /// Minimum and maximum time between scans for expired messages.
-const TRIM_GAP: Duration = Duration::from_millis(500);
-const TRIM_GAP_MAX: Duration = Duration::from_secs(3600);
+const TRIM_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
 mod timer {
     pub(super) use crate::layers::replication::timer::{DISK, ROUND};
@@ -122,7 +122,7 @@ pub struct Topics {
     life: u32,
     registry: Registry,
     /// Whether another member's definitions have arrived since this process started.
-    knows_others: bool,
+    has_peer_definitions: bool,
     /// `None` until the driver sends [`TRACK_FRESHNESS`].
     judge: Option<Judge>,
     pub(crate) view: View,
@@ -144,15 +144,15 @@ pub struct Topics {
     spread_keys: BTreeSet<keys::PublicKey>,
     /// The key pairs of the authority's groups, if this member is a voter.
     authority: BTreeMap<u32, OwnKey>,
-    inquiry: Inquiry,
+    discovery: Discovery,
     early: EarlyBatches,
     members: KeyDirectory,
-    doubts: Doubts,
+    verdicts: Verdicts,
     unendorsed: Unendorsed,
     forgetting: Forgetting,
     generations: Generations,
     /// When the next messages expire, if a timer is set.
-    trims_at: Option<Time>,
+    next_trim: Option<Time>,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
     epoch: u64,
     persistence: Persistence,
@@ -170,7 +170,7 @@ struct Topic {
     /// The time since which every comparison has found that the peer's digests differ.
     differs: Option<Time>,
     /// When the last message arrived.
-    news: Time,
+    last_arrival: Time,
     /// Whether the topic is read-only because it was archived after a name conflict.
     is_archived: bool,
     stall: Option<Stall>,
@@ -179,7 +179,7 @@ struct Topic {
 impl Topic {
     /// Returns the stopping rule for a batch of this size.
     fn rule(&self, size: usize) -> &'static dyn Rule {
-        let suits = if size > OFFERED_FROM {
+        let suits = if size > OFFER_THRESHOLD_BYTES {
             "push-pull"
         } else {
             "saturation"
@@ -231,30 +231,33 @@ impl Topics {
             .any(|topic| topic.settings.token == Token::Ed25519);
         if is_needed && let Some(own_key) = &self.own_key {
             let claim = own_key.claim.clone();
-            self.take_claim(cx, &claim, true);
+            self.merge_claim(cx, &claim, true);
         }
     }
 
-    /// Merges a key claim into the directory. If `is_to_believe` is set, the key is trusted even if
+    /// Merges a key claim into the directory. If `should_trust` is set, the key is trusted even if
     /// it replaces another key.
-    fn take_claim(
+    fn merge_claim(
         &mut self,
         cx: &mut LayerContext<'_>,
         claim: &Claim,
-        is_to_believe: bool,
-    ) -> Claimed {
-        let mut claimed = self.members.take(claim);
-        if claimed == Claimed::Doubted
-            && is_to_believe
-            && self.members.believe(&claim.member, Some(claim.key)).is_ok()
+        should_trust: bool,
+    ) -> ClaimResult {
+        let mut outcome = self.members.take(claim);
+        if outcome == ClaimResult::Doubted
+            && should_trust
+            && self
+                .members
+                .trust_key(&claim.member, Some(claim.key))
+                .is_ok()
         {
-            claimed = Claimed::Believed;
+            outcome = ClaimResult::Accepted;
         }
-        if !matches!(claimed, Claimed::Believed | Claimed::Doubted) {
-            return claimed;
+        if !matches!(outcome, ClaimResult::Accepted | ClaimResult::Doubted) {
+            return outcome;
         }
         self.persistence.member_changed(&claim.member);
-        if claimed == Claimed::Doubted && !cx.requires_identities() {
+        if outcome == ClaimResult::Doubted && !cx.requires_identities() {
             self.send_key_verdict(cx, &claim.member);
             cx.notice(Level::Warn, "topic_key_doubted", || {
                 let member = &claim.member;
@@ -271,27 +274,27 @@ impl Topics {
                 )
             });
         }
-        self.has_news(cx);
+        self.restart_comparisons(cx);
         self.retry_unresolved(cx);
-        claimed
+        outcome
     }
 
     // ---- history ----
 
     /// Sets a timer for when the next message expires.
-    fn trim_in(&mut self, cx: &mut LayerContext<'_>, time: Option<Duration>) {
-        let Some(time) = time.map(|time| time.clamp(TRIM_GAP, TRIM_GAP_MAX)) else {
+    fn schedule_trim(&mut self, cx: &mut LayerContext<'_>, time: Option<Duration>) {
+        let Some(time) = time.map(|time| time.clamp(TRIM_INTERVAL_MIN, TRIM_INTERVAL_MAX)) else {
             return;
         };
         let at = cx.now() + time;
-        if self.trims_at.is_none_or(|set| at < set) && cx.set_timer(timer::TRIM, time).is_ok() {
-            self.trims_at = Some(at);
+        if self.next_trim.is_none_or(|set| at < set) && cx.set_timer(timer::TRIM, time).is_ok() {
+            self.next_trim = Some(at);
         }
     }
 
     /// Removes expired messages, including from idle topics.
     fn trim(&mut self, cx: &mut LayerContext<'_>) {
-        self.trims_at = None;
+        self.next_trim = None;
         let now = cx.now();
         for (id, topic) in &mut self.by_id {
             if topic.log.trim(now) {
@@ -299,13 +302,13 @@ impl Topics {
             }
         }
         // Persist the clock, so that the age of messages is known after a restart.
-        self.persistence.clock_is_due();
+        self.persistence.persist_clock();
         let next = self
             .by_id
             .values()
             .filter_map(|topic| topic.log.expires_in(now))
             .min();
-        self.trim_in(cx, next);
+        self.schedule_trim(cx, next);
     }
 
     /// Starts a new generation of log positions (see `generations`). Cursors from the previous
@@ -314,7 +317,7 @@ impl Topics {
         let generation = self.generations.begin(cx.random(), self.clock(cx.now()));
         self.by_id
             .values_mut()
-            .for_each(|topic| topic.log.is_written_in(generation));
+            .for_each(|topic| topic.log.set_generation(generation));
         self.persistence.own_changed();
     }
 
@@ -338,7 +341,7 @@ impl Topics {
 
 /// Sends parts to a member in one packet, on a best-effort basis.
 fn send_parts(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
-    let mut packet = Packet::parcel(&cx.own_name());
+    let mut packet = Packet::bundle(&cx.own_name());
     for part in parts {
         wire::write_part(part, &mut packet);
     }
@@ -374,15 +377,17 @@ impl Layer for Topics {
             }
             Ok(Packet::Definition(_)) => Heard::Again,
             Ok(Packet::Claim(claim, endorsement)) => {
-                let is_endorsed_now = endorsement.is_some_and(|it| self.take_endorsement(cx, &it));
-                match self.take_claim(cx, &claim, false) {
-                    Claimed::Again if !is_endorsed_now => Heard::Again,
-                    Claimed::Believed | Claimed::Doubted | Claimed::Again => Heard::News,
-                    Claimed::False => Heard::Malformed,
+                let is_endorsed_now = endorsement.is_some_and(|it| self.merge_endorsement(cx, &it));
+                match self.merge_claim(cx, &claim, false) {
+                    ClaimResult::Again if !is_endorsed_now => Heard::Again,
+                    ClaimResult::Accepted | ClaimResult::Doubted | ClaimResult::Again => {
+                        Heard::News
+                    }
+                    ClaimResult::False => Heard::Malformed,
                 }
             }
-            Ok(Packet::Parcel { by, .. }) if cx.is_impersonation(&by) => Heard::ForUsAlone,
-            Ok(Packet::Parcel { by, parts }) => match self.parcel(cx, &by, parts) {
+            Ok(Packet::Bundle { by, .. }) if cx.is_impersonation(&by) => Heard::ForUsAlone,
+            Ok(Packet::Bundle { by, parts }) => match self.bundle(cx, &by, parts) {
                 Ok(()) => Heard::ForUsAlone,
                 Err(_malformed) => Heard::Malformed,
             },
@@ -398,7 +403,7 @@ impl Layer for Topics {
                 digests: Some(self.digests(cx)),
                 ..SyncMessage::default()
             }),
-            Some(heard) => self.turn(cx, &Bytes::copy_from_slice(heard)),
+            Some(heard) => self.handle_sync(cx, &Bytes::copy_from_slice(heard)),
         };
         self.persist_and_notify(cx);
         answer.map(|turn| turn.encode())
@@ -449,7 +454,7 @@ impl Layer for Topics {
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
         let Talk::Said(received) = what else { return };
-        match self.turn(cx, received) {
+        match self.handle_sync(cx, received) {
             // If the stream has already closed, the next comparison resends the data.
             Some(turn) => _ = cx.answer(stream, &turn.encode()),
             None => cx.close(stream),

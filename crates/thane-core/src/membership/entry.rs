@@ -50,7 +50,7 @@ struct Rare {
     /// The address at which the member was silent while it responded at its other address.
     silent_at: Option<SocketAddr>,
     /// Whether the member has acknowledged a direct ping at the address in use.
-    way_works: bool,
+    route_works: bool,
     /// The source of the member's join, if that differs from the announced address.
     joined_from: Option<Box<IpAddr>>,
     /// When the member became leaving, failed or left. Used by the reaper.
@@ -255,12 +255,12 @@ impl Entry {
     }
 
     /// Records that the member acknowledged a direct ping at the address in use.
-    pub(crate) fn prove_way(&mut self) {
-        self.rare().way_works = true;
+    pub(crate) fn confirm_route(&mut self) {
+        self.rare().route_works = true;
     }
 
-    pub(crate) fn way_works(&self) -> bool {
-        self.rare.as_ref().is_some_and(|rare| rare.way_works)
+    pub(crate) fn route_works(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.route_works)
     }
 
     pub(crate) fn avoids(&self, addr: SocketAddr) -> bool {
@@ -286,7 +286,7 @@ impl Entry {
     /// Sets the detector's state. Meant for the table, which keeps a count of each state.
     pub(crate) fn set_state(&mut self, state: State, now: Time) {
         // The compact evidence takes its time from `state_since`, which is about to change.
-        self.spell_out_evidence();
+        self.expand_evidence();
         self.state = state;
         self.state_since = now;
     }
@@ -351,7 +351,7 @@ impl Entry {
         if let Some(rare) = &mut self.rare {
             rare.measured = None;
             rare.answered = None;
-            rare.way_works = false;
+            rare.route_works = false;
         }
     }
 
@@ -384,7 +384,7 @@ impl Entry {
             self.first = Some(short);
             return;
         }
-        self.spell_out_evidence();
+        self.expand_evidence();
         let history = &mut self.rare().evidence;
         if history.len() == EVIDENCE_MAX {
             history.remove(0);
@@ -395,7 +395,7 @@ impl Entry {
     }
 
     /// Expands the first piece of evidence from its compact form.
-    fn spell_out_evidence(&mut self) {
+    fn expand_evidence(&mut self) {
         if let Some(first) = self.first.take() {
             let evidence = first.evidence(self.state_since);
             self.rare().evidence = vec![evidence];

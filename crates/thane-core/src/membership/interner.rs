@@ -69,9 +69,9 @@ impl Interner {
         Some(shared.identities[found.0 as usize].name.clone())
     }
 
-    /// Gives `look` access to the shared state exchanges.
-    pub(crate) fn states<R>(&self, look: impl FnOnce(&mut SharedStates) -> R) -> R {
-        look(&mut self.lock().states)
+    /// Gives `access` access to the shared state exchanges.
+    pub(crate) fn states<R>(&self, access: impl FnOnce(&mut SharedStates) -> R) -> R {
+        access(&mut self.lock().states)
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {

@@ -21,7 +21,7 @@ const CACHED_MAX: usize = 32;
 
 /// A node's full member list, as it appears in state exchanges.
 #[derive(Debug)]
-pub(crate) struct Roll {
+pub(crate) struct MemberList {
     /// Indexed by the name's number in the interner.
     pub(crate) listed: Vec<Option<Listed>>,
     pub(crate) count: usize,
@@ -39,7 +39,7 @@ pub(crate) struct Listed {
     pub(crate) status_ltime: u64,
 }
 
-impl Roll {
+impl MemberList {
     /// The listed members, ordered by interner number.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Listed> {
         self.listed.iter().flatten()
@@ -61,7 +61,7 @@ pub(crate) struct Form {
 #[derive(Debug)]
 pub(crate) struct SharedMessage {
     pub(crate) form: Form,
-    pub(crate) roll: Arc<Roll>,
+    pub(crate) member_list: Arc<MemberList>,
     pub(crate) bytes: Bytes,
 }
 
@@ -76,42 +76,47 @@ impl SharedMessage {
 /// The last few lists and messages.
 #[derive(Debug, Default)]
 pub(crate) struct SharedStates {
-    rolls: VecDeque<Arc<Roll>>,
+    member_lists: VecDeque<Arc<MemberList>>,
     messages: VecDeque<Arc<SharedMessage>>,
 }
 
 impl SharedStates {
     /// Returns the cached list that has this digest and satisfies `is_same`, or else caches a new
     /// list.
-    pub(crate) fn roll(
+    pub(crate) fn member_list(
         &mut self,
         digest: u64,
-        is_same: impl Fn(&Roll) -> bool,
-        make: impl FnOnce() -> Option<Roll>,
-    ) -> Option<Arc<Roll>> {
+        is_same: impl Fn(&MemberList) -> bool,
+        make: impl FnOnce() -> Option<MemberList>,
+    ) -> Option<Arc<MemberList>> {
         if let Some(known) = self
-            .rolls
+            .member_lists
             .iter()
-            .find(|roll| roll.digest == digest && is_same(roll))
+            .find(|member_list| member_list.digest == digest && is_same(member_list))
         {
             return Some(known.clone());
         }
-        let roll = Arc::new(make()?);
-        keep(&mut self.rolls, roll.clone());
-        Some(roll)
+        let member_list = Arc::new(make()?);
+        keep(&mut self.member_lists, member_list.clone());
+        Some(member_list)
     }
 
-    pub(crate) fn message(&self, roll: &Arc<Roll>, form: &Form) -> Option<Bytes> {
+    pub(crate) fn message(&self, member_list: &Arc<MemberList>, form: &Form) -> Option<Bytes> {
         let mut messages = self.messages.iter();
-        let known =
-            messages.find(|message| Arc::ptr_eq(&message.roll, roll) && message.form == *form)?;
+        let known = messages.find(|message| {
+            Arc::ptr_eq(&message.member_list, member_list) && message.form == *form
+        })?;
         Some(known.bytes.clone())
     }
 
-    pub(crate) fn add(&mut self, roll: Arc<Roll>, form: Form, bytes: Bytes) {
+    pub(crate) fn add(&mut self, member_list: Arc<MemberList>, form: Form, bytes: Bytes) {
         keep(
             &mut self.messages,
-            Arc::new(SharedMessage { form, roll, bytes }),
+            Arc::new(SharedMessage {
+                form,
+                member_list,
+                bytes,
+            }),
         );
     }
 

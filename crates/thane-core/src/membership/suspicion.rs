@@ -25,7 +25,7 @@ pub(crate) struct Suspicion {
     max: Duration,
     since: Time,
     /// Time that does not count because this node itself was paused.
-    excused: Duration,
+    extension: Duration,
     /// The timer that fires when the suspicion expires.
     pub(crate) timer: TimerKey,
 }
@@ -87,7 +87,7 @@ impl Suspicion {
             min,
             max,
             since: now,
-            excused: Duration::ZERO,
+            extension: Duration::ZERO,
             timer,
         }
     }
@@ -108,7 +108,7 @@ impl Suspicion {
         (self.accusers.len() as u32 - 1).min(self.k)
     }
 
-    pub(crate) fn hoped_for(&self) -> u32 {
+    pub(crate) fn expected_confirmations(&self) -> u32 {
         self.k
     }
 
@@ -127,13 +127,13 @@ impl Suspicion {
 
     /// The expiry time, given the confirmations so far.
     pub(crate) fn ends(&self) -> Time {
-        self.since + self.total() + self.excused
+        self.since + self.total() + self.extension
     }
 
     /// Extends the suspicion by the time during which this node could not have received a
     /// refutation.
-    pub(crate) fn excuse(&mut self, span: Duration) {
-        self.excused += span;
+    pub(crate) fn extend(&mut self, span: Duration) {
+        self.extension += span;
     }
 
     pub(crate) fn check_invariants(&self) {
@@ -225,9 +225,9 @@ mod tests {
     #[test]
     fn a_pause_extends_the_suspicion() {
         let mut suspicion = suspicion(3);
-        suspicion.excuse(MS(10_000));
+        suspicion.extend(MS(10_000));
         suspicion.confirm(&"foo".into());
-        suspicion.excuse(MS(1000));
+        suspicion.extend(MS(1000));
         assert_eq!(suspicion.ends(), Time::ZERO + MS(1250 + 11_000));
         assert_eq!(
             suspicion.total(),

@@ -6,18 +6,18 @@
 //! | `digests` | exchanges that begin with a digest |
 //! | `raft_log` | refusing a cluster that has another Raft log |
 //! | `newcomers` | unscheduled exchanges while many members are joining |
-//! | `own_roll` | full state that is encoded and decoded once for all nodes in a process |
+//! | `own_member_list` | full state that is encoded and decoded once for all nodes in a process |
 
 pub(in crate::node) mod digests;
 mod join_queue;
 mod newcomers;
-mod own_roll;
+mod own_member_list;
 mod push_pull;
 mod raft_log;
 pub(super) mod trailer;
 
 use self::newcomers::Newcomers;
-use self::own_roll::OwnRoll;
+use self::own_member_list::OwnMemberList;
 pub(in crate::node) use self::push_pull::encode_record;
 use crate::api::event::Comparison;
 use crate::layer::RaftLog;
@@ -29,7 +29,7 @@ pub(in crate::node) struct AntiEntropy {
     newcomers: Newcomers,
     /// The size of the local state when it was last sent.
     pub(in crate::node) local_state_bytes: usize,
-    own_roll: OwnRoll,
+    own_member_list: OwnMemberList,
     /// The Raft log that the last admitted exchange named.
     heard_log: Option<RaftLog>,
     join_queue: join_queue::JoinQueue,

@@ -98,7 +98,7 @@ impl Node {
         // A cell's members find each other through the directory, so a peer that this node does not
         // know is expected.
         if self.cx.config.cell.is_none() {
-            self.detector.taken_for_another = Some(self.cx.now);
+            self.detector.last_misdirected_ping = Some(self.cx.now);
         }
     }
 
@@ -111,7 +111,7 @@ impl Node {
             && self.cx.now.since(self.arrival.started) < SEEDS_FIRST;
         self.cx.guards_reconnects()
             && self.cx.config.cell.is_none()
-            && !self.cx.detector_has_company()
+            && !self.cx.detector_has_peers()
             && (self.arrival.is_unlisted || awaits_seeds)
     }
 }

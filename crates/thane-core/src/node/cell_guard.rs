@@ -25,7 +25,7 @@ use crate::api::event::{Cause, Path};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, StreamId};
-use crate::context::fleet::Errand;
+use crate::context::fleet::LayerRequest;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::membership::capabilities::Capabilities;
@@ -57,8 +57,9 @@ impl Node {
 
     /// The live members on a peer's list, excluding this node.
     fn others_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
-        self.listed_in(remote)
-            .filter(|it| matches!(it.state, State::Alive | State::Suspect) && !self.is_us(it))
+        self.listed_in(remote).filter(|it| {
+            matches!(it.state, State::Alive | State::Suspect) && !self.is_local_node(it)
+        })
     }
 
     fn listed_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
@@ -68,12 +69,12 @@ impl Node {
             .filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port))
     }
 
-    fn is_us(&self, member: &Candidate<'_>) -> bool {
+    fn is_local_node(&self, member: &Candidate<'_>) -> bool {
         member.name == self.cx.config.name && member.addr == self.cx.own_addr()
     }
 
     /// Returns a veto if the list contains a live member of another cell.
-    pub(super) fn objection_to(&self, remote: &PushPull) -> Option<Veto> {
+    pub(super) fn veto_for(&self, remote: &PushPull) -> Option<Veto> {
         let own = self.cx.config.cell.as_ref()?;
         let (name, theirs) = self
             .others_in(remote)
@@ -88,7 +89,7 @@ impl Node {
     /// Checks whether a list may be merged. A routine exchange within the cell is merged without
     /// the members of other cells, because Serf members list any node that has joined them.
     pub(super) fn guard_cell(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
-        let Some(veto) = self.objection_to(remote) else {
+        let Some(veto) = self.veto_for(remote) else {
             return Ok(());
         };
         let is_shared = |it: Candidate<'_>| {
@@ -120,7 +121,7 @@ impl Node {
             // A member with a cell vouches for its whole list.
             reply = self.own_record(self.cx.table[self.cx.own].incarnation, State::Alive);
         } else if let Err(veto) = self.guard_cell(remote, remote.header.join) {
-            match self.listed_in(remote).find(|it| self.is_us(it)) {
+            match self.listed_in(remote).find(|it| self.is_local_node(it)) {
                 _ if remote.header.join => stream::encode_error(veto.reason(), &mut reply),
                 Some(former) => reply = self.own_record(former.incarnation, State::Left),
                 // An error reply would show up in the peer's log.
@@ -165,8 +166,7 @@ impl Node {
         remote: &PushPull,
         joins: bool,
     ) -> Result<(), Veto> {
-        let (Some(veto), Some(own)) = (self.objection_to(remote), self.cx.config.cell.clone())
-        else {
+        let (Some(veto), Some(own)) = (self.veto_for(remote), self.cx.config.cell.clone()) else {
             return Ok(());
         };
         let is_of_fleet = |it: &Candidate<'_>| {
@@ -243,7 +243,7 @@ impl Node {
         let Some(member) = Candidate::announced(alive, self.cx.config.bind_port) else {
             return false;
         };
-        if self.is_us(&member) {
+        if self.is_local_node(&member) {
             // This node made the announcement in a previous run, when it was in another cell. It
             // refutes the announcement as usual.
             return false;
@@ -365,16 +365,16 @@ impl Node {
 
     // ---- requests from the cells layer ----
 
-    pub(super) fn run_errands(&mut self) {
-        for errand in std::mem::take(&mut self.cx.fleet.errands) {
+    pub(super) fn run_layer_requests(&mut self) {
+        for errand in std::mem::take(&mut self.cx.fleet.layer_requests) {
             match errand {
-                Errand::Exchange => self.push_pull_with_random_peer(),
-                Errand::JoinStranger(addr) => {
+                LayerRequest::Exchange => self.push_pull_with_random_peer(),
+                LayerRequest::JoinStranger(addr) => {
                     if let Ok(op) = self.start_join(&[addr], Replay::Ignore) {
                         self.cx.fleet.joins.insert(op, Vec::new());
                     }
                 }
-                Errand::Join(peers, history) => {
+                LayerRequest::Join(peers, history) => {
                     if let Ok(op) = self.start_join_by_name(&peers, history) {
                         self.cx.fleet.joins.insert(op, peers);
                     }

@@ -6,42 +6,42 @@
 //! | `probe` | scheduling probes and acting on their results |
 //! | `pings` | acknowledging pings, and relaying them for other members |
 //! | `reach` | withholding accusations until another member has reached this node |
-//! | `look` | direct checks of members that are accused or refuse connections |
+//! | `check` | direct checks of members that are accused or refuse connections |
 //! | `observers` | the ring of observers, their idle connections and heartbeats |
 //! | `verification` | telling a crash from a pause and from silence |
 //! | `marks` | members that are marked unreachable |
 //! | `steady` | members that respond only intermittently |
 //! | `claims` | names that move to another address |
 //! | `coordinates` | network coordinates carried in acks |
-//! | `ways` | choosing which of a member's addresses to use |
+//! | `routes` | choosing which of a member's addresses to use |
 
+pub(in crate::node) mod check;
 pub(in crate::node) mod claims;
 pub(in crate::node) mod coordinates;
-pub(in crate::node) mod look;
 mod marks;
 pub(in crate::node) mod membership;
 pub(in crate::node) mod observers;
 pub(in crate::node) mod pings;
 pub(in crate::node) mod probe;
 pub(in crate::node) mod reach;
+pub(in crate::node) mod routes;
 pub(in crate::node) mod steady;
 pub(in crate::node) mod verification;
-pub(in crate::node) mod ways;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::check::{Check, Checks};
 use self::claims::Claims;
-use self::look::{Look, Looks};
 use self::observers::Observation;
 use self::pings::RelayedPing;
 use self::probe::Prober;
 use self::reach::Reach;
+use self::routes::Routes;
 use self::steady::Steadiness;
 use self::verification::Verifications;
-use self::ways::Ways;
 use crate::api::member::State;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
@@ -49,14 +49,14 @@ use crate::util::time::Time;
 
 /// How long a cluster may keep gossiping to the previous owner of an address: until the owner is
 /// declared dead, plus the time for which dead members still receive gossip.
-const FORMER_OWNER: Duration = Duration::from_secs(60);
+const FORMER_OWNER_WINDOW: Duration = Duration::from_secs(60);
 
 /// The failure detector's private state. Shared state is in the
 /// [`Context`](super::context::Context).
 #[derive(Debug, Default)]
 pub(in crate::node) struct FailureDetector {
     prober: Prober,
-    looks: Looks,
+    checks: Checks,
     pub(in crate::node) observation: Observation,
     pub(in crate::node) verifications: Verifications,
     /// When the latest proven crashes became known, for the guard against mass refusals.
@@ -64,7 +64,7 @@ pub(in crate::node) struct FailureDetector {
     /// The marked member that was last reminded of its mark.
     last_reminded: Option<MemberId>,
     steadiness: Steadiness,
-    ways: Ways,
+    routes: Routes,
     claims: Claims,
     pub(in crate::node) reach: Reach,
     relayed_pings: BTreeMap<u32, RelayedPing>,
@@ -80,7 +80,7 @@ pub(in crate::node) struct FailureDetector {
     /// The encoded tags of this node.
     pub(in crate::node) own_meta: Bytes,
     /// When an unknown member last pinged this address under a different name.
-    pub(in crate::node) taken_for_another: Option<Time>,
+    pub(in crate::node) last_misdirected_ping: Option<Time>,
     /// Whether this node has sent its leave message, after which it refutes nothing.
     pub(in crate::node) sent_leave: bool,
     /// Whether the state being merged is this node's first and is already known to all other
@@ -101,20 +101,26 @@ impl FailureDetector {
     /// members.
     pub(in crate::node) fn held(&self) -> [usize; 7] {
         let (watched, trials) = self.steadiness.held();
-        let (elsewhere, doubted) = self.ways.held();
+        let (alternate_pings, unreliable) = self.routes.held();
         let relayed = self.relayed_pings.len();
-        let looks = self.looks.len();
+        let checks = self.checks.len();
         let reminded = self.reminded.len();
         [
-            relayed, looks, watched, trials, elsewhere, doubted, reminded,
+            relayed,
+            checks,
+            watched,
+            trials,
+            alternate_pings,
+            unreliable,
+            reminded,
         ]
     }
 
     /// Returns whether this node took over its address so recently that members of another cluster
     /// may still gossip to the previous owner.
-    pub(in crate::node) fn is_taken_for_another(&self, now: Time) -> bool {
-        self.taken_for_another
-            .is_some_and(|last| now.since(last) < FORMER_OWNER)
+    pub(in crate::node) fn has_reused_address(&self, now: Time) -> bool {
+        self.last_misdirected_ping
+            .is_some_and(|last| now.since(last) < FORMER_OWNER_WINDOW)
     }
 
     /// Checks that the detector's state is consistent, and that it matches this node's entry.
@@ -131,6 +137,6 @@ impl FailureDetector {
         if let Some(probe) = &self.prober.current {
             probe.check_invariants();
         }
-        self.looks.values().for_each(Look::check_invariants);
+        self.checks.values().for_each(Check::check_invariants);
     }
 }

@@ -28,13 +28,13 @@ impl Node {
         let since = self.cx.now;
         self.cx.held.get_or_insert(Held {
             since,
-            excused: Duration::ZERO,
+            extension: Duration::ZERO,
             gossip: false,
             push_pull: false,
         });
         self.advance(now);
         // Members being checked cannot be pinged, and may not have received the last ping.
-        self.detector.abandon_looks(&mut self.cx);
+        self.detector.abandon_checks(&mut self.cx);
         self.detector.abandon_trials();
         self.settle();
     }
@@ -44,12 +44,12 @@ impl Node {
         self.advance(now);
         if let Some(held) = self.cx.held.take() {
             if self.cx.config.detector.pause_doubt {
-                if self.detector.probe_is_over(&self.cx) {
+                if self.detector.probe_is_overdue(&self.cx) {
                     self.cx.awareness.apply(1);
                     self.detector.abandon_probe(&mut self.cx);
                 }
-                let lost = self.cx.now.since(held.since).saturating_sub(held.excused);
-                FailureDetector::excuse_suspects(&mut self.cx, lost);
+                let lost = self.cx.now.since(held.since).saturating_sub(held.extension);
+                FailureDetector::extend_suspicions(&mut self.cx, lost);
             }
             self.detector.resume_probe(&mut self.cx, held.since);
             if held.gossip {

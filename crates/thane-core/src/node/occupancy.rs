@@ -6,13 +6,13 @@ use crate::context::queues::QUEUE_SURGE;
 use crate::context::recent_intents::RECENT_INTENTS_MAX;
 use crate::context::tunnels::TUNNELS_MAX;
 use crate::layer::limits::{KEEPING_MAX, SPREADING_MAX, TIMERS_MAX};
-use crate::node::detector::look::{LOOK_STREAMS_MAX, LOOKS_MAX};
+use crate::node::detector::check::{CHECK_STREAMS_MAX, CHECKS_MAX};
 use crate::node::detector::membership::REMINDED_MAX;
 use crate::node::detector::observers::{OBSERVERS, OBSERVERS_MAX};
 use crate::node::detector::pings::RELAYED_PINGS_MAX;
+use crate::node::detector::routes::{ALTERNATE_PINGS_MAX, UNRELIABLE_ROUTES_MAX};
 use crate::node::detector::steady::{TRIALS_MAX, WATCHED_MAX};
 use crate::node::detector::verification::VERIFICATIONS_MAX;
-use crate::node::detector::ways::{ASKED_ELSEWHERE_MAX, DOUBTED_MAX};
 use crate::node::identities::{HELD_MAX, KEYS_MAX};
 use crate::node::serf::keys::PERSISTING_MAX;
 use crate::node::serf::lost::LOST_PER_ROUND_MAX;
@@ -43,7 +43,7 @@ impl Node {
         let [spreading, timers, keeping] = self.layers.held();
         let [
             relayed,
-            looks,
+            checks,
             watched,
             trials,
             elsewhere,
@@ -84,7 +84,7 @@ impl Node {
             ),
             ("tunnels", self.cx.tunnels.open.len(), TUNNELS_MAX),
             ("pings relayed for others", relayed, RELAYED_PINGS_MAX),
-            ("looks", looks, LOOKS_MAX),
+            ("looks", checks, CHECKS_MAX),
             ("observers", self.observers().len(), OBSERVERS_MAX),
             (
                 "verifications",
@@ -97,13 +97,17 @@ impl Node {
             (
                 "members asked at another address",
                 elsewhere,
-                ASKED_ELSEWHERE_MAX,
+                ALTERNATE_PINGS_MAX,
             ),
-            ("members whose address is doubted", doubted, DOUBTED_MAX),
+            (
+                "members whose address is doubted",
+                doubted,
+                UNRELIABLE_ROUTES_MAX,
+            ),
             (
                 "connections of looks",
-                self.cx.look_streams(),
-                LOOK_STREAMS_MAX,
+                self.cx.check_streams(),
+                CHECK_STREAMS_MAX,
             ),
             (
                 "members to be pruned",

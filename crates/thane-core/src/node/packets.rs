@@ -51,7 +51,7 @@ impl Node {
         if messages.len() > 1 {
             self.cx
                 .table
-                .fetch(messages.iter().flatten().filter_map(whom));
+                .fetch(messages.iter().flatten().filter_map(accessed_member));
         }
         self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
         let is_for_another = self.is_for_another(from, &messages)
@@ -68,8 +68,8 @@ impl Node {
             }
         }
         self.cx.fleet.withholds_gossip = false;
-        self.detector.heard_from(&mut self.cx, from);
-        self.detector.speaks(&mut self.cx, from);
+        self.detector.packet_received_from(&mut self.cx, from);
+        self.detector.note_packet_from(&mut self.cx, from);
         self.cx.received_from(from);
     }
 
@@ -86,7 +86,7 @@ impl Node {
         let targets: Vec<_> = messages.iter().flatten().filter_map(names_target).collect();
         let names_another = targets.iter().any(|target| *target != own);
         let is_doubtful =
-            names_another || targets.is_empty() && self.detector.is_taken_for_another(self.cx.now);
+            names_another || targets.is_empty() && self.detector.has_reused_address(self.cx.now);
         if !is_doubtful
             || self
                 .cx
@@ -97,7 +97,7 @@ impl Node {
             return false;
         }
         if names_another {
-            self.detector.taken_for_another = Some(self.cx.now);
+            self.detector.last_misdirected_ping = Some(self.cx.now);
         }
         true
     }
@@ -199,10 +199,10 @@ impl Node {
         if self.refuses_for_cell(alive, via) {
             return;
         }
-        let Some(vouched) = self.vouch_for(alive, via) else {
+        let Some(provenance) = self.verify_announcement(alive, via) else {
             return;
         };
-        let announcement = self.detector.alive(&mut self.cx, alive, vouched, via);
+        let announcement = self.detector.alive(&mut self.cx, alive, provenance, via);
         if announcement.is_first {
             self.joins_meet(alive.node, via);
         }
@@ -214,18 +214,18 @@ impl Node {
     }
 
     pub(super) fn ack_arrived(&mut self, ack: &Ack<'_>) {
-        if self.detector.relay_answered(&mut self.cx, ack.seq) {
+        if self.detector.relay_acked(&mut self.cx, ack.seq) {
             return;
         }
-        if self.detector.holder_answered(&mut self.cx, ack.seq) {
+        if self.detector.holder_acked(&mut self.cx, ack.seq) {
             self.contest_name();
         } else if !self.serf.lost.answered(&mut self.cx, ack.seq)
             && !self
                 .detector
-                .look_answered(&mut self.cx, ack.seq, AnswerWay::Direct)
+                .check_acked(&mut self.cx, ack.seq, AnswerWay::Direct)
             && !self.detector.verification_acked(&mut self.cx, ack.seq)
-            && !self.detector.trial_answered(&mut self.cx, ack.seq)
-            && !self.detector.answered_elsewhere(&mut self.cx, ack.seq)
+            && !self.detector.trial_acked(&mut self.cx, ack.seq)
+            && !self.detector.alternate_address_acked(&mut self.cx, ack.seq)
         {
             self.detector.probe_acked(&mut self.cx, ack);
         }
@@ -256,7 +256,7 @@ fn names_target(message: &Message<'_>) -> Option<u32> {
 }
 
 /// The member whose entry this message will access.
-fn whom<'a>(message: &Message<'a>) -> Option<&'a str> {
+fn accessed_member<'a>(message: &Message<'a>) -> Option<&'a str> {
     let Message::User(payload) = message else {
         return message.about();
     };

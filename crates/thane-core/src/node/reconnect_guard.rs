@@ -100,7 +100,7 @@ impl Node {
             .is_some_and(|id| self.cx.table[id].is_live());
         let listed = self.cx.table.iter().map(|(_, entry)| &entry.name);
         let knows_others = listed
-            .chain(self.earlier_names())
+            .chain(self.previous_run_names())
             .any(|name| **name != *target && **name != *self.cx.config.name);
         // A seed that restarts without its disk may meet new members before it meets the old ones.
         if is_live || !knows_others || self.was_joined_through(peer) {
@@ -124,14 +124,14 @@ impl Node {
         // has moved there.
         let difference = self
             .difference_from(peer, remote, &seeds, required)
-            .filter(|_| self.objection_to(remote).is_none());
+            .filter(|_| self.veto_for(remote).is_none());
         let Some(difference) = difference else {
             self.cx
                 .dial(peer, Receiver::Sender, self.cx.join_purpose(op));
             return;
         };
         if let Some(op) = op.filter(|_| seeds.is_resolving) {
-            return self.join_exchange_over(op, peer, Err(ExchangeError::Resolving));
+            return self.join_exchange_finished(op, peer, Err(ExchangeError::Resolving));
         }
         let reason = format!("it belongs to another cluster: {difference}");
         self.cx.counters.reconnects_refused += 1;
@@ -146,7 +146,7 @@ impl Node {
                 });
         }
         if let Some(op) = op {
-            self.join_exchange_over(op, peer, Err(Veto::new(reason).into()));
+            self.join_exchange_finished(op, peer, Err(Veto::new(reason).into()));
         }
     }
 
@@ -323,7 +323,7 @@ impl Node {
                     .any(matches)
             }
             None => self
-                .earlier_addr(name)
+                .previous_run_addr(name)
                 .into_iter()
                 .chain(self.serf.lost.addr_of(name))
                 .any(matches),

@@ -43,7 +43,7 @@ impl Node {
         let purpose = stream.purpose.clone();
         let is_probe = matches!(
             purpose,
-            Purpose::Ping { .. } | Purpose::Look { .. } | Purpose::PortTest { .. }
+            Purpose::Ping { .. } | Purpose::Check { .. } | Purpose::PortTest { .. }
         );
         // Connecting does not extend a probe's deadline.
         let keeps_deadline = matches!(
@@ -63,15 +63,15 @@ impl Node {
             Purpose::Inspect { required, .. } => reconnect_guard::inspection(*required),
             Purpose::Ask { seq, target, .. }
             | Purpose::Ping { seq, target }
-            | Purpose::Look { seq, target } => self.cx.encode_ping(*seq, target),
+            | Purpose::Check { seq, target } => self.cx.encode_ping(*seq, target),
             Purpose::HandOver => {
                 self.send_records_first(id);
-                self.detector.name_passed_on(&self.cx)
+                self.detector.encode_name_transfer(&self.cx)
             }
             Purpose::Handshake => return self.finish_handshake(id),
             Purpose::Compare { target, events } => {
                 self.send_records_first(id);
-                let body = self.ask_what_differs(events.clone());
+                let body = self.digest_request(events.clone());
                 let mut sections = self.layers.open_sections(&mut self.cx);
                 if !sections.is_empty() {
                     sections.push(Turn::receiver(target));
@@ -138,7 +138,7 @@ impl Node {
 
     pub(super) fn stream_data(&mut self, id: StreamId, bytes: &[u8]) {
         self.cx.counters.stream_bytes_received += bytes.len() as u64;
-        if self.turns_away_http(id, bytes) || !self.admits_data(id, bytes) {
+        if self.rejects_http(id, bytes) || !self.admits_data(id, bytes) {
             return;
         }
         if self
@@ -149,7 +149,7 @@ impl Node {
         {
             return self.abort_stream(id, ExchangeError::Unexpected);
         }
-        let mut pushed = self.take_in(id, bytes);
+        let mut pushed = self.buffer_input(id, bytes);
         if self.retries_with_tls(id, &pushed, bytes) {
             return;
         }
@@ -157,7 +157,7 @@ impl Node {
             if layer == RECORDS_LAYER && self.cx.is_secure(id) {
                 self.records_arrived(id, &message);
             } else {
-                self.said(id, layer, &message);
+                self.conversation_message(id, layer, &message);
             }
             // The buffer may already contain the next message, if the stream is still open.
             let Some((decoder, codec)) = self.cx.decoder_of(id) else {
@@ -174,13 +174,13 @@ impl Node {
                     self.stream_message(id, &stream, message);
                 }
             }
-            Err(error) => self.stream_bad(id, error),
+            Err(error) => self.stream_invalid(id, error),
         }
     }
 
     /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a
     /// peer without the key.
-    fn turns_away_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
+    fn rejects_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
         let is_new =
             |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
         let Some(peer) = self
@@ -268,7 +268,7 @@ impl Node {
     // ---- conversations ----
 
     /// Handles one message of a conversation.
-    fn said(&mut self, id: StreamId, layer: u8, message: &Bytes) {
+    fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
         let Some(stream) = self.cx.streams.get_mut(&id) else {
             return;
         };
@@ -285,7 +285,7 @@ impl Node {
         let peer = stream.peer;
         let is_inbound = stream.purpose == Purpose::Inbound;
         if !is_theirs || begins && !is_inbound {
-            return self.talk_failed(id, ExchangeError::Unexpected);
+            return self.conversation_failed(id, ExchangeError::Unexpected);
         }
         self.cx.rearm(id, self.cx.config.tcp_timeout);
         if layer == TUNNEL_LAYER && is_inbound {
@@ -298,33 +298,33 @@ impl Node {
         }
         let turn = match Turn::decode(message) {
             Ok(turn) if turns <= TURNS_MAX => turn,
-            Ok(_) => return self.talk_failed(id, ExchangeError::Unexpected),
-            Err(error) => return self.talk_failed(id, StreamError::from(error).into()),
+            Ok(_) => return self.conversation_failed(id, ExchangeError::Unexpected),
+            Err(error) => return self.conversation_failed(id, StreamError::from(error).into()),
         };
         let is_for_another = is_inbound && !turn.is_for(&self.cx.own_name());
         let is_from_other_cell = is_inbound && self.is_from_other_cell(&turn);
         let next = if is_for_another {
-            Ok(self.answer_for_another(peer))
+            Ok(self.end_misdirected_exchange(peer))
         } else if is_from_other_cell {
             // In a full exchange, the peer learns that this member has left its cell.
             Ok(Move::Last(Body::Whole))
         } else if is_inbound {
-            self.answer_turn(peer, turn.body)
+            self.respond_to_turn(peer, turn.body)
         } else {
-            self.go_on_comparing(peer, turn.body)
+            self.continue_comparison(peer, turn.body)
         };
         let (body, is_complete) = match next {
-            Ok(Move::Say(body)) => (Some(body), false),
+            Ok(Move::Send(body)) => (Some(body), false),
             Ok(Move::Last(body)) => (Some(body), true),
             Ok(Move::Over) => (None, true),
-            Err(error) => return self.talk_failed(id, error),
+            Err(error) => return self.conversation_failed(id, error),
         };
-        let heard = if is_for_another || is_from_other_cell {
+        let received = if is_for_another || is_from_other_cell {
             &[][..]
         } else {
             &turn.sections
         };
-        let sections = self.layers.answer_sections(&mut self.cx, heard);
+        let sections = self.layers.answer_sections(&mut self.cx, received);
         if let Some(talk) = self
             .cx
             .streams
@@ -344,31 +344,36 @@ impl Node {
                 .write_records(id, Role::Acceptor, &framed_turn(&turn));
         }
         if is_over {
-            self.end_talk(id);
+            self.end_conversation(id);
         }
     }
 
-    fn talk_failed(&mut self, id: StreamId, error: ExchangeError) {
+    fn conversation_failed(&mut self, id: StreamId, error: ExchangeError) {
         let Some(stream) = self.cx.take_stream(id) else {
             return;
         };
         self.cx.close(id);
-        self.talk_over(id, &stream, Err(error));
+        self.conversation_ended(id, &stream, Err(error));
     }
 
     /// Ends a conversation from this side, treating it as complete.
-    pub(super) fn end_talk(&mut self, id: StreamId) {
+    pub(super) fn end_conversation(&mut self, id: StreamId) {
         let Some(stream) = self.cx.take_stream(id) else {
             return;
         };
         self.cx.close(id);
         if stream.compares() {
-            self.exchange_over(&stream, None, Ok(()));
+            self.exchange_finished(&stream, None, Ok(()));
         }
     }
 
     /// Handles the end of a conversation that this node did not end itself.
-    fn talk_over(&mut self, id: StreamId, stream: &Stream, result: Result<(), ExchangeError>) {
+    fn conversation_ended(
+        &mut self,
+        id: StreamId,
+        stream: &Stream,
+        result: Result<(), ExchangeError>,
+    ) {
         match (&stream.talk, result) {
             // Packets may be lost, and probes find out whether the member is gone.
             (
@@ -388,7 +393,7 @@ impl Node {
                 // is not a network failure.
                 self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
                 match &result {
-                    Err(error) if is_about_keys(error) => {
+                    Err(error) if is_key_mismatch(error) => {
                         self.note_fault(id, StreamFault::WrongKey);
                     }
                     Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
@@ -409,7 +414,7 @@ impl Node {
                 };
                 self.layers.talk(&mut self.cx, *layer, id, what);
             }
-            (_, result) if stream.compares() => self.exchange_over(stream, None, result),
+            (_, result) if stream.compares() => self.exchange_finished(stream, None, result),
             (_, Err(error)) => self.exchange_failed(stream.peer, &error),
             (_, Ok(())) => {}
         }
@@ -417,7 +422,7 @@ impl Node {
 
     /// Buffers bytes and returns a message once it is complete. Messages from a node in the same
     /// process skip decoding (see `shared_state`).
-    fn take_in(
+    fn buffer_input(
         &mut self,
         id: StreamId,
         bytes: &[u8],
@@ -450,7 +455,7 @@ impl Node {
                     stream.followed = Some((message.clone(), end));
                     return Ok(None);
                 }
-                if let Some(state) = self.news_of(message).filter(|_| !is_inspection) {
+                if let Some(state) = self.changed_records(message).filter(|_| !is_inspection) {
                     return Ok(Some(StreamMessage::PushPull(state)));
                 }
             }
@@ -482,11 +487,11 @@ impl Node {
         {
             if let Some(stream) = self.cx.take_stream(id) {
                 self.cx.close(id);
-                self.talk_over(id, &stream, Ok(()));
+                self.conversation_ended(id, &stream, Ok(()));
             }
         } else {
             let error = StreamError::Ended(stream.bytes_received);
-            self.stream_bad(id, error);
+            self.stream_invalid(id, error);
         }
     }
 
@@ -517,7 +522,7 @@ impl Node {
                 self.cx.close(id);
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote)) => {
-                self.answer_exchange(id, stream.peer, &remote);
+                self.respond_to_exchange(id, stream.peer, &remote);
             }
             (Purpose::Inbound, StreamMessage::Ping(body)) => {
                 self.stream_ping(id, stream.peer, &body);
@@ -544,11 +549,11 @@ impl Node {
                 self.inspected(stream.peer, &remote, *required, *op);
             }
             (Purpose::Survey { joins, op }, StreamMessage::PushPull(remote)) => {
-                self.survey_over(stream, &remote, *joins, *op);
+                self.survey_finished(stream, &remote, *joins, *op);
             }
             (Purpose::PushPull { op, .. }, StreamMessage::PushPull(remote)) => {
                 let merged = self.merge_reply(stream, &remote);
-                self.exchange_over(stream, *op, merged);
+                self.exchange_finished(stream, *op, merged);
             }
             (Purpose::Ask { seq, target, op }, StreamMessage::Ack(body))
                 if is_ack_of(*seq, &body) =>
@@ -573,18 +578,18 @@ impl Node {
                 | Purpose::Tunnel { .. },
                 _,
             ) => {}
-            (Purpose::Ping { seq, .. } | Purpose::Look { seq, .. }, answer) => {
-                self.tcp_ping_over(stream, *seq, &answer);
+            (Purpose::Ping { seq, .. } | Purpose::Check { seq, .. }, answer) => {
+                self.tcp_ping_finished(stream, *seq, &answer);
             }
             (_, StreamMessage::Error(text)) => {
-                self.stream_over(id, stream, ExchangeError::Remote(text));
+                self.report_stream_failure(id, stream, ExchangeError::Remote(text));
             }
-            _ => self.stream_over(id, stream, ExchangeError::Unexpected),
+            _ => self.report_stream_failure(id, stream, ExchangeError::Unexpected),
         }
     }
 
     /// Responds to a full state exchange that a peer started, and merges the peer's state.
-    fn answer_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
+    fn respond_to_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
         if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
             // Differs from Serf: it replies with its state anyway, so the peer believes that the
             // join succeeded.
@@ -606,7 +611,13 @@ impl Node {
         }
     }
 
-    fn survey_over(&mut self, stream: &Stream, remote: &PushPull, joins: bool, op: Option<OpId>) {
+    fn survey_finished(
+        &mut self,
+        stream: &Stream,
+        remote: &PushPull,
+        joins: bool,
+        op: Option<OpId>,
+    ) {
         let verdict = self
             .surveyed(stream.peer, remote, joins)
             .and_then(|()| self.check_contact(remote, op));
@@ -619,13 +630,13 @@ impl Node {
                 );
             }
             // A seed in another cell is not a network failure, so do not count it as one.
-            (Err(veto), Some(op)) => self.join_exchange_over(op, stream.peer, Err(veto.into())),
+            (Err(veto), Some(op)) => self.join_exchange_finished(op, stream.peer, Err(veto.into())),
             _ => {}
         }
     }
 
     /// Handles the response to a TCP ping.
-    fn tcp_ping_over(&mut self, stream: &Stream, seq: u32, answer: &StreamMessage) {
+    fn tcp_ping_finished(&mut self, stream: &Stream, seq: u32, answer: &StreamMessage) {
         if !matches!(answer, StreamMessage::Ack(body) if is_ack_of(seq, body)) {
             self.cx.counters.tcp_pings_failed += 1;
             let what = match answer {
@@ -637,22 +648,21 @@ impl Node {
                 .drop_message(Subsystem::Memberlist, "message_dropped", || {
                     format!("{peer} responded to a TCP ping with: {what}")
                 });
-        } else if matches!(stream.purpose, Purpose::Look { .. }) {
-            if self.detector.holder_answered(&mut self.cx, seq) {
+        } else if matches!(stream.purpose, Purpose::Check { .. }) {
+            if self.detector.holder_acked(&mut self.cx, seq) {
                 self.contest_name();
             } else {
-                self.detector
-                    .look_answered(&mut self.cx, seq, AnswerWay::Tcp);
+                self.detector.check_acked(&mut self.cx, seq, AnswerWay::Tcp);
             }
         } else {
-            self.detector.tcp_ping_answered(&mut self.cx, seq);
+            self.detector.tcp_ping_acked(&mut self.cx, seq);
         }
     }
 
     fn stream_ping(&mut self, id: StreamId, peer: SocketAddr, body: &Bytes) {
         match Ping::decode(body) {
             Ok(ping) if self.cx.is_impersonation(ping.source_node, "a ping") => {}
-            Ok(ping) if self.detector.is_own_inquiry(&mut self.cx, &ping) => {}
+            Ok(ping) if self.detector.is_own_holder_check(&mut self.cx, &ping) => {}
             Ok(ping) if ping.node.is_empty() || *ping.node == *self.cx.own_name() => {
                 self.ack_stream_ping(id, peer, &ping);
             }
@@ -709,7 +719,7 @@ impl Node {
         self.guard_cell(remote, *join)?;
         self.admit_exchange(remote, *join)?;
         self.merge(stream.peer, remote, *op)?;
-        if self.detector.missed_the_move(&self.cx, remote) {
+        if self.detector.lists_former_address(&self.cx, remote) {
             self.cx
                 .dial(stream.peer, Receiver::Sender, Purpose::HandOver);
         }
@@ -719,25 +729,25 @@ impl Node {
     // ---- errors and completion ----
 
     /// Handles a stream whose data is invalid or incomplete.
-    fn stream_bad(&mut self, id: StreamId, error: StreamError) {
+    fn stream_invalid(&mut self, id: StreamId, error: StreamError) {
         let Some(stream) = self.cx.take_stream(id) else {
             return;
         };
         if stream.purpose == Purpose::Inbound {
             // A peer that connects and closes without sending anything is only checking the port,
             // which is not an error.
-            let said_nothing = error == StreamError::Ended(0);
+            let sent_nothing = error == StreamError::Ended(0);
             if error.deserves_reply() {
                 let message = encoded(|out| stream::encode_error(&error.to_string(), out));
                 self.cx.write(id, Role::Acceptor, &message);
             }
             self.cx.close(id);
-            if !said_nothing {
+            if !sent_nothing {
                 self.exchange_failed(stream.peer, &error.into());
             }
         } else {
             self.cx.close(id);
-            self.stream_over(id, &stream, error.into());
+            self.report_stream_failure(id, &stream, error.into());
         }
     }
 
@@ -757,9 +767,9 @@ impl Node {
             Purpose::Ping { seq, .. } if refused => {
                 return self.detector.tcp_ping_refused(&mut self.cx, *seq);
             }
-            Purpose::Look { seq, .. } if refused => {
+            Purpose::Check { seq, .. } if refused => {
                 if !self.detector.holder_refused(&mut self.cx, *seq) {
-                    self.detector.look_refused(&mut self.cx, *seq);
+                    self.detector.check_refused(&mut self.cx, *seq);
                 }
                 return;
             }
@@ -779,7 +789,7 @@ impl Node {
                 error: text,
             }
         };
-        self.stream_over(id, &stream, error);
+        self.report_stream_failure(id, &stream, error);
     }
 
     fn note_fault(&mut self, id: StreamId, fault: StreamFault) {
@@ -798,15 +808,15 @@ impl Node {
             return;
         };
         self.cx.close(id);
-        self.stream_over(id, &stream, error);
+        self.report_stream_failure(id, &stream, error);
     }
 
     /// Reports the failure of a stream to whatever was waiting for it.
-    fn stream_over(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
+    fn report_stream_failure(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
         match &stream.purpose {
             // A member with a different name closes the stream without replying.
             Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
-                self.exchange_over(
+                self.exchange_finished(
                     stream,
                     *op,
                     Err(ExchangeError::Stranger {
@@ -818,23 +828,23 @@ impl Node {
             | Purpose::Ask { op, .. }
             | Purpose::Survey { op, .. }
             | Purpose::Inspect { op, .. } => {
-                self.exchange_over(stream, *op, Err(error));
+                self.exchange_finished(stream, *op, Err(error));
             }
             // Only count the failure. A probe handles the missing response at its deadline, and a
             // check needs no action here.
-            Purpose::Ping { .. } | Purpose::Look { .. } => self.cx.counters.tcp_pings_failed += 1,
+            Purpose::Ping { .. } | Purpose::Check { .. } => self.cx.counters.tcp_pings_failed += 1,
             // Gossip will deliver the move instead.
             Purpose::HandOver => self.cx.counters.streams_failed += 1,
             Purpose::Compare { target, .. } => {
                 let is_closed = matches!(error, ExchangeError::Broken(_))
                     || error == StreamError::Ended(0).into();
-                self.talk_over(id, stream, Err(error));
+                self.conversation_ended(id, stream, Err(error));
                 if is_closed && stream.bytes_received == 0 {
                     self.rejoin_without_digest(target, stream.peer);
                 }
             }
             Purpose::Talk { .. } | Purpose::Inbound => {
-                self.talk_over(id, stream, Err(error));
+                self.conversation_ended(id, stream, Err(error));
             }
             // Packets that waited for keys are counted as dropped, and a probe acts on the silence.
             // An observer dials again with its next probe, and a tunnel with its next packet.
@@ -856,7 +866,7 @@ impl Node {
     }
 
     /// Handles the end of a state exchange that this node started.
-    fn exchange_over(
+    fn exchange_finished(
         &mut self,
         stream: &Stream,
         op: Option<OpId>,
@@ -892,7 +902,7 @@ impl Node {
         ) && result.is_ok();
         if let Some(op) = op {
             self.advance_join_queue();
-            self.join_exchange_over(op, stream.peer, result);
+            self.join_exchange_finished(op, stream.peer, result);
         } else if reconnected {
             // Differs from Serf: it sends no join intent after a reconnect, so peers may keep
             // listing the member as left.
@@ -907,12 +917,12 @@ impl Node {
             ExchangeError::Refused(_) | ExchangeError::Untrusted(_)
         );
         self.cx.counters.streams_failed += u64::from(!is_refusal);
-        self.cx.counters.streams_undecryptable += u64::from(is_about_keys(error));
+        self.cx.counters.streams_undecryptable += u64::from(is_key_mismatch(error));
     }
 
     pub(super) fn exchange_failed(&mut self, peer: SocketAddr, error: &ExchangeError) {
         self.count_failed_exchange(error);
-        self.ask_another(peer);
+        self.retry_with_another_peer(peer);
         self.cx.notice(
             Level::Warn,
             Subsystem::Memberlist,
@@ -933,7 +943,7 @@ fn empty_state() -> Vec<u8> {
 }
 
 /// Whether the two sides have no key in common, or one of them does not encrypt.
-fn is_about_keys(error: &ExchangeError) -> bool {
+fn is_key_mismatch(error: &ExchangeError) -> bool {
     use PacketError::{Decrypt, Envelope};
     use StreamError::{Encryption, Layer};
     match error {

@@ -19,30 +19,30 @@ use crate::input::Input;
 
 /// Decodes the messages that a node has received.
 #[derive(Debug)]
-pub(super) struct Overheard {
+pub(super) struct MessageObserver {
     codec: Codec,
     port: u16,
     /// A recording does not show which side opened a stream, and the two sides decode differently.
     streams: BTreeMap<u64, [StreamDecoder; 2]>,
     /// The last statement about each member.
-    said: BTreeMap<Arc<str>, (u32, State)>,
+    states: BTreeMap<Arc<str>, (u32, State)>,
     events: BTreeSet<(u64, Arc<str>)>,
 }
 
-impl Overheard {
+impl MessageObserver {
     /// `port` is used for members that announce no port.
     pub(super) fn new(codec: Codec, port: u16) -> Self {
         Self {
             codec,
             port,
             streams: BTreeMap::new(),
-            said: BTreeMap::new(),
+            states: BTreeMap::new(),
             events: BTreeSet::new(),
         }
     }
 
     /// The new statements in this input.
-    pub(super) fn hear(&mut self, input: &Input) -> Vec<Happening> {
+    pub(super) fn observe(&mut self, input: &Input) -> Vec<Happening> {
         let mut news = Vec::new();
         match input {
             Input::Packet { from, packet } => {
@@ -90,7 +90,7 @@ impl Overheard {
         match message {
             Message::Alive(it) => {
                 let addr = delegate::addr(it.addr, it.port, self.port);
-                self.say(
+                self.record_state(
                     it.node,
                     addr,
                     (it.incarnation, State::Alive),
@@ -102,7 +102,7 @@ impl Overheard {
             // Incarnation 0 marks a Thane member's complaint about an unsteady member.
             Message::Suspect(it) if it.incarnation == 0 => {}
             Message::Suspect(it) => {
-                self.say(
+                self.record_state(
                     it.node,
                     None,
                     (it.incarnation, State::Suspect),
@@ -112,7 +112,7 @@ impl Overheard {
                 );
             }
             Message::Dead(it) if it.node == it.from => {
-                self.say(
+                self.record_state(
                     it.node,
                     None,
                     (it.incarnation, State::Left),
@@ -122,7 +122,7 @@ impl Overheard {
                 );
             }
             Message::Dead(it) => {
-                self.say(
+                self.record_state(
                     it.node,
                     None,
                     (it.incarnation, State::Dead),
@@ -160,7 +160,7 @@ impl Overheard {
             };
             let addr = delegate::addr(record.addr, record.port, self.port);
             // A recording does not include a stream's peer.
-            self.say(
+            self.record_state(
                 record.name,
                 addr,
                 (record.incarnation, held),
@@ -171,7 +171,7 @@ impl Overheard {
         }
     }
 
-    fn say(
+    fn record_state(
         &mut self,
         member: &str,
         addr: Option<SocketAddr>,
@@ -181,14 +181,14 @@ impl Overheard {
         news: &mut Vec<Happening>,
     ) {
         // Gossip delivers everything several times, and out of order.
-        let is_news = self.said.get(member).is_none_or(|(held, before)| {
+        let is_news = self.states.get(member).is_none_or(|(held, before)| {
             incarnation > *held || incarnation == *held && (state as u8) > (*before as u8)
         });
         if !is_news {
             return;
         }
         let member: Arc<str> = member.into();
-        self.said.insert(member.clone(), (incarnation, state));
+        self.states.insert(member.clone(), (incarnation, state));
         news.push(Happening::Heard {
             via,
             member,

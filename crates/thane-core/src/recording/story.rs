@@ -1,7 +1,7 @@
 //! Reading what happened in a recording without replaying the node's decisions.
 
 use super::frames::Piece;
-use super::overheard::Overheard;
+use super::overheard::MessageObserver;
 use super::{End, Happening, Header, Recording, RecordingError};
 use crate::input::Input;
 use crate::node::codec;
@@ -14,7 +14,7 @@ use crate::util::time::Time;
 pub struct Story<'a> {
     recording: Recording<'a>,
     /// Used only for recordings without outcomes.
-    overheard: Option<Overheard>,
+    overheard: Option<MessageObserver>,
     /// The part of the next passage that has been read, or `None` at the end.
     next: Option<Passage>,
     /// The error that follows the last passage.
@@ -44,7 +44,7 @@ impl<'a> Story<'a> {
         let listen = || {
             codec(config)
                 .ok()
-                .map(|codec| Overheard::new(codec, config.bind_port))
+                .map(|codec| MessageObserver::new(codec, config.bind_port))
         };
         let overheard = if recording.has_outcomes() {
             None
@@ -94,7 +94,7 @@ impl<'a> Story<'a> {
                     let input = input.ok();
                     let heard = self.overheard.as_mut().zip(input.as_ref());
                     let happened = heard
-                        .map(|(overheard, input)| overheard.hear(input))
+                        .map(|(overheard, input)| overheard.observe(input))
                         .unwrap_or_default();
                     self.next = Some(Passage {
                         at,

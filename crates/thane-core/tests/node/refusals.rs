@@ -1,4 +1,4 @@
-//! Refused connections and unscheduled checks (looks): the evidence for and against a member.
+//! Refused connections and unscheduled checks: the evidence for and against a member.
 
 use std::net::SocketAddr;
 
@@ -185,7 +185,7 @@ fn an_unhealthy_node_needs_more_refusals() {
     assert_eq!(refusals_until_failed(&mut bench, 3000), Some(4));
 }
 
-/// Any sign of life ends a look, regardless of earlier refusals.
+/// Any sign of life ends a check, regardless of earlier refusals.
 #[test]
 fn a_sign_of_life_cancels_earlier_refusals() {
     type Sign = fn(&mut Bench, u32);
@@ -265,7 +265,7 @@ fn a_direct_accusation_triggers_a_check_that_notifies_the_accused() {
     );
 }
 
-/// An accusation against `b` starts a look, and the TCP ack arrives before the UDP ack.
+/// An accusation against `b` starts a check, and the TCP ack arrives before the UDP ack.
 #[test]
 fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
     let mut bench = knowing(prober(), &[VERSIONS; 9]);
@@ -286,9 +286,11 @@ fn an_answer_over_tcp_that_was_only_faster_says_nothing_about_udp() {
     let [(stream, _)] = bench.dials[..] else {
         panic!("one dial: {:?}", bench.dials)
     };
-    let look = pinged(&mut bench, addr_of(2)).unwrap();
+    let check = pinged(&mut bench, addr_of(2)).unwrap();
     bench.node.handle_stream_connected(bench.now, stream);
-    bench.node.handle_stream_data(bench.now, stream, &ack(look));
+    bench
+        .node
+        .handle_stream_data(bench.now, stream, &ack(check));
     let answer = bench.node.last_answer("b").unwrap();
     assert_eq!(
         (answer.at, answer.way, answer.rtt),
@@ -325,11 +327,11 @@ fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
         let [(stream, _)] = bench.dials[..] else {
             panic!("one dial: {:?}", bench.dials)
         };
-        let look = pinged(&mut bench, addr_of(2)).unwrap();
+        let check = pinged(&mut bench, addr_of(2)).unwrap();
         bench.node.handle_stream_connected(bench.now, stream);
         bench
             .node
-            .handle_stream_data(bench.now, stream, &ack(look.wrapping_add(answer)));
+            .handle_stream_data(bench.now, stream, &ack(check.wrapping_add(answer)));
         bench.collect();
         let counters = bench.node.counters();
         assert_eq!(
@@ -344,7 +346,7 @@ fn a_wrong_answer_to_a_ping_over_tcp_is_counted_as_that() {
     }
 }
 
-fn look_connections(bench: &Bench) -> usize {
+fn check_connections(bench: &Bench) -> usize {
     bench
         .node
         .occupancy()
@@ -358,9 +360,9 @@ fn a_pending_connection_ends_with_its_check() {
     let mut bench = knowing(listener(), &[VERSIONS; 30]);
     bench.tell_from(addr_of(3), &suspect("b", 1, "c"));
     bench.run(ms(26));
-    assert_eq!((bench.dials.len(), look_connections(&bench)), (1, 1));
+    assert_eq!((bench.dials.len(), check_connections(&bench)), (1, 1));
     bench.tell_from(addr_of(2), &ping("a", 5));
-    assert_eq!(look_connections(&bench), 0);
+    assert_eq!(check_connections(&bench), 0);
     // An open connection waits for its response as long as other streams do, since a paused member
     // may still respond.
     bench.tell_from(addr_of(4), &suspect("c", 1, "d"));
@@ -371,9 +373,9 @@ fn a_pending_connection_ends_with_its_check() {
     };
     bench.node.handle_stream_connected(bench.now, stream);
     bench.run(ms(5_000));
-    assert_eq!(look_connections(&bench), 1);
+    assert_eq!(check_connections(&bench), 1);
     bench.run(ms(6_000));
-    assert_eq!(look_connections(&bench), 0);
+    assert_eq!(check_connections(&bench), 0);
     // A silent member does not count as a stream failure.
     let counters = bench.node.counters();
     assert_eq!((counters.streams_failed, counters.tcp_pings_failed), (0, 1));
@@ -393,7 +395,7 @@ fn however_often_a_member_is_accused_connections_to_it_are_few() {
             dials += 1;
         }
         bench.tell_from(addr_of(3), &alive("b", incarnation + 1, addr_of(2)));
-        most = most.max(look_connections(&bench));
+        most = most.max(check_connections(&bench));
     }
     assert_eq!((dials, most), (128, 128));
     assert!(bench.node.occupancy().all(|size| size.held <= size.limit));

@@ -629,7 +629,7 @@ fn with_two_keys() -> (Bench, Key, Key) {
 }
 
 /// Starts the command, and has `b` respond to the preliminary keyring check.
-fn look_first(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse<'_>>) {
+fn check_keyrings(bench: &mut Bench, command: &KeyCommand, ring: Option<&KeyResponse<'_>>) {
     bench.node.keys(bench.now, command, 0).unwrap();
     bench.collect();
     let query = asked(bench);
@@ -683,7 +683,7 @@ fn a_key_that_a_live_member_encrypts_with_is_not_removed() {
     // An old Serf release does not name the primary key, but lists it first.
     for primary in [other, ""] {
         let (mut bench, _, key) = with_two_keys();
-        look_first(
+        check_keyrings(
             &mut bench,
             &KeyCommand::Remove(key),
             Some(&ring(&[other, used], primary, "")),
@@ -701,7 +701,7 @@ fn a_key_that_a_live_member_encrypts_with_is_not_removed() {
 fn with_a_silent_member_no_key_is_removed_or_used() {
     for command in [KeyCommand::Remove, KeyCommand::Use] {
         let (mut bench, _, key) = with_two_keys();
-        look_first(&mut bench, &command(key), None);
+        check_keyrings(&mut bench, &command(key), None);
         check_refused(&mut bench, "1/2 nodes reported success", "no response");
     }
 }
@@ -717,11 +717,11 @@ fn a_key_missing_from_a_truncated_list_cannot_become_primary() {
         "truncated key list response, showing first 1 of 30 keys",
     );
     let (mut bench, _, key) = with_two_keys();
-    look_first(&mut bench, &KeyCommand::Use(key), Some(&cut));
+    check_keyrings(&mut bench, &KeyCommand::Use(key), Some(&cut));
     check_refused(&mut bench, "1/2 nodes reported failure", "truncated");
 
     let (mut bench, _, key) = with_two_keys();
-    look_first(&mut bench, &KeyCommand::Remove(key), Some(&cut));
+    check_keyrings(&mut bench, &KeyCommand::Remove(key), Some(&cut));
     check_goes_on(&mut bench);
 }
 
@@ -751,7 +751,7 @@ fn a_key_that_no_member_encrypts_with_is_removed() {
     let texts = [7, 8].map(|byte| Key::new(&[byte; 16]).unwrap().to_base64());
     let (mut bench, _, key) = with_two_keys();
     let both = ring(&[&texts[0], &texts[1]], &texts[0], "");
-    look_first(&mut bench, &KeyCommand::Remove(key), Some(&both));
+    check_keyrings(&mut bench, &KeyCommand::Remove(key), Some(&both));
     check_goes_on(&mut bench);
 }
 

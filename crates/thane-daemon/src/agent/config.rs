@@ -153,7 +153,7 @@ fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
         }
         // `-encrypt="$(cat FILE)"` yields an empty value if the file is missing.
         if ENCRYPTION.contains(&key.name) && given.string(flag.name).trim().is_empty() {
-            layer.asked_in_vain.push(format!("-{}", flag.name));
+            layer.empty_key_sources.push(format!("-{}", flag.name));
             continue;
         }
         let setting = match (key.kind, flag.form) {

@@ -204,7 +204,7 @@ impl Entry {
     }
 
     /// Whether a client has registered any part of this entry.
-    pub(super) fn is_by_program(&self) -> bool {
+    pub(super) fn is_client_registered(&self) -> bool {
         let is_service = self.service().is_some();
         is_service && self.source == Source::Program
             || self

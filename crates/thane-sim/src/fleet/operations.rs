@@ -10,8 +10,8 @@ use crate::world::{Crash, HostId};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// How often and for how long a checker inspects responses that must never be wrong.
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
-const LOOK_TIME: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The period over which the new machines of a replaced cell start.
 const BOOT_SPAN: Duration = Duration::from_secs(12);
 /// Maximum time for all cells to drop a cell whose members have left.
@@ -37,10 +37,10 @@ impl Fleet {
         promise: Promise,
         flaw: impl Fn(&Self) -> Option<String>,
     ) -> Result<(), Violation> {
-        let until = self.world.now() + LOOK_TIME;
+        let until = self.world.now() + POLL_TIMEOUT;
         while self.world.now() < until {
             self.demand(promise, Duration::ZERO, &flaw)?;
-            self.run_for(LOOK_PERIOD);
+            self.run_for(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -152,7 +152,7 @@ impl Fleet {
         let downtime = [Duration::ZERO, 60 * SECOND][self.rng.below(2)];
         self.run_for(downtime);
         self.start(hosts[0]);
-        let until = self.world.now() + 2 * LOOK_TIME;
+        let until = self.world.now() + 2 * POLL_TIMEOUT;
         while self.world.now() < until {
             let is_denied = self.is_member_of(caller, cell, &member)? == Some(false);
             self.demand(Promise::ContainsTrouble, Duration::ZERO, |_| {

@@ -448,7 +448,7 @@ impl Meter {
 
     /// Takes a sample of what happened since the last one.
     pub(super) fn sample(&mut self, now: Time, since: Time) -> Sample {
-        self.look_for_agreement(now);
+        self.check_agreement(now);
         let up = u64::from(self.up);
         let wrong_entries = (up * up).saturating_sub(self.right) + self.wrong;
         let sample = Sample {
@@ -462,7 +462,7 @@ impl Meter {
         sample
     }
 
-    fn look_for_agreement(&mut self, now: Time) {
+    fn check_agreement(&mut self, now: Time) {
         if let Some(beginning) = &mut self.beginning
             && beginning.left == 0
             && self.exact == self.up
@@ -869,7 +869,7 @@ impl Observer for Meter {
 
     fn settled(&mut self, at: Time, process: ProcessId, node: &Node) {
         self.logs.look(at, process.host.index() as u32, node);
-        self.look_for_agreement(at);
+        self.check_agreement(at);
         if let Some(rules) = &mut self.rules {
             rules.settled(at, process, node);
         }

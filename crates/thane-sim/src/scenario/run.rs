@@ -23,7 +23,7 @@ use crate::world::{Ending, HostId, ProcessId, World};
 /// How often the run checks on joins.
 const TICK: Duration = Duration::from_millis(250);
 /// How often the run checks for convergence.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before a process retries a join, as `retry-join` does.
 const JOIN_RETRY: Duration = Duration::from_secs(5);
 /// Maximum duration of the last vote on a name conflict.
@@ -250,7 +250,7 @@ impl<'a> Run<'a> {
             let next = (self.world.now() + TICK).min(until);
             self.world.run_to(next);
             self.still_fine()?;
-            self.look_after_programs();
+            self.drive_applications();
         }
         self.still_fine()
     }
@@ -301,7 +301,7 @@ impl<'a> Run<'a> {
                     });
                 }
             }
-            self.run_to(now + LOOK)?;
+            self.run_to(now + POLL_INTERVAL)?;
         }
     }
 
@@ -327,7 +327,7 @@ impl<'a> Run<'a> {
                     differences,
                 });
             }
-            self.run_to(self.world.now() + LOOK)?;
+            self.run_to(self.world.now() + POLL_INTERVAL)?;
         }
     }
 
@@ -509,7 +509,7 @@ impl<'a> Run<'a> {
         self.endings.remove(&host);
         self.heard_leaving.remove(&host);
         self.programs.insert(host, program);
-        self.look_after_programs();
+        self.drive_applications();
     }
 
     fn join(&mut self, host: HostId, to: &[SocketAddr]) {
@@ -530,7 +530,7 @@ impl<'a> Run<'a> {
     }
 
     /// Removes processes that have exited, records completed joins, and retries failed joins.
-    fn look_after_programs(&mut self) {
+    fn drive_applications(&mut self) {
         let gone: Vec<HostId> = self
             .programs
             .keys()
@@ -634,7 +634,7 @@ impl<'a> Run<'a> {
     // ---- actions ----
 
     pub(super) fn act(&mut self, action: &Action) {
-        self.look_after_programs();
+        self.drive_applications();
         let now = self.world.now();
         self.world
             .observer_mut()

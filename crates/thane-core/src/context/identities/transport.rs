@@ -245,7 +245,7 @@ impl Context {
     }
 
     fn wait_for_keys(&mut self, name: Arc<str>, to: SocketAddr, packet: Vec<u8>) {
-        self.shake_hands(&name, to);
+        self.start_handshake(&name, to);
         let Some(identities) = &mut self.identities else {
             return;
         };
@@ -264,7 +264,7 @@ impl Context {
     }
 
     /// Starts a handshake for new datagram keys, unless one is in progress or a limit is reached.
-    pub(crate) fn shake_hands(&mut self, name: &Arc<str>, to: SocketAddr) {
+    pub(crate) fn start_handshake(&mut self, name: &Arc<str>, to: SocketAddr) {
         let (Some(identities), now) = (&mut self.identities, self.now) else {
             return;
         };
@@ -293,7 +293,7 @@ impl Context {
         if self.uses_datagram_keys(id) {
             let name = self.table[id].name.clone();
             let to = self.table[id].reached_at();
-            self.shake_hands(&name, to);
+            self.start_handshake(&name, to);
         }
     }
 
@@ -429,7 +429,7 @@ impl Context {
                     // lost the keys.
                     Purpose::Handshake
                     | Purpose::Ping { .. }
-                    | Purpose::Look { .. }
+                    | Purpose::Check { .. }
                     | Purpose::PushPull { join: true, .. } => true,
                     _ => state
                         .expected

@@ -121,7 +121,7 @@ impl FromStr for SessionId {
 }
 
 impl Session {
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let names = [&self.name, &self.member].into_iter().chain(&self.checks);
         self.lease_ms <= LEASE_MS_MAX
             && self.lock_delay_ms <= LEASE_MS_MAX
@@ -143,7 +143,7 @@ impl ConsistentStore {
     }
 
     pub(super) fn open(&mut self, id: SessionId, session: &Session, time: u64) -> Applied {
-        if !session.is_possible() {
+        if !session.is_valid() {
             return Applied::refused(Why::Invalid);
         }
         if self.sessions.contains_key(&id) {

@@ -198,9 +198,9 @@ impl Transaction<'_> {
         flags: u64,
         purpose: Purpose,
     ) -> Result<Pair, Why> {
-        let is_possible =
+        let is_valid =
             (1..=self.store.key_bytes_max()).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
-        if !is_possible {
+        if !is_valid {
             return Err(Why::Invalid);
         }
         let freed = former.map_or(0, Pair::bytes);

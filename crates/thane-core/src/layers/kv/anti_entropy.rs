@@ -23,7 +23,7 @@ use crate::util::time::Time;
 /// vector, which is slower.
 const WITHOUT_VECTOR_MAX: u32 = 3;
 /// Delay between a new member's join and its first comparison.
-const SOON: Duration = Duration::from_millis(20);
+const FIRST_COMPARISON_DELAY: Duration = Duration::from_millis(20);
 
 /// The sender of a message, and what it reports about its replica.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Peer<'a> {
 pub(super) struct AntiEntropy {
     /// The time since which other replicas have differed.
     differs: Option<Time>,
-    last_news: Time,
+    last_change: Time,
     /// Whether a full comparison has succeeded since the start.
     pub(super) is_complete: bool,
     without_vector: u32,
@@ -64,7 +64,7 @@ impl AntiEntropy {
     /// How long other replicas have differed although nothing was written.
     pub(super) fn differs(&self, now: Time) -> Duration {
         self.differs
-            .map(|since| now.since(since.max(self.last_news)))
+            .map(|since| now.since(since.max(self.last_change)))
             .unwrap_or_default()
     }
 }
@@ -72,7 +72,7 @@ impl AntiEntropy {
 impl Replica {
     pub(super) fn judged(&self) -> Judged {
         Judged {
-            name: self.scope.terms().name,
+            name: self.scope.parameters().name,
             stale_notice: "kv_stale",
             current_notice: "kv_current",
             timer: timer::FRESHNESS,
@@ -100,8 +100,8 @@ impl Replica {
     }
 
     /// Restarts the comparisons after this replica has changed.
-    pub(super) fn has_news(&mut self, cx: &mut LayerContext<'_>) {
-        self.anti_entropy.last_news = cx.now();
+    pub(super) fn restart_comparisons(&mut self, cx: &mut LayerContext<'_>) {
+        self.anti_entropy.last_change = cx.now();
         self.comparisons.schedule.restart(cx);
     }
 
@@ -116,14 +116,14 @@ impl Replica {
     /// Schedules an early comparison on a new member, to fetch the existing keys.
     pub(super) fn members_joined(&mut self, cx: &mut LayerContext<'_>) {
         if !self.anti_entropy.is_complete {
-            _ = cx.set_timer(timer::COMPARE, SOON);
+            _ = cx.set_timer(timer::COMPARE, FIRST_COMPARISON_DELAY);
         }
     }
 
     /// Schedules a comparison with a random member, even if nothing has changed.
     pub(super) fn compare_soon(&mut self, cx: &mut LayerContext<'_>) {
         self.comparisons.schedule.extend(cx);
-        _ = cx.set_timer(timer::COMPARE, SOON);
+        _ = cx.set_timer(timer::COMPARE, FIRST_COMPARISON_DELAY);
     }
 
     /// Sends this replica's digests to a random member, if a comparison is due.
@@ -152,13 +152,13 @@ impl Replica {
         contents: &Contents,
         to: &str,
     ) {
-        self.identity.compares();
-        let mut question = Message::of(cx, &Part::Compare(self.digests(contents)));
+        self.identity.digests_sent();
+        let mut request = Message::of(cx, &Part::Compare(self.digests(contents)));
         if let Some(sample) = self.identity.sample(cx) {
-            question.push(&sample);
+            request.push(&sample);
         }
-        self.report_state(&mut question);
-        question.send(cx, to);
+        self.report_state(&mut request);
+        request.send(cx, to);
     }
 
     pub(super) fn peer<'a>(&mut self, name: &'a str, parts: &[Part]) -> Peer<'a> {
@@ -179,8 +179,8 @@ impl Replica {
         let by = peer.name;
         let ours = self.digests(contents);
         let result = if theirs == ours {
-            self.identity.compares();
-            self.is_same(cx, peer);
+            self.identity.digests_sent();
+            self.digests_matched(cx, peer);
             Part::Same
         } else if theirs == Digests::default() {
             // The peer is empty, and copies everything at its own pace.
@@ -190,7 +190,7 @@ impl Replica {
             // Only the side that opens a session learns that it has caught up.
             Part::Differ(ours)
         } else {
-            return self.begin(cx, contents, by, theirs);
+            return self.begin_comparison(cx, contents, by, theirs);
         };
         let mut reply = Message::of(cx, &result);
         self.report_state(&mut reply);
@@ -198,13 +198,13 @@ impl Replica {
     }
 
     /// Records that another replica has the same digests.
-    pub(super) fn is_same(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
+    pub(super) fn digests_matched(&mut self, cx: &LayerContext<'_>, peer: &Peer<'_>) {
         self.judge.compared(peer.name, peer.state);
         self.comparisons.schedule.matched();
         self.anti_entropy.differs = None;
         self.anti_entropy.without_vector = 0;
         self.anti_entropy.is_complete = true;
-        self.identity.is_same(cx.now());
+        self.identity.digests_matched(cx.now());
         self.adopt_horizons(&peer.branches);
         self.confirm_bases();
     }
@@ -214,39 +214,39 @@ impl Replica {
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
-        heard: Option<&[u8]>,
+        received: Option<&[u8]>,
     ) -> Option<Vec<u8>> {
-        let mut aside = None;
-        let answer = if let Some(heard) = heard {
-            let (by, parts) = self.receive(cx, contents, heard)?;
+        let mut extra = None;
+        let answer = if let Some(received) = received {
+            let (by, parts) = self.receive(cx, contents, received)?;
             let peer = self.peer(by, &parts);
             let ours = self.digests(contents);
             match parts.first()? {
-                Part::Compare(_) if self.objects(&parts, &mut aside) => Part::Differ(ours),
+                Part::Compare(_) if self.has_mismatches(&parts, &mut extra) => Part::Differ(ours),
                 Part::Compare(theirs) if *theirs == ours => {
-                    self.identity.compares();
-                    self.is_same(cx, &peer);
+                    self.identity.digests_sent();
+                    self.digests_matched(cx, &peer);
                     Part::Same
                 }
                 Part::Compare(_) => Part::Differ(ours),
                 Part::Differ(theirs) => {
-                    self.begin(cx, contents, peer.name, *theirs);
+                    self.begin_comparison(cx, contents, peer.name, *theirs);
                     return None;
                 }
                 Part::Same => {
-                    self.is_same(cx, &peer);
+                    self.digests_matched(cx, &peer);
                     return None;
                 }
                 _ => return None,
             }
         } else {
-            self.identity.compares();
-            aside = self.identity.sample(cx);
+            self.identity.digests_sent();
+            extra = self.identity.sample(cx);
             Part::Compare(self.digests(contents))
         };
         let mut message = Message::of(cx, &answer);
-        if let Some(aside) = &aside {
-            message.push(aside);
+        if let Some(extra) = &extra {
+            message.push(extra);
         }
         self.judge.review_comparisons(cx, self.judged());
         self.report_state(&mut message);
@@ -254,13 +254,16 @@ impl Replica {
     }
 
     /// Whether this replica has different contents for any of the sender's own writes. If so,
-    /// `objection` lists those writes.
-    fn objects(&self, parts: &[Part], objection: &mut Option<Part>) -> bool {
-        *objection = parts.iter().find_map(|part| match part {
-            Part::Fingerprints { writer, prints } => self.identity.objection(*writer, prints),
+    /// `mismatches` lists those writes.
+    fn has_mismatches(&self, parts: &[Part], mismatches: &mut Option<Part>) -> bool {
+        *mismatches = parts.iter().find_map(|part| match part {
+            Part::Fingerprints {
+                writer,
+                fingerprints,
+            } => self.identity.mismatches(*writer, fingerprints),
             _ => None,
         });
-        objection.is_some()
+        mismatches.is_some()
     }
 
     /// Replaces the session of a peer that is far ahead with this replica's own session, because
@@ -276,12 +279,12 @@ impl Replica {
         if has_tried && self.keys_to_copy() == 0 {
             return false;
         }
-        self.begin(cx, contents, peer, self.digests(contents));
+        self.begin_comparison(cx, contents, peer, self.digests(contents));
         true
     }
 
     /// Opens a session for a full comparison, unless such a session is already open.
-    pub(super) fn begin(
+    pub(super) fn begin_comparison(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &Contents,
@@ -311,7 +314,7 @@ impl Replica {
             contents,
             with,
             first,
-            [Step::Look(HashRange::ALL)].into(),
+            [Step::Descend(HashRange::ALL)].into(),
             Purpose::All,
         );
     }

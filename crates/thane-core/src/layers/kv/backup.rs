@@ -106,7 +106,7 @@ struct DotRange {
 }
 
 impl DotRange {
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.first.number < self.end && self.end <= NUMBER_MAX
     }
 }
@@ -118,7 +118,7 @@ wire! {
     struct SavedWrites { writes: Unbounded }
     struct SavedWrite[4] { write, lineage, expires, has_value }
     struct History { seen: Unbounded, resets: Unbounded, branches: Flat<2> }
-    struct DotRange[3] { first, end } => is_possible
+    struct DotRange[3] { first, end } => is_valid
 }
 
 /// What a restore in progress needs until it finishes.
@@ -145,14 +145,14 @@ fn save_writes(contents: &Contents, key: Key<'_>, value: Option<&Bytes>) -> Byte
     let mut writes = Vec::new();
     for write in key.writes().iter() {
         let has_value =
-            write.what.kind() == Some(Kind::Register) && value == Some(&write.what.value());
-        let what = if has_value {
+            write.payload.kind() == Some(Kind::Register) && value == Some(&write.payload.value());
+        let payload = if has_value {
             Payload::register(&[])
         } else {
-            write.what.clone()
+            write.payload.clone()
         };
         writes.push(SavedWrite {
-            write: Write::new(write.dot, write.time, write.until, what),
+            write: Write::new(write.dot, write.time, write.until, payload),
             lineage: write.lineage.clone(),
             expires: contents
                 .local_expiry(key.name, write.dot)
@@ -300,13 +300,13 @@ impl Replica {
             if dot.writer == self.identity.author.writer || write.until > 0 && left.is_zero() {
                 continue;
             }
-            let what = if has_value {
+            let payload = if has_value {
                 Payload::register(&saved.value)
             } else {
-                write.what
+                write.payload
             };
             let write = Write {
-                what,
+                payload,
                 lineage,
                 ..write
             };
@@ -336,7 +336,7 @@ impl Replica {
             branches,
             is_incomplete,
         } = std::mem::take(&mut self.restoring);
-        self.has_news(cx);
+        self.restart_comparisons(cx);
         if is_incomplete {
             return;
         }

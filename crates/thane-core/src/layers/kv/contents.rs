@@ -25,7 +25,7 @@ pub(crate) struct Contents {
     /// The blocks of packed counters that have not been passed to the journal since they changed.
     pub(super) changed_blocks: BTreeSet<(Arc<str>, u64)>,
     /// Leases, by the local time at which they expire.
-    ending: CopyOnWrite<BTreeSet<(Time, KeyId, Dot)>>,
+    by_expiry: CopyOnWrite<BTreeSet<(Time, KeyId, Dot)>>,
     /// Expiry times of leases, by key and dot.
     ends: CopyOnWrite<BTreeMap<(KeyId, Dot), Time>>,
     /// The number of keys that are [resets](super::counters).
@@ -36,25 +36,25 @@ pub(crate) struct Contents {
     pub(super) epoch: u64,
     pub(super) bytes: u64,
     /// The number of writes that are concurrent with their predecessor.
-    pub(super) clashes: usize,
+    pub(super) conflicts: usize,
     pub(crate) watches: Watches,
 }
 
 fn cost(key: &str, write: &Write) -> u64 {
-    (key.len() + write.what.len()) as u64 + WRITE_COST
+    (key.len() + write.payload.len()) as u64 + WRITE_COST
 }
 
 /// Whether two adjacent writes to one key are concurrent and conflict.
-fn clash(pair: &[Write]) -> bool {
+fn conflict(pair: &[Write]) -> bool {
     let [before, after] = pair else { return false };
-    let kind = before.what.kind();
-    let other = after.what.kind();
-    kind != other || kind != Some(Kind::Counter) && before.what.place() == after.what.place()
+    let kind = before.payload.kind();
+    let other = after.payload.kind();
+    kind != other || kind != Some(Kind::Counter) && before.payload.slot() == after.payload.slot()
 }
 
 /// 1 if the write at this index conflicts with the one before it.
-fn clashes_at(writes: &[Write], at: usize) -> usize {
-    usize::from(at > 0 && writes.get(at - 1..=at).is_some_and(clash))
+fn conflicts_at(writes: &[Write], at: usize) -> usize {
+    usize::from(at > 0 && writes.get(at - 1..=at).is_some_and(conflict))
 }
 
 impl Contents {
@@ -86,8 +86,8 @@ impl Contents {
     }
 
     /// The number of concurrent writes.
-    pub(crate) fn clashes(&self) -> usize {
-        self.clashes
+    pub(crate) fn conflicts(&self) -> usize {
+        self.conflicts
     }
 
     /// A digest of all writes.
@@ -124,11 +124,11 @@ impl Contents {
         self.keys
             .find(key)
             .filter(|_| !key.starts_with(RESETS_PREFIX))
-            .map(|key| self.shown(key))
+            .map(|key| self.to_entry(key))
     }
 
     /// A key as applications see it. Its expiry time is on this member's clock.
-    pub(crate) fn shown(&self, key: Key<'_>) -> Entry {
+    pub(crate) fn to_entry(&self, key: Key<'_>) -> Entry {
         let ends = |write: &Write| self.expiry(key, write.dot).filter(|_| write.until > 0);
         let mut entry = Entry::new(key.name, &key.summary(), || self.total(key), ends);
         if let Some(subtotals) = key.subtotals() {
@@ -217,12 +217,12 @@ impl Contents {
     fn add_loose(&mut self, id: KeyId, key: &str, write: Write) {
         self.bytes += cost(key, &write);
         self.keys.update(id, |writes| {
-            let place = (write.what.place(), write.age());
-            let at = writes.partition_point(|other| (other.what.place(), other.age()) < place);
-            let before = clashes_at(writes, at);
+            let slot = (write.payload.slot(), write.age());
+            let at = writes.partition_point(|other| (other.payload.slot(), other.age()) < slot);
+            let before = conflicts_at(writes, at);
             writes.insert(at, write);
-            self.clashes =
-                self.clashes + clashes_at(writes, at) + clashes_at(writes, at + 1) - before;
+            self.conflicts =
+                self.conflicts + conflicts_at(writes, at) + conflicts_at(writes, at + 1) - before;
         });
     }
 
@@ -230,15 +230,15 @@ impl Contents {
     pub(super) fn remove_loose(&mut self, id: KeyId, key: &str, dot: Dot) -> Option<(Write, bool)> {
         self.keys.update(id, |writes| {
             let at = writes.iter().rposition(|write| write.dot == dot)?;
-            let before = clashes_at(writes, at) + clashes_at(writes, at + 1);
+            let before = conflicts_at(writes, at) + conflicts_at(writes, at + 1);
             let write = writes.remove(at);
-            self.clashes = self.clashes + clashes_at(writes, at) - before;
+            self.conflicts = self.conflicts + conflicts_at(writes, at) - before;
             self.bytes -= cost(key, &write);
             // Writes to one slot are sorted by age, and the newest is visible.
-            let is_hidden = write.what.kind() != Some(Kind::Counter)
+            let is_hidden = write.payload.kind() != Some(Kind::Counter)
                 && writes
                     .get(at)
-                    .is_some_and(|next| next.what.place() == write.what.place());
+                    .is_some_and(|next| next.payload.slot() == write.payload.slot());
             Some((write, is_hidden))
         })
     }
@@ -254,7 +254,7 @@ impl Contents {
         if write.until > 0
             && let Some(at) = self.ends.remove(&(id, dot))
         {
-            self.ending.remove(&(at, id, dot));
+            self.by_expiry.remove(&(at, id, dot));
         }
         if is_hidden {
             self.watches.conflict_ended(key);
@@ -265,14 +265,14 @@ impl Contents {
     }
 
     /// The oldest write in a slot that has too many concurrent writes.
-    pub(crate) fn surplus(&self, key: &str, what: &Payload) -> Option<Dot> {
-        if self.clashes < CONFLICTS_MAX || what.kind() == Some(Kind::Counter) {
+    pub(crate) fn surplus(&self, key: &str, payload: &Payload) -> Option<Dot> {
+        if self.conflicts < CONFLICTS_MAX || payload.kind() == Some(Kind::Counter) {
             return None;
         }
         let writes = self.loose(key);
         let same = writes
             .iter()
-            .filter(|write| write.what.place() == what.place());
+            .filter(|write| write.payload.slot() == payload.slot());
         (same.clone().count() > CONFLICTS_MAX)
             .then(|| same.map(Write::age).min().map(|(_, dot)| dot))
             .flatten()
@@ -281,17 +281,17 @@ impl Contents {
     // ---- leases ----
 
     /// Marks a write as a lease that expires at this time.
-    pub(crate) fn end_at(&mut self, key: &str, dot: Dot, at: Time) {
+    pub(crate) fn set_expiry(&mut self, key: &str, dot: Dot, at: Time) {
         // An entry for a missing write would outlive the key, whose ID is then reused.
         if let Some(key) = self.keys.find(key).filter(|key| key.has(dot)) {
             self.ends.insert((key.id, dot), at);
-            self.ending.insert((at, key.id, dot));
+            self.by_expiry.insert((at, key.id, dot));
         }
     }
 
     /// The remaining time of each write in milliseconds, or 0 for a write without a lease. Empty if
     /// no write has a lease.
-    pub(crate) fn left(&self, key: Key<'_>, writes: &[Write]) -> Vec<u64> {
+    pub(crate) fn remaining_ms(&self, key: Key<'_>, writes: &[Write]) -> Vec<u64> {
         if writes.iter().all(|write| write.until == 0) {
             return Vec::new();
         }
@@ -316,14 +316,14 @@ impl Contents {
     }
 
     /// When the next lease expires.
-    pub(crate) fn next_end(&self) -> Option<Time> {
-        self.ending.first().map(|(at, ..)| *at)
+    pub(crate) fn next_expiry(&self) -> Option<Time> {
+        self.by_expiry.first().map(|(at, ..)| *at)
     }
 
     /// Returns up to `most` expired leases.
-    pub(crate) fn ended(&self, now: Time, most: usize) -> Vec<(Arc<str>, Dot)> {
+    pub(crate) fn expired(&self, now: Time, most: usize) -> Vec<(Arc<str>, Dot)> {
         let ended = self
-            .ending
+            .by_expiry
             .iter()
             .take_while(|(at, ..)| *at <= now)
             .take(most);
@@ -358,8 +358,8 @@ mod tests {
     use super::*;
     use crate::util::digest::mix;
 
-    fn write(number: u64, what: Payload) -> Write {
-        Write::new(Dot { writer: 1, number }, number, 0, what)
+    fn write(number: u64, payload: Payload) -> Write {
+        Write::new(Dot { writer: 1, number }, number, 0, payload)
     }
 
     #[test]
@@ -379,13 +379,13 @@ mod tests {
         ]
         .into_iter()
         .zip(1..)
-        .map(|(what, number)| write(number, what))
+        .map(|(payload, number)| write(number, payload))
         .collect();
         let reckoned = |contents: &Contents| {
             contents
                 .loose("key")
                 .windows(2)
-                .filter(|pair| clash(pair))
+                .filter(|pair| conflict(pair))
                 .count()
         };
         for turn in 0..20 {
@@ -393,16 +393,16 @@ mod tests {
             order.sort_by_key(|at| mix(turn << 8 | *at as u64));
             for at in &order {
                 contents.add("key", writes[*at].clone());
-                assert_eq!(contents.clashes(), reckoned(&contents));
+                assert_eq!(contents.conflicts(), reckoned(&contents));
             }
-            assert_eq!(contents.clashes(), 6);
+            assert_eq!(contents.conflicts(), 6);
             order.sort_by_key(|at| mix(!turn << 8 | *at as u64));
             for at in &order {
                 assert_eq!(
                     contents.remove("key", writes[*at].dot).as_ref(),
                     Some(&writes[*at])
                 );
-                assert_eq!(contents.clashes(), reckoned(&contents));
+                assert_eq!(contents.conflicts(), reckoned(&contents));
             }
             assert_eq!(
                 (contents.len(), contents.bytes(), contents.digest()),
@@ -462,7 +462,7 @@ mod tests {
                     ..write(until, Payload::element(&until.to_string()))
                 },
             );
-            contents.end_at(
+            contents.set_expiry(
                 "key",
                 Dot {
                     writer: 1,
@@ -473,9 +473,9 @@ mod tests {
         }
         assert_eq!(
             (
-                contents.next_end(),
-                contents.ended(at(20), 9).len(),
-                contents.ended(at(20), 1).len()
+                contents.next_expiry(),
+                contents.expired(at(20), 9).len(),
+                contents.expired(at(20), 1).len()
             ),
             (Some(at(10)), 2, 1)
         );
@@ -486,11 +486,11 @@ mod tests {
                 number: 10,
             },
         );
-        assert_eq!(contents.next_end(), Some(at(20)));
+        assert_eq!(contents.next_expiry(), Some(at(20)));
         contents.now = at(5);
         contents.epoch = 7;
         let key = contents.keys.find("key").unwrap();
-        assert_eq!(contents.left(key, &key.writes()), [15_000, 25_000]);
+        assert_eq!(contents.remaining_ms(key, &key.writes()), [15_000, 25_000]);
         assert_eq!(contents.entry("key").unwrap().ends, Some(30_007));
     }
 }

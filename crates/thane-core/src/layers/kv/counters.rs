@@ -39,7 +39,7 @@ fn part_id(write: &Write) -> u64 {
 }
 
 fn is_subtotal(write: &Write) -> bool {
-    write.what.kind() == Some(Kind::Counter)
+    write.payload.kind() == Some(Kind::Counter)
 }
 
 /// Whether a write is a subtotal that resets apply to. A lease needs an exact timestamp, so it
@@ -125,7 +125,7 @@ impl Contents {
         let (reset, key) = self
             .resets(&[counter, write.dot.writer, part_id(write)])
             .last()?;
-        Some((reset, key.summary().first()?.what.count()))
+        Some((reset, key.summary().first()?.payload.count()))
     }
 
     /// Whether a reset has deleted this subtotal or a later one.
@@ -156,7 +156,7 @@ impl Contents {
             {
                 let reset = has_resets.then(|| self.reset_of(counter, write)).flatten();
                 let deleted = reset.map_or(0, |(_, amount)| amount);
-                total += i128::from(write.what.count()) - i128::from(deleted);
+                total += i128::from(write.payload.count()) - i128::from(deleted);
             }
         }
         total
@@ -223,13 +223,13 @@ impl Replica {
             let reset = Reset::of(key, part);
             // Members may write the same reset concurrently, and subtotals are the only values that
             // never conflict.
-            let amount = Payload::counter(part.what.count());
+            let amount = Payload::counter(part.payload.count());
             let write = Write::new(self.next_dot(cx), self.next_time(cx.now()), 0, amount);
             let change = Change {
                 key: reset.key().into(),
                 write: Some(write),
                 replaces: Vec::new(),
-                prints: Vec::new(),
+                fingerprints: Vec::new(),
             };
             self.write(cx, contents, change);
         }
@@ -264,7 +264,7 @@ impl Replica {
     }
 
     /// Deletes the resets of the parts that this process no longer has.
-    pub(super) fn delete_needless_resets(
+    pub(super) fn delete_obsolete_resets(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,

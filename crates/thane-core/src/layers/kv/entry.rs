@@ -86,11 +86,15 @@ impl Entry {
     ) -> Self {
         let newest = writes.iter().max_by_key(|write| write.age());
         let kind = newest
-            .and_then(|write| write.what.kind())
+            .and_then(|write| write.payload.kind())
             .unwrap_or(Kind::Register);
         let (value, mut others) = read(kind, writes, &total);
         for other in [Kind::Register, Kind::Counter, Kind::Set, Kind::Map] {
-            if other != kind && writes.iter().any(|write| write.what.kind() == Some(other)) {
+            if other != kind
+                && writes
+                    .iter()
+                    .any(|write| write.payload.kind() == Some(other))
+            {
                 let (first, more) = read(other, writes, &total);
                 others.push(first);
                 others.extend(more);
@@ -120,21 +124,23 @@ impl Entry {
 fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Value>) {
     let mut same: Vec<_> = writes
         .iter()
-        .filter(|write| write.what.kind() == Some(kind))
+        .filter(|write| write.payload.kind() == Some(kind))
         .collect();
     match kind {
         Kind::Counter => (Value::Counter(total()), Vec::new()),
         Kind::Set => (
             Value::Set(
                 same.iter()
-                    .map(|write| write.what.name().to_owned())
+                    .map(|write| write.payload.name().to_owned())
                     .collect(),
             ),
             Vec::new(),
         ),
         Kind::Register => {
             same.sort_by_key(|write| std::cmp::Reverse(write.age()));
-            let mut values = same.iter().map(|write| Value::Register(write.what.value()));
+            let mut values = same
+                .iter()
+                .map(|write| Value::Register(write.payload.value()));
             (
                 values.next().unwrap_or(Value::Register(Bytes::new())),
                 values.collect(),
@@ -144,10 +150,10 @@ fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Va
             // Ordered by age within each field: the last writer wins.
             let (mut map, mut others): (BTreeMap<String, Bytes>, Vec<BTreeMap<String, Bytes>>) =
                 Default::default();
-            for place in same.chunk_by(|a, b| a.what.place() == b.what.place()) {
-                for (rank, write) in place.iter().rev().enumerate() {
-                    let name = write.what.name().to_owned();
-                    let value = write.what.value();
+            for slot in same.chunk_by(|a, b| a.payload.slot() == b.payload.slot()) {
+                for (rank, write) in slot.iter().rev().enumerate() {
+                    let name = write.payload.name().to_owned();
+                    let value = write.payload.value();
                     if rank == 0 {
                         map.insert(name, value);
                         continue;
@@ -174,9 +180,9 @@ mod tests {
 
     fn entry(writes: &[Payload]) -> Entry {
         let mut contents = Contents::default();
-        for (what, number) in writes.iter().zip(1..) {
+        for (payload, number) in writes.iter().zip(1..) {
             let dot = Dot { writer: 1, number };
-            contents.add("key", Write::new(dot, number * 1000, 0, what.clone()));
+            contents.add("key", Write::new(dot, number * 1000, 0, payload.clone()));
         }
         contents.entry("key").unwrap()
     }

@@ -16,7 +16,7 @@ use super::limits::{
 };
 use super::messages::{Change, is_key};
 use super::replica::Replica;
-use super::shared::{DIRECTORY_PREFIX, Scope, Terms};
+use super::shared::{DIRECTORY_PREFIX, Parameters, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
 use crate::layer::LayerContext;
@@ -27,7 +27,7 @@ use crate::util::digest::mix;
 use crate::util::time::{Time, milliseconds};
 
 /// Minimum duration of a lease.
-const LASTS_MIN: Duration = Duration::from_millis(1);
+const LEASE_MIN: Duration = Duration::from_millis(1);
 
 impl Command for KvCommand {
     type Layer = Kv;
@@ -79,7 +79,7 @@ impl Replica {
         Status {
             keys: contents.visible_len() as u64,
             bytes: contents.bytes(),
-            conflicts: contents.clashes() as u64,
+            conflicts: contents.conflicts() as u64,
             writers: self.seen.writers() as u64,
             watches: contents.watches.len() as u64,
             spreading: self.rumors.len() as u64,
@@ -129,16 +129,16 @@ impl Replica {
 
     /// Checks an edit regardless of the store's contents, and returns the size of its key, name and
     /// value.
-    fn check_form(
+    fn validate_edit(
         &self,
         key: &str,
         action: &Action,
         lasts: Option<Duration>,
     ) -> Result<usize, Error> {
-        let value_bytes_max = self.scope.terms().value_bytes_max;
-        if lasts.is_some_and(|lasts| lasts < LASTS_MIN) {
+        let value_bytes_max = self.scope.parameters().value_bytes_max;
+        if lasts.is_some_and(|lasts| lasts < LEASE_MIN) {
             return Err(Error::invalid(format!(
-                "{key:?} would expire too soon: its lifetime must be at least {LASTS_MIN:?}"
+                "{key:?} would expire too soon: its lifetime must be at least {LEASE_MIN:?}"
             )));
         }
         if !is_key(key) {
@@ -190,12 +190,12 @@ impl Replica {
         contents: &Contents,
         edits: &[Edit],
     ) -> Result<(), Error> {
-        let Terms {
+        let Parameters {
             name: store,
             keys_max,
             bytes_max,
             ..
-        } = self.scope.terms();
+        } = self.scope.parameters();
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let mut count = contents.visible_len();
@@ -204,7 +204,7 @@ impl Replica {
             key, action, lasts, ..
         } in edits
         {
-            let size = self.check_form(key, action, *lasts)?;
+            let size = self.validate_edit(key, action, *lasts)?;
             let before = keys.entry(key).or_insert_with(|| {
                 let Some(key) = contents.find(key) else {
                     return (None, 0);
@@ -213,7 +213,7 @@ impl Replica {
                     .summary()
                     .iter()
                     .max_by_key(|it| it.age())
-                    .and_then(|it| it.what.kind());
+                    .and_then(|it| it.payload.kind());
                 (kind, limited_parts(cx, key))
             });
             let needed = match action {
@@ -252,7 +252,7 @@ impl Replica {
                 };
                 if needed.is_some()
                     && before.1 >= parts_max
-                    && !has_place(contents, key, action, self.identity.author.writer)
+                    && !has_slot(contents, key, action, self.identity.author.writer)
                 {
                     return Err(Error::conflict(format!(
                         "{key:?} already has the maximum of {parts_max} parts"
@@ -303,23 +303,23 @@ impl Replica {
         sums: &mut Vec<i64>,
     ) -> Option<Change> {
         let present = &*contents.writes_around(key, self.identity.author.writer);
-        let at_place = |what: &Payload| -> Vec<Dot> {
+        let dots_in_slot = |payload: &Payload| -> Vec<Dot> {
             let same = present
                 .iter()
-                .filter(|write: &&Write| write.what.place() == what.place());
+                .filter(|write: &&Write| write.payload.slot() == payload.slot());
             same.map(|write| write.dot).collect()
         };
-        let put_in_place = |what: Payload| {
-            let replaces = at_place(&what);
-            (Some(what), replaces)
+        let replace_slot = |payload: Payload| {
+            let replaces = dots_in_slot(&payload);
+            (Some(payload), replaces)
         };
-        let (what, replaces) = match action {
+        let (payload, replaces) = match action {
             Action::Put(value) => (Some(Payload::register(&value)), contents.dots(key)),
             Action::Delete => (None, contents.dots(key)),
             Action::Count(by) => {
                 // A PN-counter: each writer has its own subtotal, and the value is their sum.
                 let ours = self.own_part(present);
-                let before = ours.map_or(0, |write| write.what.count());
+                let before = ours.map_or(0, |write| write.payload.count());
                 let sum = before.saturating_add(by);
                 let total = contents.find(key).map_or(0, |key| contents.total(key));
                 sums.push(total.saturating_add(sum.saturating_sub(before)));
@@ -328,21 +328,21 @@ impl Replica {
                     ours.map(|write| write.dot).into_iter().collect(),
                 )
             }
-            Action::Insert(text) => put_in_place(Payload::element(&text)),
-            Action::Remove(text) => (None, at_place(&Payload::element(&text))),
-            Action::PutField(name, value) => put_in_place(Payload::field(&name, &value)),
-            Action::RemoveField(name) => (None, at_place(&Payload::field(&name, &[]))),
+            Action::Insert(text) => replace_slot(Payload::element(&text)),
+            Action::Remove(text) => (None, dots_in_slot(&Payload::element(&text))),
+            Action::PutField(name, value) => replace_slot(Payload::field(&name, &value)),
+            Action::RemoveField(name) => (None, dots_in_slot(&Payload::field(&name, &[]))),
         };
-        if what.is_none() && replaces.is_empty() {
+        if payload.is_none() && replaces.is_empty() {
             return None;
         }
-        let write = what.map(|what| {
+        let write = payload.map(|payload| {
             let time = self.next_time(cx.now());
             // Measured from the write's timestamp, so that every replica knows the duration
             // regardless of its own clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
-            let mut write = Write::new(self.next_dot(cx), time, until, what);
-            if write.what.kind() == Some(Kind::Counter) && keeps_writers(cx) {
+            let mut write = Write::new(self.next_dot(cx), time, until, payload);
+            if write.payload.kind() == Some(Kind::Counter) && keeps_writers(cx) {
                 self.identify_part(&mut write, self.own_part(present));
             }
             write
@@ -351,7 +351,7 @@ impl Replica {
             key: Arc::from(key),
             write,
             replaces,
-            prints: Vec::new(),
+            fingerprints: Vec::new(),
         })
     }
 
@@ -363,10 +363,10 @@ impl Replica {
             let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
             // Clones of one memory image draw the same random number, but are unlikely to do so at
             // the same time.
-            let chance = mix(
+            let random_bits = mix(
                 random ^ mix(milliseconds(cx.now().since_start()) ^ self.clock(cx.now()) << 20)
             ) >> 16;
-            self.identity.author.writer = day.min((FOLD_PREFIX >> 48) - 1) << 48 | chance;
+            self.identity.author.writer = day.min((FOLD_PREFIX >> 48) - 1) << 48 | random_bits;
         }
         self.judge.has_own_data = true;
         let author = &mut self.identity.author;
@@ -393,12 +393,12 @@ fn limited_parts(cx: &LayerContext<'_>, key: Key<'_>) -> usize {
 }
 
 /// Whether the slot that the action writes to exists.
-fn has_place(contents: &Contents, key: &str, action: &Action, writer: u64) -> bool {
+fn has_slot(contents: &Contents, key: &str, action: &Action, writer: u64) -> bool {
     let present = contents.writes_around(key, writer);
     match action {
         Action::Count(_) => present.iter().any(|write| write.dot.writer == writer),
         Action::Insert(name) | Action::PutField(name, _) => {
-            present.iter().any(|write| write.what.name() == name)
+            present.iter().any(|write| write.payload.name() == name)
         }
         _ => false,
     }

@@ -7,7 +7,7 @@ use super::command::{Action, Edit, KvCommand, OnDisk};
 use super::hash_tree::HashRange;
 use super::legacy::{Branch, Period, Stamp};
 use super::lineage::{Ancestor, Lineage};
-use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT, WriteRef};
+use super::messages::{Change, ChangeId, Digests, Message, Part, SHORT_HASH_MASK, WriteRef};
 use super::version_vector::PARTS;
 use super::write::{Dot, Payload, Write};
 use crate::util::drawn::{Drawn, hash_of};
@@ -41,7 +41,7 @@ impl Drawn {
     fn change(&mut self) -> Change {
         let replaces = self.list(Self::dot);
         let has_prints = !replaces.is_empty() && self.flag();
-        let prints = replaces
+        let fingerprints = replaces
             .iter()
             .filter(|_| has_prints)
             .map(|_| self.number() as u32)
@@ -50,7 +50,7 @@ impl Drawn {
             key: self.name(),
             write: self.option(Self::write),
             replaces,
-            prints,
+            fingerprints,
         }
     }
 
@@ -75,12 +75,14 @@ impl Drawn {
         })
     }
 
-    fn prints(&mut self) -> Vec<(u64, u64)> {
+    fn fingerprints(&mut self) -> Vec<(u64, u64)> {
         self.list(|drawn| (drawn.number(), drawn.number()))
     }
 
     fn sums(&mut self) -> Vec<u64> {
-        (0..PARTS).map(|_| self.number() & SHORT).collect()
+        (0..PARTS)
+            .map(|_| self.number() & SHORT_HASH_MASK)
+            .collect()
     }
 
     fn span(&mut self) -> HashRange {
@@ -108,11 +110,11 @@ impl Drawn {
             5 => Part::Differ(self.digests()),
             6 => Part::Fingerprints {
                 writer: self.number(),
-                prints: self.prints(),
+                fingerprints: self.fingerprints(),
             },
             7 => Part::Known {
                 writer: self.number(),
-                prints: self.prints(),
+                fingerprints: self.fingerprints(),
             },
             8 => Part::VersionVectorHashes(self.sums()),
             9 => Part::VersionVector(self.list(|drawn| (drawn.number(), drawn.intervals()))),
@@ -200,7 +202,10 @@ fn later_parts_keep_their_bytes() {
     };
     let lineage = Lineage {
         continued_at: 7,
-        ancestors: vec![Ancestor { dot, print: 8 }],
+        ancestors: vec![Ancestor {
+            dot,
+            fingerprint: 8,
+        }],
     };
     let descendant = Write {
         lineage,

@@ -15,7 +15,7 @@ const BITS: u32 = 6;
 /// The depth of the tree.
 const LEVELS: u8 = 10;
 /// Ranges with fewer keys than this have no stored hash. It is computed on demand.
-const RECKONED_MAX: usize = 1024;
+const UNSTORED_KEYS_MAX: usize = 1024;
 
 /// The keys whose hashes begin with the same bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,12 +25,12 @@ pub(crate) struct HashRange {
     start: u64,
 }
 
-wire! { struct HashRange { level: Byte, start } => is_possible }
+wire! { struct HashRange { level: Byte, start } => is_valid }
 
 impl HashRange {
     pub(crate) const ALL: Self = Self { level: 0, start: 0 };
 
-    fn is_possible(self) -> bool {
+    fn is_valid(self) -> bool {
         self.level <= LEVELS && self.start >> (BITS * u32::from(self.level)) == 0
     }
 
@@ -95,7 +95,7 @@ impl HashTree {
 
     /// Whether this number of keys requires another level.
     pub(crate) fn is_coarse(&self, keys: usize) -> bool {
-        keys >> (BITS as usize * self.levels.len()) > RECKONED_MAX
+        keys >> (BITS as usize * self.levels.len()) > UNSTORED_KEYS_MAX
     }
 
     /// Adds a level, computed from all keys.
@@ -130,12 +130,12 @@ mod tests {
             while !span.is_smallest() {
                 span = span.part(span.part_of(hash));
                 assert!(span.hashes().contains(&hash), "{span:?}");
-                assert!(span.is_possible());
+                assert!(span.is_valid());
             }
             assert_eq!(span, HashRange::around(hash));
         }
         for (level, start) in [(11, 0), (0, 1), (1, 64)] {
-            assert!(!HashRange { level, start }.is_possible());
+            assert!(!HashRange { level, start }.is_valid());
         }
     }
 

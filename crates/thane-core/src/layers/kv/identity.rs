@@ -4,7 +4,7 @@
 //! clone that runs alongside the original. Other replicas have already seen these dots, and would
 //! ignore the new writes.
 //!
-//! * Replicas remember a [fingerprint](print_of) of each recent write. In a comparison, each
+//! * Replicas remember a [fingerprint](fingerprint_of) of each recent write. In a comparison, each
 //!   replica sends a sample of its own fingerprints, and the peer reports any dot for which it has
 //!   a different fingerprint.
 //! * A writer that learns of a conflicting dot, or of a sequence number that it has not used yet,
@@ -36,16 +36,16 @@ use crate::util::time::Time;
 
 /// Maximum number of local writes that are retained so that they can be repeated if their dots were
 /// reused.
-const OWN_MAX: usize = 8192;
+const OWN_WRITES_MAX: usize = 8192;
 /// The number of old local writes that are retained, so that a reuse of their dots is still
 /// detected.
-const OWN_MIN: u64 = 64;
+const OWN_WRITES_MIN: u64 = 64;
 /// Maximum total size of the retained values, in bytes.
 const OWN_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of recent writes, from all members, whose fingerprints are kept.
-const PRINTS_MAX: usize = 1 << 15;
+const FINGERPRINTS_MAX: usize = 1 << 15;
 /// Maximum number of daily [trims](Identity::trim) that a fingerprint survives.
-const PRINT_TRIMS_MAX: u32 = 14;
+const FINGERPRINT_TRIMS_MAX: u32 = 14;
 /// Minimum time between two trims.
 const TRIM_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The number of local fingerprints in each comparison.
@@ -55,32 +55,32 @@ const SAMPLE: usize = 6;
 const WITNESSES: usize = 3;
 /// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so
 /// after the last round the writer relies on the reports that it has received.
-const ASKED_MAX: u32 = 3;
+const ROUNDS_MAX: u32 = 3;
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of replicas that must match before the correction of counters is complete.
-const SAME_MIN: u32 = 3;
+const MATCHES_MIN: u32 = 3;
 
 /// Placeholder for a write that was seen, but whose fingerprint is unknown.
 const UNKNOWN: u64 = 0;
 /// The bits of a fingerprint that come from the key.
-const KEY: u64 = 0xffff_ffff_0000_0000;
+const KEY_MASK: u64 = 0xffff_ffff_0000_0000;
 
 /// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the
 /// key.
-pub(super) fn print_of(hash: u64, write: &Write) -> u64 {
-    let what = write.what.bytes();
-    let beginning = thane_wire::gossip::digest(&what[..what.len().min(64)]);
-    hash & KEY | mix(mix(write.time) ^ beginning ^ what.len() as u64) & !KEY
+pub(super) fn fingerprint_of(hash: u64, write: &Write) -> u64 {
+    let payload = write.payload.bytes();
+    let beginning = thane_wire::gossip::digest(&payload[..payload.len().min(64)]);
+    hash & KEY_MASK | mix(mix(write.time) ^ beginning ^ payload.len() as u64) & !KEY_MASK
 }
 
 /// The bits of a fingerprint that come from the value and its time.
-pub(super) fn short(print: u64) -> u32 {
-    (print & !KEY) as u32
+pub(super) fn short(fingerprint: u64) -> u32 {
+    (fingerprint & !KEY_MASK) as u32
 }
 
-pub(super) fn short_print(key: &str, write: &Write) -> u32 {
-    short(print_of(hash_of(key), write))
+pub(super) fn short_fingerprint(key: &str, write: &Write) -> u32 {
+    short(fingerprint_of(hash_of(key), write))
 }
 
 /// Fingerprints of recent writes of all members.
@@ -93,8 +93,8 @@ struct Fingerprints {
 }
 
 impl Fingerprints {
-    fn add(&mut self, dot: Dot, print: u64) {
-        if self.all.insert(dot, print).is_none() {
+    fn add(&mut self, dot: Dot, fingerprint: u64) {
+        if self.all.insert(dot, fingerprint).is_none() {
             self.order.push_back((dot, self.trims));
         }
         self.drop_oldest();
@@ -102,7 +102,7 @@ impl Fingerprints {
 
     fn drop_oldest(&mut self) {
         while let Some(&(oldest, trims)) = self.order.front()
-            && (self.order.len() > PRINTS_MAX || self.trims - trims > PRINT_TRIMS_MAX)
+            && (self.order.len() > FINGERPRINTS_MAX || self.trims - trims > FINGERPRINT_TRIMS_MAX)
         {
             self.order.pop_front();
             self.all.remove(&oldest);
@@ -116,7 +116,8 @@ impl Fingerprints {
                 number: u64::MAX,
             },
         );
-        all.map(|(dot, print)| (dot.number, *print)).collect()
+        all.map(|(dot, fingerprint)| (dot.number, *fingerprint))
+            .collect()
     }
 }
 
@@ -124,7 +125,7 @@ impl Fingerprints {
 #[derive(Debug, Clone)]
 struct OwnWrite {
     key: Arc<str>,
-    print: u64,
+    fingerprint: u64,
     /// `None` once the write has been replaced.
     write: Option<Write>,
     /// For a counter, the sequence number and the subtotal of the previous write, which this write
@@ -147,7 +148,7 @@ pub(super) struct Author {
     compared: u64,
     /// Live writes that another replica has reported as deleted. The report may refer to a
     /// different write with the same dot.
-    accused: BTreeSet<u64>,
+    reported_deleted: BTreeSet<u64>,
     /// The value of `shared` at the last [trim](Identity::trim).
     shared_at_trim: u64,
 }
@@ -160,7 +161,7 @@ impl Author {
                 .recent
                 .get_mut(&dot.number)
                 .and_then(|own| own.write.take());
-            self.bytes -= replaced.map_or(0, |write| write.what.len());
+            self.bytes -= replaced.map_or(0, |write| write.payload.len());
         }
     }
 
@@ -177,22 +178,22 @@ impl Author {
         self.replaced(replaces);
         let Some(write) = write else { return };
         let continued = replaced.iter().find(|earlier| {
-            earlier.what.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer
+            earlier.payload.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer
         });
         let own = OwnWrite {
             key: Arc::clone(key),
-            print: print_of(hash_of(key), write),
+            fingerprint: fingerprint_of(hash_of(key), write),
             write: Some(write.clone()),
-            before: continued.map(|earlier| (earlier.dot.number, earlier.what.count())),
+            before: continued.map(|earlier| (earlier.dot.number, earlier.payload.count())),
         };
-        self.bytes += write.what.len();
+        self.bytes += write.payload.len();
         self.recent.insert(write.dot.number, own);
         self.drop_before(0);
     }
 
     /// Drops the retained writes before this sequence number, and any that exceed the limits.
     fn drop_before(&mut self, number: u64) {
-        while (self.recent.len() > OWN_MAX
+        while (self.recent.len() > OWN_WRITES_MAX
             || self.bytes > OWN_BYTES_MAX
             || self
                 .recent
@@ -200,19 +201,19 @@ impl Author {
                 .is_some_and(|(first, _)| *first < number))
             && let Some((_, oldest)) = self.recent.pop_first()
         {
-            self.bytes -= oldest.write.map_or(0, |write| write.what.len());
+            self.bytes -= oldest.write.map_or(0, |write| write.payload.len());
         }
     }
 
-    /// Whether a dot has this writer's ID but is not one of its writes. `print` is the known
+    /// Whether a dot has this writer's ID but is not one of its writes. `fingerprint` is the known
     /// fingerprint, with a mask of the bits to compare.
-    fn is_foreign(&self, dot: Dot, print: Option<(u64, u64)>) -> bool {
-        let differs = |(print, known)| {
+    fn is_foreign(&self, dot: Dot, fingerprint: Option<(u64, u64)>) -> bool {
+        let differs = |(fingerprint, known)| {
             self.recent
                 .get(&dot.number)
-                .is_some_and(|own| (own.print ^ print) & known != 0)
+                .is_some_and(|own| (own.fingerprint ^ fingerprint) & known != 0)
         };
-        dot.writer == self.writer && (dot.number > self.last || print.is_some_and(differs))
+        dot.writer == self.writer && (dot.number > self.last || fingerprint.is_some_and(differs))
     }
 
     /// Returns the sequence numbers in a message part that another process has used under this
@@ -221,23 +222,26 @@ impl Author {
         let refs = |refs: &[WriteRef]| {
             let foreign = refs
                 .iter()
-                .filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY))));
+                .filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY_MASK))));
             foreign.map(|it| it.dot.number).collect()
         };
         let write = |key: &str, write: &Write| {
             let is_ours = write.dot.writer == self.writer;
-            let print = is_ours.then(|| (print_of(hash_of(key), write), u64::MAX));
+            let fingerprint = is_ours.then(|| (fingerprint_of(hash_of(key), write), u64::MAX));
             let mut ancestors = write.lineage.ancestors.iter().map(|ancestor| ancestor.dot);
             let unused = ancestors.find(|dot| self.is_foreign(*dot, None));
-            self.is_foreign(write.dot, print)
+            self.is_foreign(write.dot, fingerprint)
                 .then_some(write.dot)
                 .or(unused)
                 .map(|dot| dot.number)
         };
         match part {
             Part::Change { change, .. } => {
-                let replaced = change.replaced().filter(|(dot, print)| {
-                    self.is_foreign(*dot, (*print != 0).then_some((u64::from(*print), !KEY)))
+                let replaced = change.replaced().filter(|(dot, fingerprint)| {
+                    self.is_foreign(
+                        *dot,
+                        (*fingerprint != 0).then_some((u64::from(*fingerprint), !KEY_MASK)),
+                    )
                 });
                 let written = change
                     .write
@@ -274,15 +278,19 @@ impl Author {
                     .filter(|highest| *highest > self.last)
                     .collect()
             }
-            Part::Known { writer, prints } => {
+            Part::Known {
+                writer,
+                fingerprints,
+            } => {
                 let dot = |number| Dot {
                     writer: *writer,
                     number,
                 };
-                let print = |print| (print != UNKNOWN).then_some((print, u64::MAX));
-                let foreign = prints
+                let fingerprint =
+                    |fingerprint| (fingerprint != UNKNOWN).then_some((fingerprint, u64::MAX));
+                let foreign = fingerprints
                     .iter()
-                    .filter(|(at, theirs)| self.is_foreign(dot(*at), print(*theirs)));
+                    .filter(|(at, theirs)| self.is_foreign(dot(*at), fingerprint(*theirs)));
                 foreign.map(|(number, _)| *number).collect()
             }
             _ => Vec::new(),
@@ -291,9 +299,9 @@ impl Author {
 
     /// Returns the last write to a counter before the two processes diverged, and that write's
     /// subtotal.
-    fn base(&self, number: u64, parted: u64) -> Option<(u64, i64)> {
+    fn base(&self, number: u64, diverged: u64) -> Option<(u64, i64)> {
         let mut before = self.recent.get(&number)?.before;
-        while let Some((number, _)) = before.filter(|(number, _)| *number > parted) {
+        while let Some((number, _)) = before.filter(|(number, _)| *number > diverged) {
             before = self.recent.get(&number).and_then(|own| own.before);
         }
         before
@@ -309,8 +317,8 @@ struct ReusedWriter {
     /// Sequence numbers and fingerprints that other members have reported.
     known: BTreeSet<(u64, u64)>,
     /// The members that have reported.
-    heard: BTreeSet<Arc<str>>,
-    asked: u32,
+    reporters: BTreeSet<Arc<str>>,
+    rounds: u32,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -319,16 +327,16 @@ pub(super) struct Identity {
     reused: Option<ReusedWriter>,
     /// Local writes whose dots were reused, with short fingerprints. In-flight deletions of these
     /// writes must not remove the other process's writes.
-    given_up: BTreeMap<Dot, u32>,
-    prints: Fingerprints,
+    abandoned: BTreeMap<Dot, u32>,
+    fingerprints: Fingerprints,
     /// Counters that were rewritten in full, with the subtotal from before the two processes
     /// diverged, which is now counted twice.
-    twice: BTreeMap<Arc<str>, (u64, i64)>,
+    double_counted: BTreeMap<Arc<str>, (u64, i64)>,
     /// The number of replicas whose digests have matched since that rewrite.
-    same: u32,
+    matches: u32,
     trimmed_at: Time,
     /// Disables the detection, as a planted bug for tests.
-    pub(super) is_blind: bool,
+    pub(super) ignores_reuse: bool,
 }
 
 impl Identity {
@@ -346,7 +354,7 @@ impl Identity {
 
     /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused,
     /// the peer's write may be a different write.
-    pub(super) fn may_be_another(&self, dot: Dot) -> bool {
+    pub(super) fn may_be_reused(&self, dot: Dot) -> bool {
         let Author {
             writer,
             shared,
@@ -358,26 +366,26 @@ impl Identity {
                 .get(&dot.number)
                 .is_some_and(|own| own.write.is_none())
         };
-        !self.is_blind && dot.writer == *writer && dot.number > *shared && is_replaced()
+        !self.ignores_reuse && dot.writer == *writer && dot.number > *shared && is_replaced()
     }
 
     /// Whether to accept a report that a write was deleted. The first report is ignored for a local
     /// write that peers may have confused with a different write.
-    pub(super) fn accepts_end_of(&mut self, dot: Dot) -> bool {
+    pub(super) fn accepts_deletion_of(&mut self, dot: Dot) -> bool {
         let Author {
             writer,
             shared,
             recent,
-            accused,
+            reported_deleted,
             ..
         } = &mut self.author;
         let is_ours = dot.writer == *writer && dot.number > *shared;
-        let is_here = || {
+        let is_present = || {
             recent
                 .get(&dot.number)
                 .is_some_and(|own| own.write.is_some())
         };
-        self.is_blind || !is_ours || !is_here() || !accused.insert(dot.number)
+        self.ignores_reuse || !is_ours || !is_present() || !reported_deleted.insert(dot.number)
     }
 
     /// Whether this writer id was used twice, and that is not resolved yet.
@@ -387,28 +395,30 @@ impl Identity {
             .is_some_and(|reused| reused.author.writer == writer)
     }
 
-    pub(super) fn took(&mut self, hash: u64, write: &Write) {
-        self.prints.add(write.dot, print_of(hash, write));
+    pub(super) fn record(&mut self, hash: u64, write: &Write) {
+        self.fingerprints
+            .add(write.dot, fingerprint_of(hash, write));
     }
 
-    /// Like [`Self::took`], but for a write that was replaced before it arrived. `print` is its
-    /// short fingerprint.
-    pub(super) fn took_replaced(&mut self, hash: u64, dot: Dot, print: u32) {
-        if print != 0 && self.print(dot).is_none() {
-            self.prints.add(dot, hash & KEY | u64::from(print));
+    /// Like [`Self::record`], but for a write that was replaced before it arrived. `fingerprint` is
+    /// its short fingerprint.
+    pub(super) fn record_replaced(&mut self, hash: u64, dot: Dot, fingerprint: u32) {
+        if fingerprint != 0 && self.fingerprint(dot).is_none() {
+            self.fingerprints
+                .add(dot, hash & KEY_MASK | u64::from(fingerprint));
         }
     }
 
-    /// Like [`Self::took`], but for persisted writes, and only while there is capacity.
+    /// Like [`Self::record`], but for persisted writes, and only while there is capacity.
     pub(super) fn restored(&mut self, hash: u64, write: &Write) {
-        if self.prints.order.len() < PRINTS_MAX {
-            self.took(hash, write);
+        if self.fingerprints.order.len() < FINGERPRINTS_MAX {
+            self.record(hash, write);
         }
     }
 
     /// The known fingerprint of a dot.
-    pub(super) fn print(&self, dot: Dot) -> Option<u64> {
-        self.prints.all.get(&dot).copied()
+    pub(super) fn fingerprint(&self, dot: Dot) -> Option<u64> {
+        self.fingerprints.all.get(&dot).copied()
     }
 
     /// Records that another member replaced local writes, which therefore need not be repeated.
@@ -418,13 +428,15 @@ impl Identity {
             self.reused.as_mut().map(|reused| &mut reused.author),
         ];
         for author in authors.into_iter().flatten() {
-            let is_ours = |(dot, print): &(Dot, u32)| {
+            let is_ours = |(dot, fingerprint): &(Dot, u32)| {
                 let own = author
                     .recent
                     .get(&dot.number)
                     .filter(|_| dot.writer == author.writer);
-                *print != 0
-                    && own.is_some_and(|own| own.key == change.key && short(own.print) == *print)
+                *fingerprint != 0
+                    && own.is_some_and(|own| {
+                        own.key == change.key && short(own.fingerprint) == *fingerprint
+                    })
             };
             let ours: Vec<_> = change
                 .replaced()
@@ -436,13 +448,13 @@ impl Identity {
     }
 
     /// Whether this dot and fingerprint identify a local write whose dot was reused.
-    pub(super) fn is_given_up(&self, dot: Dot, print: u32) -> bool {
-        print != 0 && self.given_up.get(&dot) == Some(&print)
+    pub(super) fn is_abandoned(&self, dot: Dot, fingerprint: u32) -> bool {
+        fingerprint != 0 && self.abandoned.get(&dot) == Some(&fingerprint)
     }
 
     /// Whether this write matches the known write with the same dot.
-    pub(super) fn took_this(&self, hash: u64, write: &Write) -> bool {
-        self.is_blind || self.print(write.dot) == Some(print_of(hash, write))
+    pub(super) fn matches_known(&self, hash: u64, write: &Write) -> bool {
+        self.ignores_reuse || self.fingerprint(write.dot) == Some(fingerprint_of(hash, write))
     }
 
     /// Returns a sample of local fingerprints for another replica to check: the latest, and some
@@ -451,33 +463,33 @@ impl Identity {
         let Author {
             writer,
             recent,
-            accused,
+            reported_deleted,
             ..
         } = &self.author;
         let first = *recent.first_key_value()?.0;
         let last = *recent.last_key_value()?.0;
         let mut numbers: BTreeSet<_> = recent.keys().rev().take(SAMPLE / 2).copied().collect();
-        numbers.extend(accused.iter().take(SAMPLE));
+        numbers.extend(reported_deleted.iter().take(SAMPLE));
         numbers
             .extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));
-        let prints = numbers
+        let fingerprints = numbers
             .iter()
-            .filter_map(|number| Some((*number, recent.get(number)?.print)));
+            .filter_map(|number| Some((*number, recent.get(number)?.fingerprint)));
         Some(Part::Fingerprints {
             writer: *writer,
-            prints: prints.collect(),
+            fingerprints: fingerprints.collect(),
         })
     }
 
-    /// Returns this replica's fingerprints where they differ from `prints`, plus the writer's
-    /// highest known sequence number if it is beyond those in `prints`.
-    pub(super) fn objection(&self, writer: u64, prints: &[(u64, u64)]) -> Option<Part> {
-        let known = |number| Some((number, *self.prints.all.get(&Dot { writer, number })?));
-        let mut others: Vec<_> = prints
+    /// Returns this replica's fingerprints where they differ from `fingerprints`, plus the writer's
+    /// highest known sequence number if it is beyond those in `fingerprints`.
+    pub(super) fn mismatches(&self, writer: u64, fingerprints: &[(u64, u64)]) -> Option<Part> {
+        let known = |number| Some((number, *self.fingerprints.all.get(&Dot { writer, number })?));
+        let mut others: Vec<_> = fingerprints
             .iter()
             .filter_map(|theirs| known(theirs.0).filter(|known| known != theirs))
             .collect();
-        let highest = prints.last().map_or(0, |(number, _)| *number);
+        let highest = fingerprints.last().map_or(0, |(number, _)| *number);
         let beyond = Dot {
             writer,
             number: highest.saturating_add(1),
@@ -486,52 +498,59 @@ impl Identity {
             number: u64::MAX,
         };
         others.extend(
-            self.prints
+            self.fingerprints
                 .all
                 .range(beyond)
                 .next_back()
-                .map(|(dot, print)| (dot.number, *print)),
+                .map(|(dot, fingerprint)| (dot.number, *fingerprint)),
         );
-        (!self.is_blind && !others.is_empty()).then_some(Part::Known {
+        (!self.ignores_reuse && !others.is_empty()).then_some(Part::Known {
             writer,
-            prints: others,
+            fingerprints: others,
         })
     }
 
     /// Returns all known fingerprints of a writer. `highest` is its highest number in the version
     /// vector.
     pub(super) fn known(&self, writer: u64, highest: u64) -> Part {
-        let mut prints = self.prints.of(writer);
-        if prints.last().is_none_or(|(number, _)| *number < highest) {
-            prints.push((highest, UNKNOWN));
+        let mut fingerprints = self.fingerprints.of(writer);
+        if fingerprints
+            .last()
+            .is_none_or(|(number, _)| *number < highest)
+        {
+            fingerprints.push((highest, UNKNOWN));
         }
-        Part::Known { writer, prints }
+        Part::Known {
+            writer,
+            fingerprints,
+        }
     }
 
     /// Drops old fingerprints, and the local writes that other replicas had at the last call.
     fn trim(&mut self) {
-        self.prints.trims += 1;
-        self.prints.drop_oldest();
+        self.fingerprints.trims += 1;
+        self.fingerprints.drop_oldest();
         let shared = std::mem::replace(&mut self.author.shared_at_trim, self.author.shared);
-        self.author.drop_before(shared.saturating_sub(OWN_MIN));
+        self.author
+            .drop_before(shared.saturating_sub(OWN_WRITES_MIN));
     }
 
     /// Records that digests of the current state were sent.
-    pub(super) fn compares(&mut self) {
+    pub(super) fn digests_sent(&mut self) {
         self.author.compared = self.author.last;
     }
 
     /// Records that another replica had the same digests.
-    pub(super) fn is_same(&mut self, now: Time) {
+    pub(super) fn digests_matched(&mut self, now: Time) {
         if now.since(self.trimmed_at) >= TRIM_INTERVAL {
             self.trimmed_at = now;
             self.trim();
         }
         self.author.shared = self.author.shared.max(self.author.compared);
-        self.author.accused.clear();
-        self.same += 1;
-        if self.same >= SAME_MIN {
-            self.twice.clear();
+        self.author.reported_deleted.clear();
+        self.matches += 1;
+        if self.matches >= MATCHES_MIN {
+            self.double_counted.clear();
         }
     }
 }
@@ -546,7 +565,7 @@ fn has_part(contents: &Contents, key: &str, writer: u64) -> bool {
     let writes = contents.writes_around(key, writer);
     writes
         .iter()
-        .any(|write| write.dot.writer == writer && write.what.kind() == Some(Kind::Counter))
+        .any(|write| write.dot.writer == writer && write.payload.kind() == Some(Kind::Counter))
 }
 
 impl Replica {
@@ -558,10 +577,10 @@ impl Replica {
         mut change: Change,
     ) {
         let mut replaced = Vec::new();
-        change.prints.resize(change.replaces.len(), 0);
-        for (dot, print) in change.replaces.iter().zip(&mut change.prints) {
+        change.fingerprints.resize(change.replaces.len(), 0);
+        for (dot, fingerprint) in change.replaces.iter().zip(&mut change.fingerprints) {
             if let Some(write) = contents.write(&change.key, *dot) {
-                *print = short_print(&change.key, &write);
+                *fingerprint = short_fingerprint(&change.key, &write);
                 replaced.push(write);
             }
         }
@@ -572,7 +591,7 @@ impl Replica {
         let is_count = change
             .write
             .as_ref()
-            .is_some_and(|write| write.what.kind() == Some(Kind::Counter));
+            .is_some_and(|write| write.payload.kind() == Some(Kind::Counter));
         if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
             return self.apply(cx, contents, &change, None);
         }
@@ -600,9 +619,11 @@ impl Replica {
         parts: &[Part],
     ) {
         let Identity {
-            author, is_blind, ..
+            author,
+            ignores_reuse,
+            ..
         } = &self.identity;
-        if author.writer == 0 || *is_blind {
+        if author.writer == 0 || *ignores_reuse {
             return;
         }
         let foreign: BTreeSet<_> = parts
@@ -630,15 +651,15 @@ impl Replica {
             author,
             foreign,
             known: BTreeSet::new(),
-            heard: BTreeSet::new(),
-            asked: 0,
+            reporters: BTreeSet::new(),
+            rounds: 0,
         });
         // The number of timers is far below the limit.
         _ = cx.set_timer(timer::IDENTITY, Duration::ZERO);
     }
 
     /// Requests the fingerprints that random members know for the reused ID.
-    pub(super) fn ask_for_fingerprints(
+    pub(super) fn request_fingerprints(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -646,19 +667,19 @@ impl Replica {
         let Some(reused) = &mut self.identity.reused else {
             return;
         };
-        if reused.asked >= ASKED_MAX {
+        if reused.rounds >= ROUNDS_MAX {
             self.rewrite_reused(cx, contents);
             return;
         }
         let writer = reused.author.writer;
         let witnesses = cx.choose(WITNESSES);
-        reused.asked += u32::from(!witnesses.is_empty());
+        reused.rounds += u32::from(!witnesses.is_empty());
         for other in &witnesses {
             let first = Message::of(
                 cx,
                 &Part::Fingerprints {
                     writer,
-                    prints: Vec::new(),
+                    fingerprints: Vec::new(),
                 },
             );
             self.open(
@@ -685,7 +706,11 @@ impl Replica {
         // writes.
         let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
         for part in parts {
-            let Part::Known { writer, prints } = part else {
+            let Part::Known {
+                writer,
+                fingerprints,
+            } = part
+            else {
                 continue;
             };
             let Some(reused) = self
@@ -696,9 +721,9 @@ impl Replica {
             else {
                 continue;
             };
-            reused.known.extend(prints);
-            reused.heard.insert(Arc::clone(by));
-            if reused.heard.len() >= enough {
+            reused.known.extend(fingerprints);
+            reused.reporters.insert(Arc::clone(by));
+            if reused.reporters.len() >= enough {
                 self.rewrite_reused(cx, contents);
             }
         }
@@ -721,11 +746,11 @@ impl Replica {
             shared,
             ..
         } = author;
-        let is_ours = |number: u64, own: &OwnWrite| known.contains(&(number, own.print));
-        let is_foreign = |(number, print): &(u64, u64)| match author.recent.get(number) {
+        let is_ours = |number: u64, own: &OwnWrite| known.contains(&(number, own.fingerprint));
+        let is_foreign = |(number, fingerprint): &(u64, u64)| match author.recent.get(number) {
             _ if *number > last => true,
-            Some(own) if *print == UNKNOWN => !is_ours(*number, own),
-            Some(own) => own.print != *print,
+            Some(own) if *fingerprint == UNKNOWN => !is_ours(*number, own),
+            Some(own) => own.fingerprint != *fingerprint,
             None => false,
         };
         foreign.extend(
@@ -743,15 +768,15 @@ impl Replica {
             .range(..first)
             .rev()
             .find(|(number, own)| is_ours(**number, own));
-        let parted = agreed
+        let diverged = agreed
             .map_or(0, |(at, _)| *at)
             .max(if shared < first { shared } else { 0 });
         let since: Vec<_> = author
             .recent
-            .range(parted + 1..)
+            .range(diverged + 1..)
             .map(|(at, own)| (*at, own))
             .collect();
-        let was_there: Vec<_> = since
+        let was_present: Vec<_> = since
             .iter()
             .map(|(number, own)| {
                 contents.has(
@@ -776,44 +801,44 @@ impl Replica {
                 self.persistence.write_changed(&own.key, dot);
             }
         }
-        self.seen.forget(writer, parted + 1..end.min(last) + 1);
+        self.seen.forget(writer, diverged + 1..end.min(last) + 1);
         self.persistence.writer_changed(writer);
-        let given_up = since.iter().filter(|(number, _)| is_taken(*number));
-        self.identity.given_up = given_up
+        let abandoned = since.iter().filter(|(number, _)| is_taken(*number));
+        self.identity.abandoned = abandoned
             .map(|(number, own)| {
                 (
                     Dot {
                         writer,
                         number: *number,
                     },
-                    short(own.print),
+                    short(own.fingerprint),
                 )
             })
             .collect();
-        self.identity.same = 0;
-        for ((number, own), was_there) in since.into_iter().zip(was_there) {
+        self.identity.matches = 0;
+        for ((number, own), was_present) in since.into_iter().zip(was_present) {
             let Some(write) = &own.write else { continue };
             let dot = Dot { writer, number };
-            let is_counter = write.what.kind() == Some(Kind::Counter);
+            let is_counter = write.payload.kind() == Some(Kind::Counter);
             let is_taken = is_taken(number);
             // This write was removed because another write with this dot was replaced or deleted.
             let is_displaced = foreign.contains(&number) && write.until == 0;
             let is_lost = if is_taken {
-                was_there || is_displaced
+                was_present || is_displaced
             } else {
-                is_counter && was_there
+                is_counter && was_present
             };
             if !is_lost {
                 continue;
             }
             let is_elsewhere = !is_taken || is_ours(number, own);
             let mut replaces: Vec<_> = is_elsewhere.then_some(dot).into_iter().collect();
-            let prints = replaces.iter().map(|_| short(own.print)).collect();
-            if let Some((number, sum)) = author.base(number, parted) {
+            let fingerprints = replaces.iter().map(|_| short(own.fingerprint)).collect();
+            if let Some((number, sum)) = author.base(number, diverged) {
                 replaces.push(Dot { writer, number });
                 if sum != 0 {
                     self.identity
-                        .twice
+                        .double_counted
                         .insert(Arc::clone(&own.key), (writer, sum));
                 }
             }
@@ -826,26 +851,26 @@ impl Replica {
                 key: Arc::clone(&own.key),
                 write: Some(write),
                 replaces,
-                prints,
+                fingerprints,
             };
             self.write(cx, contents, change);
         }
         // Running sessions have skipped the reused dots.
-        self.break_off_sessions();
-        self.has_news(cx);
+        self.abort_sessions();
+        self.restart_comparisons(cx);
     }
 
     /// Corrects counters after a writer ID was reused. The subtotal from before the two processes
     /// diverged is counted under both the old and the new ID, so it is subtracted once.
     pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        if self.identity.twice.is_empty() {
+        if self.identity.double_counted.is_empty() {
             return;
         }
-        let twice = std::mem::take(&mut self.identity.twice);
-        let (found, open) = twice
+        let double_counted = std::mem::take(&mut self.identity.double_counted);
+        let (found, open) = double_counted
             .into_iter()
             .partition(|(key, (writer, _))| has_part(contents, key, *writer));
-        self.identity.twice = open;
+        self.identity.double_counted = open;
         for (key, (_, sum)) in found {
             // If the counter was deleted meanwhile, there is nothing to correct.
             if has_part(contents, &key, self.identity.author.writer) {

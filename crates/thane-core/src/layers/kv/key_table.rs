@@ -132,7 +132,7 @@ impl<'a> Key<'a> {
         if self
             .loose()
             .iter()
-            .all(|write| write.what.kind() == Some(Kind::Counter))
+            .all(|write| write.payload.kind() == Some(Kind::Counter))
         {
             return self.loose_and(subtotals.iter().next());
         }
@@ -149,7 +149,7 @@ impl<'a> Key<'a> {
         !loose.is_empty()
             && loose
                 .iter()
-                .all(|write| write.what.kind() != Some(Kind::Counter))
+                .all(|write| write.payload.kind() != Some(Kind::Counter))
     }
 
     /// Unlike [`Self::loose`], this copies no value.
@@ -246,7 +246,7 @@ impl<'a> Key<'a> {
             period: Period {
                 bits: period as u32,
             },
-            what: Payload::from_encoded(value),
+            payload: Payload::from_encoded(value),
         }
     }
 }
@@ -341,15 +341,15 @@ impl KeyTable {
     fn pack(&mut self, key: &str, writes: Vec<Write>) -> (Vec<u8>, Option<Vec<Write>>) {
         let packed = writes
             .first()
-            .filter(|write| writes.len() == 1 && write.what.len() <= PACKED_BYTES_MAX);
+            .filter(|write| writes.len() == 1 && write.payload.len() <= PACKED_BYTES_MAX);
         let mut record =
-            Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.what.len()));
+            Vec::with_capacity(64 + key.len() + packed.map_or(0, |write| write.payload.len()));
         Writer::rpc(&mut record).str(key);
         let Some(Write {
             dot,
             time,
             until,
-            what,
+            payload,
             lineage,
             stamp,
             period,
@@ -378,7 +378,7 @@ impl KeyTable {
             &mut record,
         );
         record.extend_from_slice(&lineage);
-        record.extend_from_slice(what.bytes());
+        record.extend_from_slice(payload.bytes());
         (record, None)
     }
 }
@@ -447,7 +447,7 @@ mod tests {
             },
             time: mix(drawn) >> 8,
             until: step % 2 * drawn,
-            what: Payload::register(&value),
+            payload: Payload::register(&value),
             lineage: Lineage {
                 continued_at: step % 3,
                 ancestors: Vec::new(),

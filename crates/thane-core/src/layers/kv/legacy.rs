@@ -90,7 +90,7 @@ pub(crate) struct Base {
 }
 
 impl Base {
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.number < NUMBER_MAX
     }
 }
@@ -99,7 +99,7 @@ wire! {
     struct Stamp[2] { branch, time }
     struct Period { bits }
     struct Branch[2] { complete, age }
-    struct Base[3] { number, sum, stamp } => is_possible
+    struct Base[3] { number, sum, stamp } => is_valid
 }
 
 /// The branches that have a horizon.
@@ -173,7 +173,7 @@ pub(super) fn reported_branches(parts: &[Part]) -> Branches {
 fn fold_tag(write: &Write) -> Option<u32> {
     let Dot { writer, number } = write.dot;
     let is_fold =
-        writer >= FOLD_PREFIX && number >> 32 > 0 && write.what.kind() == Some(Kind::Counter);
+        writer >= FOLD_PREFIX && number >> 32 > 0 && write.payload.kind() == Some(Kind::Counter);
     is_fold.then_some(number as u32 >> 18)
 }
 
@@ -212,18 +212,18 @@ impl Replica {
             writer: mix(write.dot.writer) >> 1,
             number: write.dot.number,
         };
-        let copy = Write::new(dot, write.time, write.until, write.what.clone());
+        let copy = Write::new(dot, write.time, write.until, write.payload.clone());
         let aside = set_aside_key(key);
         if self.add(cx, contents, &aside, copy, false, left) {
             cx.counters().kv_writes_outdated += 1;
-            let store = self.scope.terms().name;
+            let store = self.scope.parameters().name;
             cx.notice(Level::Warn, "kv_set_aside", || {
                 format!(
                     "moved a value of {key:?} in {store} to {aside:?}: Thane 0.1.1 did not record \
                      whether it was deleted"
                 )
             });
-            self.has_news(cx);
+            self.restart_comparisons(cx);
         }
         self.has_seen(contents, &aside, dot).then(|| WriteRef {
             hash: hash_of(&aside),
@@ -233,7 +233,7 @@ impl Replica {
 
     /// Sets a write aside if the peer that reports its deletion may only have guessed that from its
     /// age. Returns whether the write may be removed.
-    pub(super) fn secure_before_deletion(
+    pub(super) fn preserve_if_ambiguous(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -315,7 +315,7 @@ impl Replica {
                 self.seen.forget(dot.writer, number..number + 1);
             }
             self.persistence.writer_changed(dot.writer);
-            let increments = Action::Count(part.what.count().saturating_sub(base.sum));
+            let increments = Action::Count(part.payload.count().saturating_sub(base.sum));
             self.perform(cx, contents, &key, increments, None);
         }
     }

@@ -7,7 +7,7 @@
 use thane_wire::wire::{Most, wire};
 
 use super::contents::Contents;
-use super::identity::short_print;
+use super::identity::short_fingerprint;
 use super::replica::Replica;
 use super::write::{Dot, TIME_MAX, Write};
 
@@ -18,7 +18,7 @@ const ANCESTORS_MAX: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ancestor {
     pub(super) dot: Dot,
-    pub(super) print: u32,
+    pub(super) fingerprint: u32,
 }
 
 /// How a write relates to earlier writes. Releases up to 0.1.1 drop it when they forward the write.
@@ -32,8 +32,8 @@ pub(crate) struct Lineage {
 }
 
 wire! {
-    struct Ancestor[3] { dot, print }
-    struct Lineage[2] { continued_at, ancestors: Most<ANCESTORS_MAX> } => is_possible
+    struct Ancestor[3] { dot, fingerprint }
+    struct Lineage[2] { continued_at, ancestors: Most<ANCESTORS_MAX> } => is_valid
 }
 
 impl Lineage {
@@ -41,7 +41,7 @@ impl Lineage {
         self.continued_at == 0 && self.ancestors.is_empty()
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.continued_at <= TIME_MAX
     }
 }
@@ -50,7 +50,7 @@ impl Lineage {
 pub(super) fn ancestors(key: &str, replaced: &[Write]) -> Vec<Ancestor> {
     let parents = replaced.iter().rev().map(|write| Ancestor {
         dot: write.dot,
-        print: short_print(key, write),
+        fingerprint: short_fingerprint(key, write),
     });
     let earlier = replaced
         .iter()
@@ -71,8 +71,9 @@ impl Contents {
     pub(super) fn has_descendant(&self, key: &str, write: &Write) -> bool {
         let present = self.loose(key);
         let mut ancestors = present.iter().flat_map(|other| &other.lineage.ancestors);
-        ancestors
-            .any(|ancestor| ancestor.dot == write.dot && ancestor.print == short_print(key, write))
+        ancestors.any(|ancestor| {
+            ancestor.dot == write.dot && ancestor.fingerprint == short_fingerprint(key, write)
+        })
     }
 }
 
@@ -85,10 +86,10 @@ impl Replica {
         key: &str,
         ancestors: &[Ancestor],
     ) {
-        for &Ancestor { dot, print } in ancestors {
+        for &Ancestor { dot, fingerprint } in ancestors {
             if contents
                 .write(key, dot)
-                .is_some_and(|present| short_print(key, &present) == print)
+                .is_some_and(|present| short_fingerprint(key, &present) == fingerprint)
             {
                 self.discard(contents, key, dot);
             }
@@ -104,8 +105,8 @@ impl Replica {
         ancestors: &[Ancestor],
     ) {
         self.remove_ancestors(contents, key, ancestors);
-        for &Ancestor { dot, print } in ancestors {
-            if !self.identity.is_given_up(dot, print) {
+        for &Ancestor { dot, fingerprint } in ancestors {
+            if !self.identity.is_abandoned(dot, fingerprint) {
                 self.mark_seen(dot);
             }
         }

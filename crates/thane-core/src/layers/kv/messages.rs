@@ -20,10 +20,10 @@ use crate::util::interval_set::IntervalSet;
 use crate::util::packed_table::{FANOUT, PackedRows};
 
 /// Hashes of ranges are truncated on the wire. The root digest is not.
-pub(crate) const SHORT: u64 = (1 << 48) - 1;
+pub(crate) const SHORT_HASH_MASK: u64 = (1 << 48) - 1;
 const SHORT_BYTES: usize = 6;
 /// A message smaller than this accepts one more part of any size.
-const BEGINNING: usize = 16 << 10;
+const SMALL_MESSAGE_BYTES: usize = 16 << 10;
 
 /// Digests of a replica: of its contents, and of its version vector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,7 +49,7 @@ pub(crate) struct Change {
     pub(crate) replaces: Vec<Dot>,
     /// A short [fingerprint](super::identity) of each replaced write, or 0. Earlier releases leave
     /// this empty. The dot alone is ambiguous if its writer was rolled back and reused it.
-    pub(crate) prints: Vec<u32>,
+    pub(crate) fingerprints: Vec<u32>,
 }
 
 /// Refers to a write by the hash of its key, and its dot.
@@ -83,12 +83,12 @@ pub(crate) enum Part {
     /// writer.
     Fingerprints {
         writer: u64,
-        prints: Vec<(u64, u64)>,
+        fingerprints: Vec<(u64, u64)>,
     },
     /// Fingerprints of a writer's writes, as the sender knows them.
     Known {
         writer: u64,
-        prints: Vec<(u64, u64)>,
+        fingerprints: Vec<(u64, u64)>,
     },
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
     /// other members.
@@ -191,8 +191,8 @@ wire! {
         15 Dead(refs: Flat<3>),
         16 Writes { key: Key, writes: Unbounded, left: Last<Unbounded> },
         17 Differ(digests),
-        18 Fingerprints { writer, prints: Flat<2> },
-        19 Known { writer, prints: Flat<2> },
+        18 Fingerprints { writer, fingerprints: Flat<2> },
+        19 Known { writer, fingerprints: Flat<2> },
         20 Behind { has_own_data },
         21 Timeline { now, branches: Flat<2> },
         23 Stamps(stamps: Flat<2>),
@@ -305,10 +305,12 @@ impl MessagePart for Part {
 impl Change {
     /// The writes that it replaces or deletes, with short fingerprints, or 0 if unknown.
     pub(crate) fn replaced(&self) -> impl Iterator<Item = (Dot, u32)> {
-        self.replaces
-            .iter()
-            .copied()
-            .zip(self.prints.iter().copied().chain(std::iter::repeat(0)))
+        self.replaces.iter().copied().zip(
+            self.fingerprints
+                .iter()
+                .copied()
+                .chain(std::iter::repeat(0)),
+        )
     }
 
     pub(crate) fn id(&self) -> Option<ChangeId> {
@@ -329,7 +331,7 @@ impl Change {
 /// unpaired trailing field that holds the fingerprints.
 impl Wire for Change {
     fn values(&self) -> usize {
-        2 + 2 * self.replaces.len() + usize::from(!self.prints.is_empty())
+        2 + 2 * self.replaces.len() + usize::from(!self.fingerprints.is_empty())
     }
 
     fn write(&self, w: &mut Writer<'_>) {
@@ -337,17 +339,17 @@ impl Wire for Change {
             key,
             write,
             replaces,
-            prints,
+            fingerprints,
         } = self;
         write.write(w.str(key));
         for dot in replaces {
             dot.write(w);
         }
-        if !prints.is_empty() {
+        if !fingerprints.is_empty() {
             w.bytes(
-                &prints
+                &fingerprints
                     .iter()
-                    .flat_map(|print| print.to_le_bytes())
+                    .flat_map(|fingerprint| fingerprint.to_le_bytes())
                     .collect::<Vec<u8>>(),
             );
         }
@@ -357,7 +359,7 @@ impl Wire for Change {
         let key = Key::read(r, "key")?;
         let write = Wire::read(r, "write")?;
         let mut replaces = Vec::new();
-        let mut prints = Vec::new();
+        let mut fingerprints = Vec::new();
         while !r.is_empty() {
             if r.kind()? == Kind::Integer {
                 replaces.push(Dot::read(r, "replaces")?);
@@ -365,7 +367,7 @@ impl Wire for Change {
             }
             match r.bytes("prints")?.unwrap_or_default().as_chunks() {
                 (all, []) if all.len() == replaces.len() && r.is_empty() => {
-                    prints = all.iter().copied().map(u32::from_le_bytes).collect();
+                    fingerprints = all.iter().copied().map(u32::from_le_bytes).collect();
                 }
                 _ => {
                     return Err(DecodeError::Malformed(
@@ -378,7 +380,7 @@ impl Wire for Change {
             key,
             write,
             replaces,
-            prints,
+            fingerprints,
         })
     }
 }
@@ -401,7 +403,7 @@ impl Form<Arc<str>> for Key {
     }
 }
 
-/// `N` [truncated](SHORT) hashes.
+/// `N` [truncated](SHORT_HASH_MASK) hashes.
 struct ShortHashes<const N: usize>;
 
 impl<const N: usize> Form<Vec<u64>> for ShortHashes<N> {
@@ -441,7 +443,7 @@ impl Message {
     pub(crate) fn try_push(&mut self, part: &Part) -> bool {
         let before = self.len();
         self.push(part);
-        let fits = before < BEGINNING || self.len() <= TURN_BYTES_MAX;
+        let fits = before < SMALL_MESSAGE_BYTES || self.len() <= TURN_BYTES_MAX;
         if !fits {
             self.truncate(before);
         }
@@ -470,13 +472,13 @@ mod tests {
         let refs = vec![WriteRef { hash: 9, dot }];
         let span = HashRange::ALL.part(7);
         let numbers = [1..4, 6..9].into_iter().collect();
-        let change = |write, replaces: &[Dot], prints: &[u32]| Part::Change {
+        let change = |write, replaces: &[Dot], fingerprints: &[u32]| Part::Change {
             hops: 3,
             change: Change {
                 key: "key".into(),
                 write,
                 replaces: replaces.to_vec(),
-                prints: prints.to_vec(),
+                fingerprints: fingerprints.to_vec(),
             },
         };
         let parts = vec![
@@ -506,13 +508,13 @@ mod tests {
             }),
             Part::Fingerprints {
                 writer: 5,
-                prints: vec![(1, u64::MAX), (2, 0)],
+                fingerprints: vec![(1, u64::MAX), (2, 0)],
             },
             Part::Known {
                 writer: 5,
-                prints: vec![],
+                fingerprints: vec![],
             },
-            Part::VersionVectorHashes(vec![SHORT; version_vector::PARTS]),
+            Part::VersionVectorHashes(vec![SHORT_HASH_MASK; version_vector::PARTS]),
             Part::VersionVector(vec![(3, numbers)]),
             Part::Hashes {
                 span,
@@ -588,14 +590,14 @@ mod tests {
 
     #[test]
     fn keys_must_be_printable_strings() {
-        for (key, is_good) in [
+        for (key, is_well_formed) in [
             ("config/color", true),
             ("é ü", true),
             ("", false),
             ("a\nb", false),
             ("a\0", false),
         ] {
-            assert_eq!(is_key(key), is_good, "{key:?}");
+            assert_eq!(is_key(key), is_well_formed, "{key:?}");
         }
         assert!(is_key(&"k".repeat(KEY_BYTES_MAX)) && !is_key(&"k".repeat(KEY_BYTES_MAX + 1)));
     }

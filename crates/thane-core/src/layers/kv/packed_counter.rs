@@ -37,7 +37,7 @@ impl Subtotal {
             dot,
             time,
             continued_at: write.lineage.continued_at,
-            amount: write.what.count(),
+            amount: write.payload.count(),
         };
         (dot.writer < FOLD_PREFIX && Write::from(subtotal) == *write).then_some(subtotal)
     }
@@ -133,7 +133,7 @@ pub(super) struct Share {
     counter: KeyId,
     writer: u64,
     amount: i128,
-    clashes: usize,
+    conflicts: usize,
 }
 
 impl Contents {
@@ -163,7 +163,7 @@ impl Contents {
             counter,
             writer,
             amount: self.sum(key.name, &writes),
-            clashes: key.is_mixed().into(),
+            conflicts: key.is_mixed().into(),
         })
     }
 
@@ -171,7 +171,8 @@ impl Contents {
     pub(super) fn recount(&mut self, before: Option<Share>) {
         let Some(before) = before else { return };
         let after = self.share_of(before.counter, before.writer);
-        self.clashes = self.clashes + after.map_or(0, |after| after.clashes) - before.clashes;
+        self.conflicts =
+            self.conflicts + after.map_or(0, |after| after.conflicts) - before.conflicts;
         if let Some((after, counter)) = after.zip(self.keys.counters.get_mut(&before.counter)) {
             counter.total += after.amount - before.amount;
         }
@@ -249,7 +250,7 @@ impl Contents {
             self.add_packed(id, write);
             self.remove_loose(id, &name, write.dot);
         }
-        self.clashes += usize::from(self.keys.key(id).is_mixed());
+        self.conflicts += usize::from(self.keys.key(id).is_mixed());
     }
 
     /// Appends a persisted block to a counter. All blocks must be restored before the counter's
@@ -344,7 +345,7 @@ mod tests {
             let mut write = subtotal(writer, 1 + mix(!step) % 3, mix(step) as i64 >> 40);
             let mut key = "hits".to_owned();
             match mix(step ^ 7) % 200 {
-                0 => write.what = Payload::register(b"concurrent"),
+                0 => write.payload = Payload::register(b"concurrent"),
                 1..20 => {
                     key = Reset::of("hits", &write).key();
                     write.dot.writer += 1;
@@ -360,14 +361,14 @@ mod tests {
             }
             if let Some(key) = contents.find("hits").filter(|_| step % 20 == 0) {
                 let mut writes = key.writes().into_owned();
-                writes.sort_by_key(|write| (write.what.place().to_vec(), write.age()));
+                writes.sort_by_key(|write| (write.payload.slot().to_vec(), write.age()));
                 let expected = Entry::new(
                     "hits",
                     &writes,
                     || contents.sum("hits", &writes) as i64,
                     |_| None,
                 );
-                assert_eq!(contents.shown(key), expected, "step {step}");
+                assert_eq!(contents.to_entry(key), expected, "step {step}");
             }
         }
         assert_eq!(contents.packed_keys().count(), 1);
@@ -380,7 +381,7 @@ mod tests {
                 contents.len(),
                 contents.bytes(),
                 contents.digest(),
-                contents.clashes()
+                contents.conflicts()
             ),
             (0, 0, 0, 0)
         );

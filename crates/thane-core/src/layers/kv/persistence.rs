@@ -30,10 +30,10 @@ use crate::util::time::Time;
 
 /// With more unwritten changes than this, anti-entropy waits for the disk, unless the disk has
 /// failed. A longer backlog would make larger records, whose memory the allocator keeps.
-const BEHIND: usize = 2048;
+const BACKLOG_MAX: usize = 2048;
 /// Maximum number of individual writes in the backlog. Rewriting a whole key costs the database
 /// more, so this leaves room for the message that makes anti-entropy wait.
-const SINGLE_WRITES_MAX: usize = BEHIND + STEPS_MAX;
+const SINGLE_WRITES_MAX: usize = BACKLOG_MAX + STEPS_MAX;
 /// The format version that has blocks.
 const BLOCKS_VERSION: u32 = 2;
 /// Maximum number of writers, or parts of one counter, before the format changes.
@@ -116,8 +116,8 @@ impl Persistence {
     }
 
     pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
-        let piles_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
-        let item = if piles_up {
+        let is_backed_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
+        let item = if is_backed_up {
             KeyItem::All
         } else {
             KeyItem::Write(dot)
@@ -135,7 +135,7 @@ impl Persistence {
     }
 
     /// Marks a restored row as obsolete.
-    pub(super) fn is_over(&mut self, key: &str, dot: Dot) {
+    pub(super) fn mark_obsolete(&mut self, key: &str, dot: Dot) {
         self.journal
             .restored_outdated(Item::Key(key.into(), KeyItem::All));
         self.journal
@@ -148,7 +148,7 @@ impl Persistence {
     }
 
     pub(super) fn is_behind(&self) -> bool {
-        self.journal.is_healthy() && self.journal.backlog() > BEHIND
+        self.journal.is_healthy() && self.journal.backlog() > BACKLOG_MAX
     }
 }
 
@@ -256,7 +256,7 @@ pub(crate) fn persisted_values(rows: &[(Bytes, Bytes)]) -> impl Iterator<Item = 
             key,
             Write::read(&mut Reader::new(value), "write")
                 .ok()?
-                .what
+                .payload
                 .value(),
         ))
     })
@@ -375,7 +375,7 @@ impl Replica {
         for key in contents.packed_keys() {
             self.persistence.key_changed(key.name);
         }
-        let store = self.scope.terms().name;
+        let store = self.scope.parameters().name;
         cx.notice(Level::Info, "kv_packed", || {
             format!(
                 "{store} has more than {FIRST_FORMAT_ROWS_MAX} writers, so it now uses a compact \
@@ -678,7 +678,7 @@ mod tests {
         };
         let write = Write::new(dot, 3, 4, Payload::register(b"x"));
         contents.add("key", write.clone());
-        contents.end_at("key", dot, Time::from_start(Duration::from_millis(9)));
+        contents.set_expiry("key", dot, Time::from_start(Duration::from_millis(9)));
         contents.epoch = 100;
         let mut row = Vec::new();
         write_row(
@@ -696,14 +696,14 @@ mod tests {
 
     /// Restores a counter's row that ends with these bytes, and checks that it is written back
     /// unchanged.
-    fn restore_row(ending: &[u8]) -> (Legacy, Write) {
+    fn restore_row(by_expiry: &[u8]) -> (Legacy, Write) {
         let dot = Dot {
             writer: 1,
             number: 2,
         };
         let row = [
             &thane_wire::wire::encode(&Write::new(dot, 3, 0, Payload::counter(8)))[..],
-            ending,
+            by_expiry,
         ]
         .concat();
         let mut replica = Replica::default();
@@ -747,7 +747,7 @@ mod tests {
                 writer: 4,
                 number: 5,
             },
-            print: 6,
+            fingerprint: 6,
         }];
         assert_eq!(
             write.lineage,

@@ -9,14 +9,14 @@ use super::anti_entropy::AntiEntropy;
 use super::backup::Restoring;
 use super::contents::Contents;
 use super::counters::{OwnParts, Reset};
-use super::identity::{Identity, short_print};
+use super::identity::{Identity, short_fingerprint};
 use super::key_table::hash_of;
 use super::legacy::{Legacy, RETENTION};
 use super::limits::WRITERS_MAX;
 use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
 use super::session::Session;
-use super::shared::{DIRECTORY_PREFIX, Imports, Scope, Terms};
+use super::shared::{DIRECTORY_PREFIX, Imports, Parameters, Scope};
 use super::steps::find;
 use super::timer;
 use super::version_vector::VersionVector;
@@ -32,21 +32,21 @@ use crate::util::time::{Time, milliseconds};
 
 /// Maximum size of a change that is gossiped in full. Larger changes are announced, and then
 /// fetched.
-const WHOLE_MAX: usize = 1024;
+const INLINE_BYTES_MAX: usize = 1024;
 /// A packet's overhead in addition to the change, in bytes.
 const PACKET_OVERHEAD: usize = 24 + crate::config::NAME_BYTES_MAX;
 /// Timestamps that are further ahead than this do not advance the clock. In microseconds.
-const AHEAD_MAX: u64 = 3600 * 1_000_000;
+const CLOCK_SKEW_MAX: u64 = 3600 * 1_000_000;
 /// A burst lasts while its changes are at most this far apart, on average.
 const BURST_SPACING: Duration = Duration::from_millis(1);
 /// Maximum time from the last change of a burst until gossip resumes.
 const BURST_LINGER: Duration = Duration::from_millis(100);
 /// Maximum number of leases that expire in one input.
-const ENDED_MAX: usize = 4096;
+const EXPIRED_MAX: usize = 4096;
 
 /// A change that is being gossiped.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum RumorBody {
     Whole(Change),
     /// The change is too large for gossip, so only the hash of its key is announced.
     Announced(u64),
@@ -80,7 +80,7 @@ pub(super) struct Replica {
     pub(super) latest: u64,
     /// The wall-clock time of time zero, in milliseconds since 1970.
     pub(super) epoch: u64,
-    pub(super) rumors: Rumors<ChangeId, News>,
+    pub(super) rumors: Rumors<ChangeId, RumorBody>,
     pub(super) burst_ends: Time,
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
@@ -90,7 +90,7 @@ pub(super) struct Replica {
     pub(super) restoring: Restoring,
     pub(super) legacy: Legacy,
     /// Some writes were rejected because the store is full.
-    pub(super) leaves_out: bool,
+    pub(super) has_rejected_writes: bool,
     pub(super) planted_bug: Option<PlantedBug>,
 }
 
@@ -115,7 +115,7 @@ impl Replica {
     fn time_max(&self, now: Time) -> u64 {
         self.clock(now)
             .saturating_mul(1000)
-            .saturating_add(AHEAD_MAX)
+            .saturating_add(CLOCK_SKEW_MAX)
     }
 
     /// Advances the logical clock to a write's timestamp, unless that comes from a clock that is
@@ -143,7 +143,7 @@ impl Replica {
 
     /// The duration of a lease, from its write's timestamp to its expiry. Both come from the
     /// writer's clock, so that clock does not need to be correct.
-    pub(super) fn lasts(&self, now: Time, write: &Write) -> Duration {
+    pub(super) fn lease_duration(&self, now: Time, write: &Write) -> Duration {
         let whole = write.until.saturating_sub(write.time / 1000);
         // Earlier releases derive the expiry from the wall clock, but the timestamp from the
         // logical clock.
@@ -156,16 +156,16 @@ impl Replica {
 
     /// Sets the timer for the next lease that expires.
     pub(super) fn schedule_expiry(cx: &mut LayerContext<'_>, contents: &Contents) {
-        if let Some(at) = contents.next_end() {
+        if let Some(at) = contents.next_expiry() {
             // The number of timers is far below the limit.
-            _ = cx.set_timer(timer::END, at.since(cx.now()));
+            _ = cx.set_timer(timer::EXPIRY, at.since(cx.now()));
         }
     }
 
     /// Removes expired leases. Each replica does this independently, since time passes at the same
     /// rate for all.
     pub(super) fn end(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        let ended = contents.ended(cx.now(), ENDED_MAX);
+        let ended = contents.expired(cx.now(), EXPIRED_MAX);
         if !ended.is_empty() {
             // On other members, the same leases may have started later.
             self.comparisons.schedule.extend(cx);
@@ -207,11 +207,11 @@ impl Replica {
 
     /// Adds a dot to the version vector. Returns true if it is new.
     pub(super) fn mark_seen(&mut self, dot: Dot) -> bool {
-        let is_news = self.seen.add(dot);
-        if is_news {
+        let is_new = self.seen.add(dot);
+        if is_new {
             self.persistence.writer_changed(dot.writer);
         }
-        is_news
+        is_new
     }
 
     /// Adds a set of a writer's numbers to the version vector.
@@ -226,8 +226,8 @@ impl Replica {
     }
 
     /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means
-    /// that a version vector containing its dot is merged later. `left` is the remaining time of a
-    /// lease, if the sender provided it.
+    /// that a version vector containing its dot is merged later. `remaining` is the remaining time
+    /// of a lease, if the sender provided it.
     pub(super) fn add(
         &mut self,
         cx: &mut LayerContext<'_>,
@@ -235,28 +235,28 @@ impl Replica {
         key: &str,
         write: Write,
         is_covered: bool,
-        left: Option<Duration>,
+        remaining: Option<Duration>,
     ) -> bool {
         let dot = write.dot;
         if self.has_seen(contents, key, dot) {
             return false;
         }
-        let Terms {
+        let Parameters {
             keys_max,
             bytes_max,
             ..
-        } = self.scope.terms();
+        } = self.scope.parameters();
         let is_full = contents.bytes() > 2 * bytes_max || contents.visible_len() > 2 * keys_max;
         let is_own = dot.writer == self.identity.author.writer;
         if (is_full || self.seen.is_exhausted()) && !is_own {
             self.refuse(cx);
             return false;
         }
-        let lasts = (write.until > 0).then(|| {
-            let whole = self.lasts(cx.now(), &write);
-            left.map_or(whole, |left| left.min(whole))
+        let duration = (write.until > 0).then(|| {
+            let whole = self.lease_duration(cx.now(), &write);
+            remaining.map_or(whole, |remaining| remaining.min(whole))
         });
-        let has_expired = lasts.is_some_and(|lasts| lasts.is_zero())
+        let has_expired = duration.is_some_and(|duration| duration.is_zero())
             || self.has_bug(PlantedBug::Retention)
                 && write.written_at() / 1000 + RETENTION < self.clock(cx.now());
         if has_expired || contents.has_descendant(key, &write) || contents.is_reset(key, &write) {
@@ -269,8 +269,8 @@ impl Replica {
         }
 
         self.witness(cx.now(), &write);
-        self.identity.took(hash_of(key), &write);
-        let what = write.what.clone();
+        self.identity.record(hash_of(key), &write);
+        let payload = write.payload.clone();
         let ancestors = write.lineage.ancestors.clone();
         contents.add(key, write);
         self.persistence.write_changed(key, dot);
@@ -278,8 +278,8 @@ impl Replica {
         if !is_covered && !self.seen.is_full(dot.writer) {
             self.mark_seen(dot);
         }
-        if let Some(lasts) = lasts {
-            contents.end_at(key, dot, cx.now() + lasts);
+        if let Some(duration) = duration {
+            contents.set_expiry(key, dot, cx.now() + duration);
             Self::schedule_expiry(cx, contents);
         }
 
@@ -287,7 +287,7 @@ impl Replica {
         if let Some(reset) = Reset::parse(key) {
             self.apply_reset(contents, reset);
         }
-        if let Some(oldest) = contents.surplus(key, &what) {
+        if let Some(oldest) = contents.surplus(key, &payload) {
             cx.counters().kv_conflicts_dropped += 1;
             self.remove(contents, key, oldest);
         }
@@ -296,13 +296,13 @@ impl Replica {
 
     fn refuse(&mut self, cx: &mut LayerContext<'_>) {
         cx.counters().kv_refused += 1;
-        let Terms {
+        let Parameters {
             name,
             keys_max,
             bytes_max,
             ..
-        } = self.scope.terms();
-        if !std::mem::replace(&mut self.leaves_out, true) {
+        } = self.scope.parameters();
+        if !std::mem::replace(&mut self.has_rejected_writes, true) {
             cx.notice(Level::Error, "kv_full", || {
                 format!(
                     "{name} has reached twice its capacity ({keys_max} keys, {} MiB, {WRITERS_MAX} \
@@ -330,17 +330,17 @@ impl Replica {
         if write.until > 0 {
             // Only the wall clock shows how much time has passed. Even if it is wrong, the lease
             // lasts no longer than its full duration.
-            let left =
+            let remaining =
                 Duration::from_millis(ends.unwrap_or(write.until).saturating_sub(self.clock(now)));
-            let left = left.max(self.scope.restored_lease_min(key));
-            if left.is_zero() {
+            let remaining = remaining.max(self.scope.restored_lease_min(key));
+            if remaining.is_zero() {
                 self.expired_while_down(key, dot);
                 return;
             }
-            let at = now + left.min(self.lasts(now, &write));
+            let at = now + remaining.min(self.lease_duration(now, &write));
             self.witness(now, &write);
             contents.restore(key, write);
-            contents.end_at(key, dot, at);
+            contents.set_expiry(key, dot, at);
             return;
         }
         self.witness(now, &write);
@@ -352,7 +352,7 @@ impl Replica {
     /// clock is wrong, other replicas still have the lease, so it must not be reported to them as
     /// deleted.
     fn expired_while_down(&mut self, key: &str, dot: Dot) {
-        self.persistence.is_over(key, dot);
+        self.persistence.mark_obsolete(key, dot);
         self.legacy.awaited.insert(dot);
         // Members that run earlier releases forget the first ranges of an entry with too many gaps.
         if self
@@ -378,18 +378,20 @@ impl Replica {
             .write
             .as_ref()
             .filter(|write| self.seen.has(write.dot))
-            && !self.identity.took_this(hash_of(&change.key), write)
+            && !self.identity.matches_known(hash_of(&change.key), write)
         {
             // The dot was seen with another write, or the write was deleted before it arrived.
             let Dot { writer, number } = write.dot;
-            if let (Some(print), Some((author, 1))) = (self.identity.print(write.dot), by) {
+            if let (Some(fingerprint), Some((author, 1))) =
+                (self.identity.fingerprint(write.dot), by)
+            {
                 // The author has reused a dot. Once the author learns of the reuse, it repeats the
                 // change.
                 Message::of(
                     cx,
                     &Part::Known {
                         writer,
-                        prints: vec![(number, print)],
+                        fingerprints: vec![(number, fingerprint)],
                     },
                 )
                 .send(cx, author);
@@ -400,29 +402,31 @@ impl Replica {
             && change
                 .write
                 .as_ref()
-                .is_some_and(|write| self.is_older(write));
-        let mut is_news = false;
+                .is_some_and(|write| self.predates_start(write));
+        let mut is_new = false;
         self.identity.replaced(change);
-        for (dot, print) in change.replaced() {
+        for (dot, fingerprint) in change.replaced() {
             let here = contents.write(&change.key, dot);
-            let is_meant = match &here {
-                Some(here) => print == 0 || print == short_print(&change.key, here),
-                None => !self.identity.is_given_up(dot, print),
+            let is_target = match &here {
+                Some(here) => {
+                    fingerprint == 0 || fingerprint == short_fingerprint(&change.key, here)
+                }
+                None => !self.identity.is_abandoned(dot, fingerprint),
             };
-            if is_meant {
+            if is_target {
                 self.identity
-                    .took_replaced(hash_of(&change.key), dot, print);
-                is_news |= self.remove(contents, &change.key, dot);
+                    .record_replaced(hash_of(&change.key), dot, fingerprint);
+                is_new |= self.remove(contents, &change.key, dot);
             }
         }
         if let Some(write) = &change.write {
-            is_news |= self.add(cx, contents, &change.key, write.clone(), false, None);
+            is_new |= self.add(cx, contents, &change.key, write.clone(), false, None);
         }
         contents.watches.is_first_copy = false;
         let announced = self.rumors.arrived(&id);
         let sender = by.map(|(name, _)| name);
-        if !is_news {
-            self.rumors.heard_again(&id, sender);
+        if !is_new {
+            self.rumors.duplicate_received(&id, sender);
             return;
         }
         cx.counters().kv_changes_taken += 1;
@@ -468,32 +472,32 @@ impl Replica {
         }
         .to_bytes()
         .len();
-        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
+        let is_short = size <= INLINE_BYTES_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
         let body = if is_short {
-            News::Whole(change.clone())
+            RumorBody::Whole(change.clone())
         } else {
-            News::Announced(hash_of(&change.key))
+            RumorBody::Announced(hash_of(&change.key))
         };
         self.spread(cx, Rumor { id, body, size }, sender, hops);
-        self.has_news(cx);
+        self.restart_comparisons(cx);
     }
 
     /// Drops pending gossip, which belongs to the state from before the machine was rolled back.
-    pub(super) fn forget_news(&mut self) {
+    pub(super) fn drop_rumors(&mut self) {
         self.rumors = Rumors::default();
     }
 
     fn spread(
         &mut self,
         cx: &mut LayerContext<'_>,
-        rumor: Rumor<ChangeId, News>,
+        rumor: Rumor<ChangeId, RumorBody>,
         by: Option<&str>,
         hops: u32,
     ) {
         // Each cell's hourly summary causes traffic on every member of the fleet, even when the
         // fleet is idle.
         let is_summary = self.scope == Scope::Fleet
-            && matches!(&rumor.body, News::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
+            && matches!(&rumor.body, RumorBody::Whole(change) if change.key.starts_with(DIRECTORY_PREFIX));
         let rule = if is_summary {
             &PushOffer::BRIEF
         } else {
@@ -503,12 +507,12 @@ impl Replica {
     }
 
     /// Whether a write was made before this member started. Gossip may still be spreading it.
-    pub(super) fn is_older(&self, write: &Write) -> bool {
+    pub(super) fn predates_start(&self, write: &Write) -> bool {
         write.written_at() / 1000 < self.epoch
     }
 
     /// Whether a large write was announced and is being fetched.
-    pub(super) fn is_asked_for(&self, dot: Dot) -> bool {
+    pub(super) fn is_requested(&self, dot: Dot) -> bool {
         self.rumors.is_requested(&ChangeId {
             dot,
             deletes: false,
@@ -532,7 +536,7 @@ impl Replica {
                 cx,
                 Rumor {
                     id,
-                    body: News::Announced(hash),
+                    body: RumorBody::Announced(hash),
                     size,
                 },
                 None,
@@ -549,18 +553,18 @@ impl Replica {
             .round(cx, header, |Rumor { id, body, .. }, turn, hops| {
                 let part = match body {
                     // A deletion is as short as its announcement.
-                    News::Whole(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
+                    RumorBody::Whole(change) if id.deletes || matches!(turn, Turn::Send(_)) => {
                         Part::Change {
                             hops,
                             change: change.clone(),
                         }
                     }
-                    News::Whole(_) => Part::Notice {
+                    RumorBody::Whole(_) => Part::Notice {
                         hops,
                         id: *id,
                         hash: None,
                     },
-                    News::Announced(hash) => Part::Notice {
+                    RumorBody::Announced(hash) => Part::Notice {
                         hops,
                         id: *id,
                         hash: Some(*hash),
@@ -604,7 +608,7 @@ impl Replica {
                     self.handle_notice(cx, contents, by, (hops.saturating_add(1), id, hash));
                 }
                 Part::Ask(id) => {
-                    if let Some((News::Whole(change), hops)) = self.rumors.get(&id) {
+                    if let Some((RumorBody::Whole(change), hops)) = self.rumors.get(&id) {
                         let part = Part::Change {
                             hops,
                             change: change.clone(),
@@ -614,11 +618,14 @@ impl Replica {
                     }
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, &peer, theirs),
-                Part::Differ(theirs) => self.begin(cx, contents, by, theirs),
-                Part::Same => self.is_same(cx, &peer),
-                Part::Fingerprints { writer, prints } => {
-                    if let Some(objection) = self.identity.objection(writer, &prints) {
-                        Message::of(cx, &objection).send(cx, by);
+                Part::Differ(theirs) => self.begin_comparison(cx, contents, by, theirs),
+                Part::Same => self.digests_matched(cx, &peer),
+                Part::Fingerprints {
+                    writer,
+                    fingerprints,
+                } => {
+                    if let Some(mismatches) = self.identity.mismatches(writer, &fingerprints) {
+                        Message::of(cx, &mismatches).send(cx, by);
                     }
                 }
                 Part::Known { .. } | Part::Behind { .. } | Part::Timeline { .. } => {}
@@ -636,14 +643,14 @@ impl Replica {
         by: &str,
         (hops, id, hash): (u32, ChangeId, Option<u64>),
     ) {
-        let is_here = |hash| find(contents, WriteRef { hash, dot: id.dot }).is_some();
+        let is_present = |hash| find(contents, WriteRef { hash, dot: id.dot }).is_some();
         let is_known = if id.deletes {
-            self.seen.has(id.dot) && !hash.is_some_and(is_here)
+            self.seen.has(id.dot) && !hash.is_some_and(is_present)
         } else {
             self.seen.has(id.dot)
         };
         if is_known {
-            self.rumors.heard_again(&id, Some(by));
+            self.rumors.duplicate_received(&id, Some(by));
             return;
         }
         if !self.rumors.request(id, hops, cx.now(), REQUEST_TIMEOUT) {
@@ -685,7 +692,7 @@ mod tests {
             };
             let write = Write::new(dot, written_ms * 1000, until, Payload::register(b""));
             assert_eq!(
-                replica.lasts(now, &write),
+                replica.lease_duration(now, &write),
                 Duration::from_millis(lasts_ms),
                 "{name}"
             );

@@ -29,8 +29,8 @@ use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::{PlantedBug, Replica};
 use super::slices::{FetchedEntries, Slice, Writers};
 use super::steps::{
-    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, give_key,
-    offer_successors, refs, write_steps,
+    DOTS_MAX, STEPS_MAX, Slicing, Step, copy, copy_in_bulk, descend, find, offer_successors, refs,
+    send_key_steps, write_steps,
 };
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
@@ -41,11 +41,11 @@ use crate::util::interval_set::{GAPS_MAX, IntervalSet};
 
 /// If a range has more keys than this and the peer has few of them, both sides descend further in
 /// the hash tree first.
-const GIVEN_MAX: usize = 4 * LISTED_MAX;
+const SENT_KEYS_MAX: usize = 4 * LISTED_MAX;
 /// Maximum number of version vector entries in one reply.
 const WRITERS_PER_REPLY: usize = 1 << 14;
 /// Maximum number of replies without progress before the session is abandoned.
-const FRUITLESS_MAX: u32 = 4;
+const STALLED_REPLIES_MAX: u32 = 4;
 /// Maximum number of replies in one session that count as progress because they deal with slices.
 const SLICE_ROUNDS_MAX: u32 = 1 << 14;
 /// A version vector with more gapless entries than this is compared in slices.
@@ -55,7 +55,7 @@ const UNSLICED_ENTRIES_MAX: usize = 512;
 const BULK_KEYS_MIN: u64 = 4096;
 const BULK_FACTOR: u64 = 4;
 /// Leases from another cell are gossiped up to this age.
-const FRESH: Duration = Duration::from_secs(10);
+const GOSSIPED_LEASE_AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Purpose {
@@ -72,8 +72,8 @@ pub(super) enum Purpose {
 #[derive(Debug, Default)]
 pub(super) struct Session {
     with: Arc<str>,
-    about: Purpose,
-    todo: VecDeque<Step>,
+    purpose: Purpose,
+    pending: VecDeque<Step>,
     /// Requested writes that have not arrived.
     wanted: BTreeSet<WriteRef>,
     /// The peer's version vector at the start of the session, if it was requested.
@@ -97,7 +97,7 @@ pub(super) struct Session {
     bulk_after: Option<Arc<str>>,
     /// The number of keys left to copy.
     to_come: u64,
-    fruitless: u32,
+    stalled_replies: u32,
     /// Paused until the disk has caught up.
     is_paused: bool,
     /// The peer's state at its first reply.
@@ -111,12 +111,12 @@ impl Replica {
     pub(super) fn is_comparing(&self) -> bool {
         let mut sessions = self.comparisons.sessions.iter();
         sessions.any(|(stream, session)| {
-            session.about == Purpose::All && !self.imports.is_from_other_cell(*stream)
+            session.purpose == Purpose::All && !self.imports.is_from_other_cell(*stream)
         })
     }
 
     /// Opens a session for a full comparison on a stream to another cell.
-    pub(super) fn begin_on(
+    pub(super) fn begin_session_on(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &Contents,
@@ -124,11 +124,11 @@ impl Replica {
         cell: &str,
     ) {
         let with = format!("cell {cell:.64}").into();
-        let todo = [Step::Look(HashRange::ALL)].into();
+        let pending = [Step::Descend(HashRange::ALL)].into();
         let mut session = Session {
             with,
-            about: Purpose::All,
-            todo,
+            purpose: Purpose::All,
+            pending,
             ..Session::default()
         };
         let mut first = Message::of(cx, &Part::VersionVectorHashes(self.seen.short_sums()));
@@ -159,13 +159,13 @@ impl Replica {
             return self.compare_soon(cx);
         }
         // Descending to the key finds the writes that this write replaces.
-        let mut todo: VecDeque<Step> = [Step::Look(HashRange::around(hash))].into();
+        let mut pending: VecDeque<Step> = [Step::Descend(HashRange::around(hash))].into();
         if !id.deletes {
-            todo.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
+            pending.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
         }
         let first = Message::by(&cx.own_name());
         if self.comparisons.sessions.len() < FETCHES_MAX {
-            self.open(cx, contents, from, first, todo, Purpose::OneKey);
+            self.open(cx, contents, from, first, pending, Purpose::OneKey);
         }
     }
 
@@ -175,13 +175,13 @@ impl Replica {
         contents: &Contents,
         with: &str,
         mut first: Message,
-        todo: VecDeque<Step>,
-        about: Purpose,
+        pending: VecDeque<Step>,
+        purpose: Purpose,
     ) {
         let mut session = Session {
             with: with.into(),
-            about,
-            todo,
+            purpose,
+            pending,
             ..Session::default()
         };
         session.write_next(cx, contents, &mut first);
@@ -191,9 +191,9 @@ impl Replica {
     }
 
     /// Prevents running sessions from merging version vectors, after the replica was rolled back.
-    pub(super) fn break_off_sessions(&mut self) {
+    pub(super) fn abort_sessions(&mut self) {
         for session in self.comparisons.sessions.values_mut() {
-            session.about = Purpose::OneKey;
+            session.purpose = Purpose::OneKey;
             session.seen = None;
             session.fetched = FetchedEntries::default();
         }
@@ -215,9 +215,9 @@ impl Replica {
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
         stream: StreamId,
-        what: &Talk<'_>,
+        event: &Talk<'_>,
     ) {
-        match self.comparisons.receive(cx, stream, what) {
+        match self.comparisons.receive(cx, stream, event) {
             Some(Incoming::Request(request)) => {
                 let response = self.handle_request(cx, contents, request);
                 respond(cx, stream, response);
@@ -244,20 +244,20 @@ impl Replica {
         received: &[u8],
     ) -> Option<()> {
         let (_, parts) = self.receive(cx, contents, received)?;
-        if session.about == Purpose::Identity {
+        if session.purpose == Purpose::Identity {
             self.handle_fingerprints(cx, contents, &session.with, &parts);
             return None;
         }
-        if session.about == Purpose::All && session.peer_state.is_none() {
+        if session.purpose == Purpose::All && session.peer_state.is_none() {
             session.peer_state = Some(self.judge.sender_state(&session.with, &parts));
             session.branches = reported_branches(&parts);
             self.judge.copy_began();
         }
         let before = contents.digest();
-        let left = session.wanted.len() + session.todo.len();
+        let left = session.wanted.len() + session.pending.len();
         let to_come = session.to_come;
         let overflow = session.overflow;
-        let earlier_steps = session.todo.len();
+        let earlier_steps = session.pending.len();
         session.slicing = Slicing::of(&parts);
         for part in parts.into_iter().map(Part::unpacked) {
             match part {
@@ -270,32 +270,38 @@ impl Replica {
                 Part::EntryHashes(_) | Part::WantEntries { .. } | Part::PackedEntries(_) => {
                     session.fetched.receive(&self.seen, &part);
                 }
-                Part::LaterSlice(slice) => session.todo.push_back(Step::LookAtSlice(slice)),
+                Part::LaterSlice(slice) => session.pending.push_back(Step::DescendSlice(slice)),
                 Part::Overflow { writer, numbers } => session.add_overflow(writer, &numbers),
-                Part::OverflowFrom(dot) => session.todo.push_back(Step::Overflow(dot)),
-                Part::Later(span) => session.todo.push_back(Step::Look(span)),
+                Part::OverflowFrom(dot) => session.pending.push_back(Step::Overflow(dot)),
+                Part::Later(span) => session.pending.push_back(Step::Descend(span)),
                 Part::Left { from, until, keys } => {
-                    session.todo.push_back(Step::Copy { from, until });
+                    session.pending.push_back(Step::Copy { from, until });
                     session.to_come = keys;
                 }
                 Part::Bulk { after, keys } => {
                     (session.bulk_after, session.to_come) = (Some(after), keys);
                 }
                 Part::Hashes { span, sums } if !span.is_smallest() => {
-                    descend(contents, span, &sums, &mut session.todo);
+                    descend(contents, span, &sums, &mut session.pending);
                 }
                 Part::Writes { key, writes, left } => {
                     let hash = hash_of(&key);
-                    for (write, left) in with_left(writes, left) {
+                    for (write, left) in with_remaining_time(writes, left) {
                         let it = WriteRef {
                             hash,
                             dot: write.dot,
                         };
                         session.wanted.remove(&it);
                         let is_covered = session.has_seen(write.dot);
-                        self.take_compared(cx, contents, (&key, write, left), is_covered, |step| {
-                            session.todo.push_back(step);
-                        });
+                        self.merge_compared(
+                            cx,
+                            contents,
+                            (&key, write, left),
+                            is_covered,
+                            |step| {
+                                session.pending.push_back(step);
+                            },
+                        );
                     }
                 }
                 Part::Dead(refs) => {
@@ -314,39 +320,45 @@ impl Replica {
                 // the peer's reply shows whether a write was deleted.
                 Part::Copy { from, until } if from <= until => {
                     let most = if self.judge.is_settled() {
-                        GIVEN_MAX
+                        SENT_KEYS_MAX
                     } else {
                         usize::MAX
                     };
                     let keys = contents.within(from..=until).take(most);
                     session
-                        .todo
-                        .extend(keys.flat_map(|key| give_key(key, session.slicing)));
+                        .pending
+                        .extend(keys.flat_map(|key| send_key_steps(key, session.slicing)));
                 }
-                other => self.consider(contents, &other, session.slicing, &mut session.todo),
+                other => self.plan_steps(contents, &other, session.slicing, &mut session.pending),
             }
         }
         // Repeat the request for the writes that did not fit in the reply.
         let wanted = std::mem::take(&mut session.wanted);
-        session.todo.extend(wanted.into_iter().map(Step::Want));
+        session.pending.extend(wanted.into_iter().map(Step::Want));
         session.withhold_deletions(contents, earlier_steps);
         for it in session.release_deletions() {
             self.accept_deletion(cx, contents, it);
         }
-        if session.todo.is_empty() && session.bulk_after.is_none() && session.fetched.is_complete()
+        if session.pending.is_empty()
+            && session.bulk_after.is_none()
+            && session.fetched.is_complete()
         {
             self.finish(cx, contents, session);
             return None;
         }
         // Copying keys that this replica has deleted does not change its digest.
-        let is_further = contents.digest() != before
-            || session.todo.len() < left
+        let made_progress = contents.digest() != before
+            || session.pending.len() < left
             || session.to_come < to_come
             || session.overflow > overflow
             || session.counts_slice_round();
-        session.fruitless = if is_further { 0 } else { session.fruitless + 1 };
-        let is_stuck =
-            session.fruitless > FRUITLESS_MAX + u32::from(session.about == Purpose::All) * 10;
+        session.stalled_replies = if made_progress {
+            0
+        } else {
+            session.stalled_replies + 1
+        };
+        let is_stuck = session.stalled_replies
+            > STALLED_REPLIES_MAX + u32::from(session.purpose == Purpose::All) * 10;
         if is_stuck || session.fetched.len() > 2 * WRITERS_MAX {
             self.comparisons.schedule.extend(cx);
             return None;
@@ -379,7 +391,7 @@ impl Replica {
     /// Merges the peer's version vector from the start of the session, since this replica now has
     /// all of those writes.
     fn finish(&mut self, cx: &mut LayerContext<'_>, contents: &Contents, session: Session) {
-        if session.about != Purpose::All {
+        if session.purpose != Purpose::All {
             return;
         }
         self.anti_entropy.has_taken_over = false;
@@ -387,13 +399,13 @@ impl Replica {
             &session.with,
             session.peer_state.unwrap_or(PeerState::Behind),
         );
-        let has_all = !self.leaves_out;
+        let has_all = !self.has_rejected_writes;
         // The dropped writes may belong to a session that is still running.
-        self.leaves_out &= self
+        self.has_rejected_writes &= self
             .comparisons
             .sessions
             .values()
-            .any(|other| other.about == Purpose::All);
+            .any(|other| other.purpose == Purpose::All);
         if has_all {
             let gapless = session
                 .fetched
@@ -408,7 +420,7 @@ impl Replica {
             self.adopt_horizons(&session.branches);
         }
         if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
-            let store = self.scope.terms().name;
+            let store = self.scope.parameters().name;
             let keys = contents.visible_len();
             let with = &session.with;
             cx.notice(Level::Info, "kv_complete", || {
@@ -496,8 +508,8 @@ impl Replica {
                     copy(contents, from, until, slicing, &mut message, &mut steps);
                 }
                 Part::Writes { key, writes, left } => {
-                    for (write, left) in with_left(writes, left) {
-                        self.take_compared(cx, contents, (&key, write, left), false, |step| {
+                    for (write, left) in with_remaining_time(writes, left) {
+                        self.merge_compared(cx, contents, (&key, write, left), false, |step| {
                             steps.push_back(step);
                         });
                     }
@@ -507,7 +519,7 @@ impl Replica {
                         self.accept_deletion(cx, contents, write);
                     }
                 }
-                other => self.consider(contents, &other, slicing, &mut steps),
+                other => self.plan_steps(contents, &other, slicing, &mut steps),
             }
         }
         offer_successors(contents, &mut steps);
@@ -517,11 +529,11 @@ impl Replica {
         let [mut wanted, mut offered, mut dead]: [Vec<WriteRef>; 3] = Default::default();
         for step in steps {
             match step {
-                Step::Look(span) => message.push(&Part::Later(span)),
-                Step::LookAtSlice(slice) | Step::SendSlice(slice) => {
+                Step::Descend(span) => message.push(&Part::Later(span)),
+                Step::DescendSlice(slice) | Step::SendSlice(slice) => {
                     message.push(&Part::LaterSlice(slice));
                 }
-                Step::Give(it) | Step::Offer(it) => offered.push(it),
+                Step::SendOrOffer(it) | Step::Offer(it) => offered.push(it),
                 Step::Want(it) => wanted.push(it),
                 Step::Dead(it) => dead.push(it),
                 _ => {}
@@ -552,9 +564,10 @@ impl Replica {
         {
             Some(hashes) => {
                 message.push(&hashes);
-                self.seen.others_with_gaps(theirs, WRITERS_PER_REPLY)
+                self.seen
+                    .differing_entries_with_gaps(theirs, WRITERS_PER_REPLY)
             }
-            None => self.seen.others(theirs, WRITERS_PER_REPLY),
+            None => self.seen.differing_entries(theirs, WRITERS_PER_REPLY),
         };
         let writers: Vec<_> = entries.iter().map(|(writer, _)| *writer).collect();
         message.push(&Part::VersionVector(entries));
@@ -569,7 +582,7 @@ impl Replica {
     // ---- both sides ----
 
     /// Derives the next steps from the writes that the peer has or wants.
-    fn consider(
+    fn plan_steps(
         &mut self,
         contents: &Contents,
         part: &Part,
@@ -578,15 +591,18 @@ impl Replica {
     ) {
         match part {
             Part::Dots { span, refs: theirs } => {
-                let count = contents.within(span.hashes()).take(GIVEN_MAX + 1).count();
-                let lacks_most = count > GIVEN_MAX && theirs.len() <= LISTED_MAX;
+                let count = contents
+                    .within(span.hashes())
+                    .take(SENT_KEYS_MAX + 1)
+                    .count();
+                let lacks_most = count > SENT_KEYS_MAX && theirs.len() <= LISTED_MAX;
                 let is_long = refs(contents, *span).take(DOTS_MAX + 1).count() > DOTS_MAX;
                 let is_sliced = is_long
                     && contents
                         .within(span.hashes())
                         .any(|key| slicing.applies_to(key));
                 if (lacks_most || is_long) && !span.is_smallest() || is_sliced {
-                    return steps.push_back(Step::Look(*span));
+                    return steps.push_back(Step::Descend(*span));
                 }
                 self.exchange_missing(refs(contents, *span), theirs, steps);
             }
@@ -594,7 +610,7 @@ impl Replica {
                 steps.extend(
                     Slice::differing(contents, *span, hashes)
                         .into_iter()
-                        .map(Step::LookAtSlice),
+                        .map(Step::DescendSlice),
                 );
             }
             Part::SliceDots {
@@ -607,9 +623,12 @@ impl Replica {
                 slice,
                 refs: theirs,
             } => {
-                let is_long = slice.refs(contents).nth(theirs.len() + GIVEN_MAX).is_some();
+                let is_long = slice
+                    .refs(contents)
+                    .nth(theirs.len() + SENT_KEYS_MAX)
+                    .is_some();
                 if is_long && slice.hashes(contents).is_some() {
-                    return steps.push_back(Step::LookAtSlice(*slice));
+                    return steps.push_back(Step::DescendSlice(*slice));
                 }
                 self.exchange_missing(slice.refs(contents), theirs, steps);
             }
@@ -643,7 +662,7 @@ impl Replica {
     ) {
         let ours: BTreeSet<_> = ours.collect();
         let theirs = theirs.iter().copied().collect();
-        steps.extend(ours.difference(&theirs).copied().map(Step::Give));
+        steps.extend(ours.difference(&theirs).copied().map(Step::SendOrOffer));
         steps.extend(
             theirs
                 .difference(&ours)
@@ -657,7 +676,7 @@ impl Replica {
         if self.identity.is_reused(it.dot) {
             return None;
         }
-        let is_gone = self.seen.has(it.dot) && !self.identity.may_be_another(it.dot);
+        let is_gone = self.seen.has(it.dot) && !self.identity.may_be_reused(it.dot);
         Some(if is_gone {
             Step::Dead(it)
         } else {
@@ -666,7 +685,7 @@ impl Replica {
     }
 
     /// Adds a write that only the peer had, or reports to the peer that the write was deleted.
-    fn take_compared(
+    fn merge_compared(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -675,16 +694,17 @@ impl Replica {
         mut report: impl FnMut(Step),
     ) {
         let dot = write.dot;
-        let size = write.what.len();
-        contents.watches.is_first_copy =
-            !self.anti_entropy.is_complete && (self.is_older(&write) || !self.is_asked_for(dot));
-        let is_news = self.add(cx, contents, key, write.clone(), is_covered, left);
+        let size = write.payload.len();
+        contents.watches.is_first_copy = !self.anti_entropy.is_complete
+            && (self.predates_start(&write) || !self.is_requested(dot));
+        let is_new = self.add(cx, contents, key, write.clone(), is_covered, left);
         contents.watches.is_first_copy = false;
-        if is_news {
+        if is_new {
             cx.counters().kv_changes_caught_up += 1;
             // Gossip does not carry the age of a lease, so receivers would restart an old lease.
-            let is_fresh =
-                left.is_none_or(|left| self.lasts(cx.now(), &write).saturating_sub(left) < FRESH);
+            let is_fresh = left.is_none_or(|left| {
+                self.lease_duration(cx.now(), &write).saturating_sub(left) < GOSSIPED_LEASE_AGE_MAX
+            });
             if let Some(import) = self.imports.of(key) {
                 if is_fresh {
                     import.added.push(write);
@@ -693,7 +713,7 @@ impl Replica {
                 }
             }
             self.was_fetched(cx, hash_of(key), dot, size);
-            self.has_news(cx);
+            self.restart_comparisons(cx);
             self.comparisons.schedule.missed_by_gossip(cx, 1);
             return;
         }
@@ -702,7 +722,7 @@ impl Replica {
             && let Some(copy) = self.set_aside(cx, contents, key, &write, left)
         {
             self.mark_seen(dot);
-            report(Step::Give(copy));
+            report(Step::SendOrOffer(copy));
         }
         if self.seen.has(dot) && !contents.has(key, dot) && !self.identity.is_reused(dot) {
             report(Step::Dead(WriteRef {
@@ -719,7 +739,7 @@ impl Replica {
         contents: &mut Contents,
         it: WriteRef,
     ) {
-        if self.identity.is_reused(it.dot) || !self.identity.accepts_end_of(it.dot) {
+        if self.identity.is_reused(it.dot) || !self.identity.accepts_deletion_of(it.dot) {
             return;
         }
         contents.watches.is_first_copy = !self.anti_entropy.is_complete;
@@ -727,7 +747,7 @@ impl Replica {
         let found = find(contents, it)
             .and_then(|key| Some((Arc::<str>::from(key.name), key.write(it.dot)?)));
         if let Some((key, write)) = found
-            && self.secure_before_deletion(cx, contents, &key, &write)
+            && self.preserve_if_ambiguous(cx, contents, &key, &write)
         {
             self.discard(contents, &key, it.dot);
             if let Some(import) = self.imports.of(&key) {
@@ -744,7 +764,7 @@ const fn is_far_behind(keys: u64, of_peer: u64) -> bool {
 }
 
 /// Pairs writes with the remaining time of their leases, if the sender has given it.
-fn with_left(
+fn with_remaining_time(
     writes: Vec<Write>,
     left: Vec<u64>,
 ) -> impl Iterator<Item = (Write, Option<Duration>)> {
@@ -769,9 +789,9 @@ impl Session {
     fn counts_slice_round(&mut self) -> bool {
         let is_slicing = !self.fetched.is_complete()
             || self
-                .todo
+                .pending
                 .iter()
-                .any(|step| matches!(step, Step::LookAtSlice(_) | Step::SendSlice(_)));
+                .any(|step| matches!(step, Step::DescendSlice(_) | Step::SendSlice(_)));
         self.slice_rounds += u32::from(is_slicing);
         is_slicing && self.slice_rounds < SLICE_ROUNDS_MAX
     }
@@ -779,7 +799,7 @@ impl Session {
     /// Takes the reports of deletions out of the steps from `first` on, and offers the successors
     /// instead.
     fn withhold_deletions(&mut self, contents: &Contents, first: usize) {
-        let mut steps = self.todo.split_off(first);
+        let mut steps = self.pending.split_off(first);
         offer_successors(contents, &mut steps);
         for step in steps {
             match step {
@@ -787,7 +807,7 @@ impl Session {
                 // If each side has deleted a write of the other, they would keep offering those to
                 // each other.
                 Step::Offer(it) if self.to_remove.contains(&it) => {}
-                other => self.todo.push_back(other),
+                other => self.pending.push_back(other),
             }
         }
     }
@@ -799,11 +819,11 @@ impl Session {
             return BTreeSet::new();
         }
         let busy: BTreeSet<_> = self
-            .todo
+            .pending
             .iter()
             .filter_map(|step| step.transfers())
             .collect();
-        self.todo.extend(
+        self.pending.extend(
             self.to_report
                 .extract_if(.., |it| !busy.contains(&it.hash))
                 .map(Step::Dead),
@@ -834,13 +854,13 @@ impl Session {
             .is_none_or(|first| first.start < floor)
             || self.overflow >= OVERFLOW_MAX
         {
-            return self.todo.push_back(Step::Look(HashRange::ALL));
+            return self.pending.push_back(Step::Descend(HashRange::ALL));
         }
         self.overflow += page.ranges().len();
         page.ranges()
             .iter()
             .for_each(|range| seen.add(range.clone()));
-        self.todo.push_back(Step::Overflow(Dot {
+        self.pending.push_back(Step::Overflow(Dot {
             writer,
             number: page.end(),
         }));
@@ -861,8 +881,14 @@ impl Session {
             });
         }
         let wanted = &mut self.wanted;
-        write_steps(contents, &mut self.todo, message, self.slicing, |write| {
-            _ = wanted.insert(write);
-        });
+        write_steps(
+            contents,
+            &mut self.pending,
+            message,
+            self.slicing,
+            |write| {
+                _ = wanted.insert(write);
+            },
+        );
     }
 }

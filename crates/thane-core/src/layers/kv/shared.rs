@@ -45,7 +45,7 @@ pub(super) enum Scope {
 
 /// The differences between the stores.
 #[derive(Debug)]
-pub(super) struct Terms {
+pub(super) struct Parameters {
     pub(super) layer: u8,
     pub(super) name: &'static str,
     pub(super) keys_max: usize,
@@ -65,23 +65,23 @@ impl Scope {
         }
     }
 
-    pub(super) fn terms(self) -> Terms {
+    pub(super) fn parameters(self) -> Parameters {
         match self {
-            Self::Cluster => Terms {
+            Self::Cluster => Parameters {
                 layer: NUMBER,
                 name: "the store",
                 keys_max: KEYS_MAX,
                 bytes_max: BYTES_MAX,
                 value_bytes_max: VALUE_BYTES_MAX,
             },
-            Self::Fleet => Terms {
+            Self::Fleet => Parameters {
                 layer: SHARED_NUMBER,
                 name: "the shared store",
                 keys_max: SHARED_KEYS_MAX,
                 bytes_max: SHARED_BYTES_MAX,
                 value_bytes_max: SHARED_VALUE_BYTES_MAX,
             },
-            Self::System => Terms {
+            Self::System => Parameters {
                 layer: SYSTEM_NUMBER,
                 name: "the system store",
                 keys_max: SYSTEM_KEYS_MAX,
@@ -146,7 +146,7 @@ impl Replica {
                     key: Arc::clone(&key),
                     write,
                     replaces,
-                    prints: Vec::new(),
+                    fingerprints: Vec::new(),
                 };
                 // With a hop count of zero, receivers would mistake this member for the author.
                 self.gossip(cx, &change, None, 1);
@@ -205,7 +205,7 @@ impl Kv {
     pub(crate) fn open_session(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, cell: &str) {
         self.accept_session(cx, stream);
         self.with(cx, |replica, cx, contents| {
-            replica.begin_on(cx, contents, stream, cell);
+            replica.begin_session_on(cx, contents, stream, cell);
         });
     }
 

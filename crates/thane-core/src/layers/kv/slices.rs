@@ -11,7 +11,7 @@ use thane_wire::wire::wire;
 use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::key_table::Key;
-use super::messages::{Message, Part, SHORT, WriteRef};
+use super::messages::{Message, Part, SHORT_HASH_MASK, WriteRef};
 use super::version_vector::{Gapless, VersionVector};
 use super::write::Dot;
 use crate::util::packed_table::PackedTable;
@@ -41,8 +41,8 @@ pub(crate) struct RangeHash {
 }
 
 wire! {
-    struct Writers { first, last } => is_possible
-    struct Slice { span, writers } => is_possible
+    struct Writers { first, last } => is_valid
+    struct Slice { span, writers } => is_valid
     struct RangeHash[3] { writers, hash }
 }
 
@@ -52,7 +52,7 @@ impl Writers {
         last: u64::MAX,
     };
 
-    fn is_possible(self) -> bool {
+    fn is_valid(self) -> bool {
         self.first <= self.last
     }
 
@@ -83,7 +83,7 @@ fn hash_ranges(
     ranges
         .map(|writers| RangeHash {
             writers,
-            hash: digest(writers) & SHORT,
+            hash: digest(writers) & SHORT_HASH_MASK,
         })
         .collect()
 }
@@ -94,7 +94,7 @@ fn differing(
 ) -> impl Iterator<Item = Writers> {
     theirs
         .iter()
-        .filter(move |range| digest(range.writers) & SHORT != range.hash)
+        .filter(move |range| digest(range.writers) & SHORT_HASH_MASK != range.hash)
         .map(|range| range.writers)
 }
 
@@ -106,7 +106,7 @@ impl Slice {
         }
     }
 
-    fn is_possible(self) -> bool {
+    fn is_valid(self) -> bool {
         self.span.is_smallest()
     }
 

@@ -7,12 +7,12 @@ use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::key_table::Key;
 use super::limits::{CONFLICTS_MAX, LISTED_MAX, TURN_BYTES_MAX};
-use super::messages::{Message, Part, SHORT, WriteRef};
+use super::messages::{Message, Part, SHORT_HASH_MASK, WriteRef};
 use super::slices::{Slice, Writers};
 use super::write::{Dot, Kind, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
-const OFFERED_FROM: usize = 16 << 10;
+const OFFER_THRESHOLD_BYTES: usize = 16 << 10;
 /// Maximum number of writes in one list. A key may have thousands, so even a few keys can overflow
 /// a message.
 pub(super) const DOTS_MAX: usize = 4096;
@@ -48,21 +48,21 @@ impl Slicing {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
     /// Descend into a range that differs.
-    Look(HashRange),
+    Descend(HashRange),
     /// Copy all keys between these hashes.
     Copy {
         from: u64,
         until: u64,
     },
-    /// Like [`Step::Look`], but for a slice.
-    LookAtSlice(Slice),
+    /// Like [`Step::Descend`], but for a slice.
+    DescendSlice(Slice),
     /// Send all writes of a slice in which the peer has none.
     SendSlice(Slice),
     /// Request the next page of the peer's overflow.
     Overflow(Dot),
     Want(WriteRef),
     /// Send the write, or offer it if it is large.
-    Give(WriteRef),
+    SendOrOffer(WriteRef),
     Send(WriteRef),
     Offer(WriteRef),
     Dead(WriteRef),
@@ -72,7 +72,9 @@ impl Step {
     /// The hash of the key, if this step moves one of its writes to the other side.
     pub(super) fn transfers(self) -> Option<u64> {
         match self {
-            Self::Want(it) | Self::Give(it) | Self::Send(it) | Self::Offer(it) => Some(it.hash),
+            Self::Want(it) | Self::SendOrOffer(it) | Self::Send(it) | Self::Offer(it) => {
+                Some(it.hash)
+            }
             _ => None,
         }
     }
@@ -93,7 +95,7 @@ pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) 
         let writes = key.writes_around(dot.writer);
         let may_succeed = |write: &&Write| {
             key.len() <= CONFLICTS_MAX
-                || write.what.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
+                || write.payload.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
                 || write
                     .lineage
                     .ancestors
@@ -113,11 +115,11 @@ pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item =
 }
 
 /// The steps that hand all writes of a key to a peer that has none.
-pub(super) fn give_key(key: Key<'_>, slicing: Slicing) -> Vec<Step> {
+pub(super) fn send_key_steps(key: Key<'_>, slicing: Slicing) -> Vec<Step> {
     if slicing.applies_to(key) {
         return vec![Step::SendSlice(Slice::whole(key))];
     }
-    key_refs(key).map(Step::Give).collect()
+    key_refs(key).map(Step::SendOrOffer).collect()
 }
 
 fn key_refs(key: Key<'_>) -> impl Iterator<Item = WriteRef> {
@@ -138,11 +140,11 @@ pub(super) fn descend(
     steps: &mut VecDeque<Step>,
 ) {
     let ours = contents.sums(span);
-    let differs = |at: &usize| ours[*at] & SHORT != theirs[*at];
+    let differs = |at: &usize| ours[*at] & SHORT_HASH_MASK != theirs[*at];
     steps.extend(
         (0..theirs.len())
             .filter(differs)
-            .map(|at| Step::Look(span.part(at))),
+            .map(|at| Step::Descend(span.part(at))),
     );
 }
 
@@ -174,10 +176,11 @@ pub(super) fn write_steps(
                 dead.push(it);
                 continue;
             }
-            Step::Give(it) | Step::Send(it) => {
+            Step::SendOrOffer(it) | Step::Send(it) => {
                 match find(contents, it).and_then(|key| Some((key, key.write(it.dot)?))) {
                     Some((_, write))
-                        if matches!(step, Step::Give(_)) && write.what.len() > OFFERED_FROM =>
+                        if matches!(step, Step::SendOrOffer(_))
+                            && write.payload.len() > OFFER_THRESHOLD_BYTES =>
                     {
                         offered.push(it);
                         continue;
@@ -185,7 +188,7 @@ pub(super) fn write_steps(
                     Some((key, write)) => {
                         let writes = vec![write];
                         Part::Writes {
-                            left: contents.left(key, &writes),
+                            left: contents.remaining_ms(key, &writes),
                             key: key.name.into(),
                             writes,
                         }
@@ -203,14 +206,14 @@ pub(super) fn write_steps(
                 packed += send_slice(contents, slice, STEPS_MAX - packed, message, steps);
                 continue;
             }
-            Step::LookAtSlice(slice) => look_at_slice(contents, slice),
-            Step::Look(span)
+            Step::DescendSlice(slice) => describe_slice(contents, slice),
+            Step::Descend(span)
                 if span.is_smallest()
                     && contents
                         .within(span.hashes())
                         .any(|key| slicing.applies_to(key)) =>
             {
-                look_at_slice(
+                describe_slice(
                     contents,
                     Slice {
                         span,
@@ -218,7 +221,7 @@ pub(super) fn write_steps(
                     },
                 )
             }
-            Step::Look(span) => {
+            Step::Descend(span) => {
                 let sizes = contents.within(span.hashes()).map(Key::len);
                 let (keys, dots) = sizes
                     .take(LISTED_MAX + 1)
@@ -236,7 +239,11 @@ pub(super) fn write_steps(
                     }
                     _ => Part::Hashes {
                         span,
-                        sums: contents.sums(span).iter().map(|sum| sum & SHORT).collect(),
+                        sums: contents
+                            .sums(span)
+                            .iter()
+                            .map(|sum| sum & SHORT_HASH_MASK)
+                            .collect(),
                     },
                 }
             }
@@ -257,7 +264,7 @@ pub(super) fn write_steps(
     }
 }
 
-fn look_at_slice(contents: &Contents, slice: Slice) -> Part {
+fn describe_slice(contents: &Contents, slice: Slice) -> Part {
     slice.hashes(contents).unwrap_or_else(|| Part::SliceDots {
         slice,
         refs: slice.refs(contents).collect(),
@@ -290,7 +297,7 @@ fn send_slice(
             .loose_dots()
             .filter(|dot| writers.ids().contains(&dot.writer));
         steps.extend(loose.map(|dot| {
-            Step::Give(WriteRef {
+            Step::SendOrOffer(WriteRef {
                 hash: key.hash(),
                 dot,
             })
@@ -324,7 +331,7 @@ pub(super) fn copy(
     }
     for key in contents.within(from..=until) {
         if slicing.applies_to(key) && steps.len() <= STEPS_MAX {
-            steps.extend(give_key(key, slicing));
+            steps.extend(send_key_steps(key, slicing));
             continue;
         }
         let hash = key.hash();
@@ -332,15 +339,15 @@ pub(super) fn copy(
         // Many small writes can add up to more than the limit.
         let size = writes
             .iter()
-            .map(|write| write.what.len() + WRITE_BYTES)
+            .map(|write| write.payload.len() + WRITE_BYTES)
             .sum::<usize>();
         let is_long = size > TURN_BYTES_MAX;
         let (long, short): (Vec<&Write>, Vec<&Write>) = writes
             .iter()
-            .partition(|write| is_long || write.what.len() > OFFERED_FROM);
+            .partition(|write| is_long || write.payload.len() > OFFER_THRESHOLD_BYTES);
         let short: Vec<_> = short.into_iter().cloned().collect();
         let short = Part::Writes {
-            left: contents.left(key, &short),
+            left: contents.remaining_ms(key, &short),
             key: key.name.into(),
             writes: short,
         };
@@ -372,11 +379,11 @@ pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message:
         let is_large = key.subtotals().is_some()
             || writes
                 .iter()
-                .map(|write| write.what.len() + WRITE_BYTES)
+                .map(|write| write.payload.len() + WRITE_BYTES)
                 .sum::<usize>()
-                > OFFERED_FROM;
+                > OFFER_THRESHOLD_BYTES;
         let part = || Part::Writes {
-            left: contents.left(key, &writes),
+            left: contents.remaining_ms(key, &writes),
             key: key.name.into(),
             writes: writes.to_vec(),
         };

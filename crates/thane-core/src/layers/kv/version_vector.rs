@@ -10,7 +10,7 @@ use std::ops::Range;
 use thane_wire::DecodeError;
 
 use super::limits::{OVERFLOW_MAX, WRITERS_MAX};
-use super::messages::{Part, SHORT};
+use super::messages::{Part, SHORT_HASH_MASK};
 use super::overflow::Overflow;
 use super::write::Dot;
 use crate::util::copy_on_write::CopyOnWrite;
@@ -274,7 +274,7 @@ impl VersionVector {
 
     /// The hashes of the parts, truncated as on the wire.
     pub(crate) fn short_sums(&self) -> Vec<u64> {
-        self.sums.iter().map(|sum| sum & SHORT).collect()
+        self.sums.iter().map(|sum| sum & SHORT_HASH_MASK).collect()
     }
 
     /// A digest of the vector.
@@ -284,12 +284,16 @@ impl VersionVector {
 
     /// Returns the entries of the parts whose hashes differ, adding whole parts until there are
     /// `many` entries.
-    pub(crate) fn others(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
+    pub(crate) fn differing_entries(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
         self.differing(sums, many, &self.gapless)
     }
 
-    /// Like [`Self::others`], but leaves out the gapless entries.
-    pub(super) fn others_with_gaps(&self, sums: &[u64], many: usize) -> Vec<(u64, IntervalSet)> {
+    /// Like [`Self::differing_entries`], but leaves out the gapless entries.
+    pub(super) fn differing_entries_with_gaps(
+        &self,
+        sums: &[u64],
+        many: usize,
+    ) -> Vec<(u64, IntervalSet)> {
         self.differing(sums, many, &PackedTable::default())
     }
 
@@ -309,7 +313,9 @@ impl VersionVector {
         }
         let mut taken = [false; PARTS];
         let mut all = 0;
-        for part in (0..PARTS).filter(|part| sums.get(*part) != Some(&(self.sums[*part] & SHORT))) {
+        for part in
+            (0..PARTS).filter(|part| sums.get(*part) != Some(&(self.sums[*part] & SHORT_HASH_MASK)))
+        {
             taken[part] = all < many;
             all += count[part];
         }
@@ -353,11 +359,11 @@ mod tests {
                 other.add_all(*writer, &std::iter::once(*number..*number + 1).collect());
             }
             prop_assert_eq!(seen.short_sums(), other.short_sums());
-            prop_assert!(seen.others(&other.short_sums(), 99).is_empty());
+            prop_assert!(seen.differing_entries(&other.short_sums(), 99).is_empty());
             let gone = all[at];
             other.forget(gone.writer, gone.number..gone.number + 1);
             prop_assert!(!other.has(gone) && seen.digest() != other.digest());
-            prop_assert_eq!(seen.others(&other.short_sums(), 99).iter().any(|(writer, _)| *writer == gone.writer), true);
+            prop_assert_eq!(seen.differing_entries(&other.short_sums(), 99).iter().any(|(writer, _)| *writer == gone.writer), true);
             other.add(gone);
             prop_assert_eq!(seen.digest(), other.digest());
         }

@@ -109,7 +109,7 @@ impl View {
             .visible(start)
             .take_while(|key| key.name.starts_with(prefix))
             .take(most);
-        entries.map(|key| contents.shown(key)).collect()
+        entries.map(|key| contents.to_entry(key)).collect()
     }
 
     /// Returns all entries with this prefix, ordered by key. They are read in batches, so
@@ -142,7 +142,7 @@ impl View {
     pub(crate) fn nth(&self, prefix: &str, index: usize) -> Option<Entry> {
         let contents = self.read();
         let key = contents.visible(Bound::Included(prefix)).nth(index)?;
-        key.name.starts_with(prefix).then(|| contents.shown(key))
+        key.name.starts_with(prefix).then(|| contents.to_entry(key))
     }
 
     /// The time until a key expires. Zero if it has no lease.
@@ -164,7 +164,7 @@ impl View {
     /// Watches only the changes to keys with this prefix, omitting the current entries and the
     /// entries that this member copies when it joins. Returns `None` if there are too many watches.
     pub fn watch_changes(&self, prefix: &str) -> Option<Watch> {
-        self.begin_watch(prefix, Wanted::News)
+        self.begin_watch(prefix, Wanted::RumorBody)
     }
 
     fn begin_watch(&self, prefix: &str, wanted: Wanted) -> Option<Watch> {
@@ -275,7 +275,7 @@ impl Watch {
                     return Poll::Ready(Some(Update::Again));
                 }
                 Changed::Keys(keys) if keys.is_empty() => {
-                    if contents.watches.are_over {
+                    if contents.watches.are_closed {
                         return Poll::Ready(None);
                     }
                     if self.completion == Completion::Deferred && self.is_loaded() {
@@ -309,9 +309,11 @@ mod tests {
     use crate::layers::kv::write::{Dot, Payload, Write};
 
     fn put(view: &View, key: &str, number: u64) {
-        let what = Payload::register(number.to_string().as_bytes());
-        view.change()
-            .add(key, Write::new(Dot { writer: 1, number }, number, 0, what));
+        let payload = Payload::register(number.to_string().as_bytes());
+        view.change().add(
+            key,
+            Write::new(Dot { writer: 1, number }, number, 0, payload),
+        );
     }
 
     fn next(watch: &mut Watch) -> String {

@@ -12,9 +12,9 @@ use super::limits::CHANGES_WAITING_MAX;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Watches {
     next: u64,
-    all: BTreeMap<u64, Waiting>,
+    all: BTreeMap<u64, Queue>,
     /// The node has stopped.
-    pub(crate) are_over: bool,
+    pub(crate) are_closed: bool,
     /// The current changes come from the first copy after joining.
     pub(crate) is_first_copy: bool,
 }
@@ -25,16 +25,16 @@ pub(crate) enum Wanted {
     #[default]
     All,
     /// Without the changes of the first copy after joining.
-    News,
+    RumorBody,
 }
 
 /// The queue of one watch.
 #[derive(Debug, Clone, Default)]
-struct Waiting {
+struct Queue {
     prefix: String,
     wanted: Wanted,
     changed: BTreeSet<Arc<str>>,
-    has_missed: bool,
+    has_overflowed: bool,
     waker: Option<Waker>,
 }
 
@@ -54,10 +54,10 @@ impl Watches {
         self.next += 1;
         self.all.insert(
             self.next,
-            Waiting {
+            Queue {
                 prefix: prefix.to_owned(),
                 wanted,
-                ..Waiting::default()
+                ..Queue::default()
             },
         );
         self.next
@@ -79,19 +79,19 @@ impl Watches {
     }
 
     /// Wakes only the watches that cover the key.
-    fn wake(&mut self, key: &str, is_news: bool) {
-        let wants = |watch: &&mut Waiting| {
-            key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_news)
+    fn wake(&mut self, key: &str, is_new: bool) {
+        let wants = |watch: &&mut Queue| {
+            key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_new)
         };
-        for waiting in self.all.values_mut().filter(wants) {
-            if !waiting.has_missed {
-                waiting.changed.insert(key.into());
-                if waiting.changed.len() > CHANGES_WAITING_MAX {
-                    waiting.changed = BTreeSet::new();
-                    waiting.has_missed = true;
+        for queue in self.all.values_mut().filter(wants) {
+            if !queue.has_overflowed {
+                queue.changed.insert(key.into());
+                if queue.changed.len() > CHANGES_WAITING_MAX {
+                    queue.changed = BTreeSet::new();
+                    queue.has_overflowed = true;
                 }
             }
-            if let Some(waker) = waiting.waker.take() {
+            if let Some(waker) = queue.waker.take() {
                 waker.wake();
             }
         }
@@ -99,34 +99,30 @@ impl Watches {
 
     /// Takes up to `most` changed keys.
     pub(crate) fn take(&mut self, watch: u64, most: usize) -> Changed {
-        let Some(waiting) = self.all.get_mut(&watch) else {
+        let Some(queue) = self.all.get_mut(&watch) else {
             return Changed::Keys(Vec::new());
         };
-        if std::mem::take(&mut waiting.has_missed) {
+        if std::mem::take(&mut queue.has_overflowed) {
             return Changed::TooMany;
         }
-        let keys = std::iter::from_fn(|| waiting.changed.pop_first());
+        let keys = std::iter::from_fn(|| queue.changed.pop_first());
         Changed::Keys(keys.take(most).collect())
     }
 
     /// Registers the task to wake at the next change.
     pub(crate) fn wait(&mut self, watch: u64, waker: &Waker) {
-        if let Some(waiting) = self.all.get_mut(&watch) {
-            waiting.waker = Some(waker.clone());
+        if let Some(queue) = self.all.get_mut(&watch) {
+            queue.waker = Some(waker.clone());
         }
     }
 
     pub(crate) fn end(&mut self) {
-        self.are_over = true;
+        self.are_closed = true;
         self.wake_all();
     }
 
     pub(crate) fn wake_all(&mut self) {
-        for waker in self
-            .all
-            .values_mut()
-            .filter_map(|waiting| waiting.waker.take())
-        {
+        for waker in self.all.values_mut().filter_map(|queue| queue.waker.take()) {
             waker.wake();
         }
     }

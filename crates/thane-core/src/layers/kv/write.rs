@@ -33,7 +33,7 @@ impl Dot {
         mix(mix(self.writer) ^ self.number)
     }
 
-    fn is_possible(self) -> bool {
+    fn is_valid(self) -> bool {
         (1..NUMBER_MAX).contains(&self.number)
     }
 }
@@ -139,7 +139,7 @@ impl Payload {
 
     /// The slot within the key that the write targets. Writes to one slot replace each other,
     /// except in counters, where each writer keeps a separate subtotal.
-    pub(crate) fn place(&self) -> &[u8] {
+    pub(crate) fn slot(&self) -> &[u8] {
         match self.0.first() {
             Some(&ELEMENT) => &self.0,
             _ => &self.0[..self.name_ends().min(self.0.len())],
@@ -191,16 +191,16 @@ impl Wire for Payload {
             });
         }
         let is_text = |name: Option<&[u8]>| name.is_some_and(|bytes| str::from_utf8(bytes).is_ok());
-        let what = Self(bytes.into());
-        let is_good = match bytes.first() {
+        let payload = Self(bytes.into());
+        let is_well_formed = match bytes.first() {
             None => false,
             Some(&COUNTER) => bytes.len() == 9,
             Some(&ELEMENT) => is_text(Some(&bytes[1..])),
-            Some(&FIELD) => bytes.len() >= 3 && is_text(bytes.get(3..what.name_ends())),
+            Some(&FIELD) => bytes.len() >= 3 && is_text(bytes.get(3..payload.name_ends())),
             Some(_) => true,
         };
-        if is_good {
-            Ok(what)
+        if is_well_formed {
+            Ok(payload)
         } else {
             Err(DecodeError::Malformed("a store value is invalid"))
         }
@@ -216,7 +216,7 @@ pub(crate) struct Write {
     pub(crate) time: u64,
     /// When the lease expires, in milliseconds since 1970; 0 if it never does.
     pub(crate) until: u64,
-    pub(crate) what: Payload,
+    pub(crate) payload: Payload,
     /// This field and the next two are encoded separately, because earlier releases reject
     /// additional fields.
     pub(crate) lineage: Lineage,
@@ -225,13 +225,13 @@ pub(crate) struct Write {
 }
 
 wire! {
-    struct Dot { writer, number } => is_possible
+    struct Dot { writer, number } => is_valid
 }
 
 impl Wire for Write {
     fn write(&self, w: &mut Writer<'_>) {
         self.dot.write(w.array(5));
-        self.what.write(w.uint(self.time).uint(self.until));
+        self.payload.write(w.uint(self.time).uint(self.until));
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
@@ -251,12 +251,12 @@ impl Wire for Write {
 }
 
 impl Write {
-    pub(crate) fn new(dot: Dot, time: u64, until: u64, what: Payload) -> Self {
+    pub(crate) fn new(dot: Dot, time: u64, until: u64, payload: Payload) -> Self {
         Self {
             dot,
             time,
             until,
-            what,
+            payload,
             lineage: Lineage::default(),
             stamp: Stamp::NONE,
             period: Period::default(),
@@ -280,7 +280,7 @@ mod tests {
 
     use super::*;
 
-    fn read(what: &Payload) -> Result<Write, DecodeError> {
+    fn read(payload: &Payload) -> Result<Write, DecodeError> {
         let write = Write::new(
             Dot {
                 writer: 7,
@@ -288,7 +288,7 @@ mod tests {
             },
             2,
             3,
-            what.clone(),
+            payload.clone(),
         );
         let read = wire::decode(&wire::encode(&write).into())?;
         assert_eq!(read, write);
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn each_value_encodes_its_kind_and_slot() {
-        for (what, kind, place, name, value) in [
+        for (payload, kind, slot, name, value) in [
             (
                 Payload::register(b"blue"),
                 Kind::Register,
@@ -316,14 +316,14 @@ mod tests {
             ),
             (Payload::field("", b""), Kind::Map, b"\x03\0\0", "", b""),
         ] {
-            read(&what).unwrap();
+            read(&payload).unwrap();
             assert_eq!(
-                (what.kind(), what.place(), what.name()),
-                (Some(kind), place, name)
+                (payload.kind(), payload.slot(), payload.name()),
+                (Some(kind), slot, name)
             );
-            assert_eq!(what.value(), value);
+            assert_eq!(payload.value(), value);
         }
-        assert_eq!(read(&Payload::counter(-5)).unwrap().what.count(), -5);
+        assert_eq!(read(&Payload::counter(-5)).unwrap().payload.count(), -5);
     }
 
     #[test]
@@ -341,7 +341,10 @@ mod tests {
         }
         // A kind from a later release.
         assert_eq!(
-            read(&Payload(b"\x09new"[..].into())).unwrap().what.kind(),
+            read(&Payload(b"\x09new"[..].into()))
+                .unwrap()
+                .payload
+                .kind(),
             None
         );
     }

@@ -490,7 +490,7 @@ impl Judge {
         }
         let progress = cx.cx.search_progress();
         let found_no_member =
-            (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_company();
+            (progress.has_failed || progress.deadline.is_some()) && !cx.cx.detector_has_peers();
         if lost == 0 && (self.has_loaded || !found_no_member) {
             return Reach::Alone;
         }

@@ -21,15 +21,15 @@ pub(crate) const HOT_MAX: usize = 4096;
 const TARGETS: usize = 3;
 /// Time between rounds, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
-/// Minimum time before an [expedited](Rumors::hurry) round, as a fraction of the usual time between
-/// rounds.
-const HURRY: f64 = 0.1;
+/// Minimum time before an [expedited](Rumors::expedite) round, as a fraction of the usual time
+/// between rounds.
+const EXPEDITED_SHARE: f64 = 0.1;
 /// Maximum number of rumors in an expedited round.
-const HURRIED_MAX: usize = 4;
+const EXPEDITED_MAX: usize = 4;
 /// Maximum number of packets to one member per round. The rest wait for the next round.
 pub(crate) const ROUND_PACKETS_MAX: usize = 16;
 /// Maximum number of members tracked as already having the newest rumor.
-const AWARE_MAX: usize = 32;
+const INFORMED_MAX: usize = 32;
 /// Maximum number of outstanding requests.
 const REQUESTS_MAX: usize = 4096;
 /// How long to wait for a requested rumor before requesting it from another member.
@@ -178,7 +178,7 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     }
 
     /// Counts a duplicate of a rumor, which some stopping rules take into account.
-    pub(crate) fn heard_again(&mut self, id: &Id, by: Option<&str>) {
+    pub(crate) fn duplicate_received(&mut self, id: &Id, by: Option<&str>) {
         let Some(number) = self.by_id.get(id).copied() else {
             return;
         };
@@ -193,7 +193,7 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     /// Records members that have the newest rumor.
     fn informed(&mut self, members: impl IntoIterator<Item = Arc<str>>) {
         self.aware.extend(members);
-        let surplus = self.aware.len().saturating_sub(AWARE_MAX);
+        let surplus = self.aware.len().saturating_sub(INFORMED_MAX);
         self.aware.drain(..surplus);
     }
 
@@ -241,12 +241,12 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 
     /// Starts a round early if there is little to spread, so that a single change does not wait for
     /// the previous change's rounds.
-    pub(crate) fn hurry(&mut self, cx: &mut LayerContext<'_>) {
-        let least = cx.config().gossip_interval.mul_f64(GAP * HURRY);
+    pub(crate) fn expedite(&mut self, cx: &mut LayerContext<'_>) {
+        let least = cx.config().gossip_interval.mul_f64(GAP * EXPEDITED_SHARE);
         let is_rested = self
             .last_round
             .is_none_or(|last| cx.now().since(last) >= least);
-        if self.round_is_set && is_rested && self.hot.len() <= HURRIED_MAX {
+        if self.round_is_set && is_rested && self.hot.len() <= EXPEDITED_MAX {
             // This replaces the pending timer.
             _ = cx.set_timer(timer::ROUND, Duration::ZERO);
         }

@@ -12,14 +12,14 @@ use crate::util::time::Time;
 /// Time from a change to the first comparison, and between comparisons.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Rumors younger than this may still be in flight, so the comparison is deferred.
-const CALM: Duration = Duration::from_millis(400);
+const QUIET_TIME: Duration = Duration::from_millis(400);
 /// Maximum number of times a comparison is deferred, since some replicas change constantly.
-const PUT_OFF_MAX: u32 = 2;
+const DEFERRALS_MAX: u32 = 2;
 /// Number of matching digests that ends the comparisons. If one match were enough, a member that
 /// missed the update would too often not be contacted.
-const SAME_MIN: u32 = 3;
+const MATCHES_MIN: u32 = 3;
 /// Maximum number of comparisons after the last change.
-const ASKED_MAX: u32 = 32;
+const COMPARISONS_MAX: u32 = 32;
 /// Time between comparisons after a burst of changes that gossip could not carry.
 const QUICK_PERIOD: Duration = Duration::from_millis(50);
 /// This many changes that gossip missed earn one quick comparison, so the cost follows the rate of
@@ -30,13 +30,13 @@ const QUICK_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropySchedule {
-    last_news: Option<Time>,
+    last_change: Option<Time>,
     /// The number of matching digests still needed.
     wanted: u32,
     is_set: bool,
-    put_off: u32,
+    deferrals: u32,
     /// The number of comparisons since the last change.
-    asked: u32,
+    comparisons: u32,
     /// The number of changes that gossip missed, and that have not led to a quick comparison yet.
     missed: u32,
     last_missed: Time,
@@ -47,9 +47,9 @@ pub(crate) struct AntiEntropySchedule {
 impl AntiEntropySchedule {
     /// Restarts the comparisons after this replica has changed.
     pub(crate) fn restart(&mut self, cx: &mut LayerContext<'_>) {
-        self.last_news = Some(cx.now());
-        self.wanted = SAME_MIN;
-        self.asked = 0;
+        self.last_change = Some(cx.now());
+        self.wanted = MATCHES_MIN;
+        self.comparisons = 0;
         self.schedule(cx);
     }
 
@@ -98,16 +98,18 @@ impl AntiEntropySchedule {
             self.last_quick = now;
             return true;
         }
-        let is_calm = self.last_news.is_none_or(|last| now.since(last) >= CALM);
-        if !is_calm && self.put_off < PUT_OFF_MAX {
-            self.put_off += 1;
+        let is_calm = self
+            .last_change
+            .is_none_or(|last| now.since(last) >= QUIET_TIME);
+        if !is_calm && self.deferrals < DEFERRALS_MAX {
+            self.deferrals += 1;
             return false;
         }
-        self.put_off = 0;
-        self.asked += 1;
+        self.deferrals = 0;
+        self.comparisons += 1;
         // Some differences are permanent: peers may hold messages whose signature this member does
         // not trust.
-        if self.asked >= ASKED_MAX {
+        if self.comparisons >= COMPARISONS_MAX {
             self.wanted = 0;
         }
         true

@@ -29,9 +29,9 @@ const TURNS_MAX: u32 = 4096;
 /// Maximum number of dots in one request.
 const WANTED_MAX: usize = 8192;
 /// Delay before notifying newly joined members that records exist.
-const SOON: Duration = Duration::from_millis(20);
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(20);
 /// Delay before repeating the notification, for members that missed it.
-const AGAIN: Duration = Duration::from_secs(1);
+const REANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of new members to notify in one round.
 const GREETED_MAX: usize = 3;
 /// Maximum number of times that a comparison is repeated because the peer had records of unknown
@@ -43,7 +43,7 @@ const RETRIES_FOR_MEMBERS_MAX: u32 = 4;
 #[derive(Debug)]
 struct Copying {
     theirs: Summary,
-    lacking: BTreeSet<Dot>,
+    missing: BTreeSet<Dot>,
     arrived: BTreeMap<Dot, Change>,
 }
 
@@ -86,14 +86,14 @@ impl AntiEntropy {
             self.newcomers.insert(Arc::clone(name));
         }
         // The number of timers is far below the limit.
-        _ = cx.set_timer(timer::JOINED, SOON);
+        _ = cx.set_timer(timer::JOINED, ANNOUNCE_DELAY);
     }
 
     /// Peers may still have records from this member's previous run.
     pub(super) fn announce_soon(&mut self, cx: &mut LayerContext<'_>) {
         if self.announcements == 0 {
             self.announcements = 1;
-            _ = cx.set_timer(timer::ANNOUNCE, SOON);
+            _ = cx.set_timer(timer::ANNOUNCE, ANNOUNCE_DELAY);
         }
     }
 }
@@ -142,7 +142,12 @@ impl Replica {
     }
 
     /// Records that `peer` has the same digest.
-    pub(super) fn is_same(&mut self, contents: &mut Contents, peer: &str, state: PeerState) {
+    pub(super) fn digests_matched(
+        &mut self,
+        contents: &mut Contents,
+        peer: &str,
+        state: PeerState,
+    ) {
         self.judge.compared(peer, state);
         self.comparisons.schedule.matched();
         contents.compared();
@@ -178,7 +183,7 @@ impl Replica {
         self.anti_entropy.announcements = self.anti_entropy.announcements.saturating_sub(1);
         self.announce(cx, contents);
         if self.anti_entropy.announcements > 0 {
-            _ = cx.set_timer(timer::ANNOUNCE, AGAIN);
+            _ = cx.set_timer(timer::ANNOUNCE, REANNOUNCE_DELAY);
         }
     }
 
@@ -202,7 +207,7 @@ impl Replica {
     ) {
         let ours = contents.digest();
         if theirs == ours {
-            self.is_same(contents, by, state);
+            self.digests_matched(contents, by, state);
             self.judge.review_comparisons(cx, CATALOG);
             let mut reply = Message::of(cx, &Part::Same);
             reply.push_state(&self.judge);
@@ -243,12 +248,12 @@ impl Replica {
         for part in parts {
             match part {
                 Part::Compare(theirs) if theirs == ours => {
-                    self.is_same(contents, by, state);
+                    self.digests_matched(contents, by, state);
                     reply = Some(Part::Same);
                 }
                 Part::Compare(_) => reply = Some(Part::Differ(ours)),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs, true),
-                Part::Same => self.is_same(contents, by, state),
+                Part::Same => self.digests_matched(contents, by, state),
                 Part::Known { seen, digest } => self.check_own(cx, contents, seen, digest),
                 _ => {}
             }
@@ -382,11 +387,11 @@ impl Replica {
                     let Some(copying) = session.copying.get_mut(&owner) else {
                         continue;
                     };
-                    if copying.lacking.remove(&change.dot) {
+                    if copying.missing.remove(&change.dot) {
                         has_progress = true;
                         copying.arrived.insert(change.dot, change);
                     }
-                    if copying.lacking.is_empty() {
+                    if copying.missing.is_empty() {
                         self.merge(cx, contents, session, &owner);
                     }
                 }
@@ -423,12 +428,12 @@ impl Replica {
         // An owner was rolled back if this replica has later changes of its records, or the same
         // changes with different contents.
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
-        let mut lacking = match known {
+        let mut missing = match known {
             Some(known) => known.lacks(&theirs),
             None => theirs.dots.iter().copied().collect(),
         };
         let differs = seen == theirs.seen
-            && lacking.is_empty()
+            && missing.is_empty()
             && known.map(|owner| owner.summary().dots) == Some(theirs.dots.clone());
         if is_set_back || differs {
             Message::of(cx, &Part::Known { seen, digest }).send(cx, owner);
@@ -441,14 +446,14 @@ impl Replica {
             .unwrap_or_default();
         let arrived: BTreeMap<_, _> = former
             .into_iter()
-            .filter(|(dot, _)| lacking.remove(dot))
+            .filter(|(dot, _)| missing.remove(dot))
             .collect();
-        let is_complete = lacking.is_empty();
+        let is_complete = missing.is_empty();
         session.copying.insert(
             Arc::clone(owner),
             Copying {
                 theirs,
-                lacking,
+                missing,
                 arrived,
             },
         );
@@ -505,7 +510,7 @@ impl Replica {
         }
         match session.theirs {
             Some(theirs) if theirs == contents.digest() => {
-                self.is_same(contents, &session.with, state);
+                self.digests_matched(contents, &session.with, state);
             }
             Some(_) => {
                 self.judge.review_comparisons(cx, CATALOG);
@@ -554,7 +559,7 @@ impl Session {
             if room == 0 {
                 break;
             }
-            let dots: Vec<_> = copying.lacking.iter().take(room).copied().collect();
+            let dots: Vec<_> = copying.missing.iter().take(room).copied().collect();
             room -= dots.len();
             message.push(&Part::Want {
                 owner: Arc::clone(owner),

@@ -236,7 +236,7 @@ impl Contents {
     // ---- members ----
 
     /// Adds or updates a member. Returns true if it is new.
-    pub(super) fn member_is(&mut self, member: Member) -> bool {
+    pub(super) fn upsert_member(&mut self, member: Member) -> bool {
         let name = Arc::clone(&member.name);
         let is_new = self.members.insert(Arc::clone(&name), member).is_none();
         if is_new {
@@ -307,7 +307,7 @@ impl Contents {
             self.member_gone(&name);
         }
         for member in other.members.values() {
-            self.member_is(member.clone());
+            self.upsert_member(member.clone());
         }
     }
 

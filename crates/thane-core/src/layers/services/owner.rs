@@ -50,12 +50,12 @@ pub(crate) struct Summary {
 }
 
 wire! {
-    struct Dot { life, number } => is_possible
+    struct Dot { life, number } => is_valid
     struct Change { id, dot, record }
 }
 
 impl Dot {
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         // The default dot is valid: a replica that has received only a later change has no gap-free
         // prefix yet.
         *self == Self::default() || (1..NUMBER_MAX).contains(&self.life) && self.number < NUMBER_MAX
@@ -379,8 +379,8 @@ mod tests {
 
     fn copy(from: &Owner, to: &mut Owner) {
         let theirs = from.summary();
-        let lacking: Vec<_> = to.lacks(&theirs).into_iter().collect();
-        to.merge(&theirs, from.changes(&lacking));
+        let missing: Vec<_> = to.lacks(&theirs).into_iter().collect();
+        to.merge(&theirs, from.changes(&missing));
     }
 
     proptest! {

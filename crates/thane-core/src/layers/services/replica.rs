@@ -22,7 +22,7 @@ use crate::util::time::{Time, milliseconds};
 
 /// Maximum size of a change that is gossiped in full. Larger changes are announced and then
 /// fetched.
-const WHOLE_MAX: usize = 1200;
+const INLINE_BYTES_MAX: usize = 1200;
 /// The overhead of a packet in addition to its change: the sender's name.
 const PACKET_OVERHEAD: usize = 8 + crate::config::NAME_BYTES_MAX;
 /// Minimum time between refutations, so that two processes with the same name cannot flood the
@@ -56,7 +56,7 @@ pub(super) struct Replica {
     refutes: Option<Dot>,
     refuted: Option<Time>,
     /// A planted bug for tests: this member believes every claim about its own records.
-    pub(super) is_credulous: bool,
+    pub(super) believes_all_claims: bool,
 }
 
 impl Replica {
@@ -87,7 +87,7 @@ impl Replica {
         contents.set_own_name(Arc::clone(&own));
         contents.change(&own, |owner| owner.begin_life(clock));
         for member in cx.all_members() {
-            contents.member_is(member);
+            contents.upsert_member(member);
         }
         let ids: Vec<_> = contents.own.keys().cloned().collect();
         for id in ids {
@@ -118,7 +118,7 @@ impl Replica {
         }
         cx.counters().services_changes_taken += 1;
         self.spread_change(cx, &name, &change, None, 0);
-        self.rumors.hurry(cx);
+        self.rumors.expedite(cx);
     }
 
     /// Publishes the changes that had to wait.
@@ -162,7 +162,7 @@ impl Replica {
     /// Refutes a change to this member's records that it did not make. Either this member was
     /// rolled back, a copy of it is running elsewhere, or a peer is faulty.
     fn refute(&mut self, cx: &mut LayerContext<'_>, heard: Dot) {
-        if self.is_credulous {
+        if self.believes_all_claims {
             return;
         }
         self.refutes = self.refutes.max(Some(heard));
@@ -212,7 +212,7 @@ impl Replica {
         };
         let id = (Arc::clone(owner), change.dot);
         let size = part.to_bytes().len();
-        let is_short = size <= WHOLE_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
+        let is_short = size <= INLINE_BYTES_MAX.min(cx.room().saturating_sub(PACKET_OVERHEAD));
         self.rumors.begin(
             cx,
             Rumor {
@@ -331,7 +331,7 @@ impl Replica {
                 }
                 Part::Compare(theirs) => self.handle_compare(cx, contents, (by, state), theirs),
                 Part::Differ(theirs) => self.begin(cx, contents, by, theirs, false),
-                Part::Same => self.is_same(contents, by, state),
+                Part::Same => self.digests_matched(contents, by, state),
                 Part::Known { seen, digest } => self.check_own(cx, contents, seen, digest),
                 Part::Behind { .. } => {}
                 _ => return Heard::Malformed,
@@ -364,7 +364,7 @@ impl Replica {
             .owner(owner)
             .is_some_and(|known| known.has_seen(*dot))
         {
-            self.rumors.heard_again(id, Some(by));
+            self.rumors.duplicate_received(id, Some(by));
             return false;
         }
         // If the request or its response is lost, no later offer may follow.
@@ -389,7 +389,7 @@ impl Replica {
         let id = (Arc::clone(owner), change.dot);
         let known = contents.owner(owner);
         let announced = self.rumors.arrived(&id);
-        if owner == contents.own_name() && !self.is_credulous {
+        if owner == contents.own_name() && !self.believes_all_claims {
             let is_foreign = known.is_none_or(|own| {
                 change.dot > own.seen()
                     || own.dot(&change.id) == Some(change.dot)
@@ -405,7 +405,7 @@ impl Replica {
             return;
         }
         if let Some(known) = known.filter(|known| known.has_seen(change.dot)) {
-            self.rumors.heard_again(&id, Some(by));
+            self.rumors.duplicate_received(&id, Some(by));
             if hops == 1 && **owner == *by && known.contradicts(change) {
                 // The owner was rolled back and has reused a dot. Once the owner learns of the
                 // reuse, it rewrites its records.
@@ -467,7 +467,7 @@ impl Replica {
     }
 
     /// Discards work in progress, which belongs to the state before the machine was rolled back.
-    pub(super) fn break_off(&mut self) {
+    pub(super) fn abort_work(&mut self) {
         self.rumors = Rumors::default();
         self.comparisons.sessions.clear();
         self.pacing = Pacing::default();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::authority::is_group_name;
 use super::batch::{MessageBatch, Sender};
 use super::forgetting::Compared;
-use super::keys::{Claim, Claimed, Signed, Trust};
+use super::keys::{Claim, ClaimResult, Signed, Trust};
 use super::limits::{
     KEYS_MAX, MEMBERS_MAX, SENDERS_MAX, TURN_BYTES_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
 };
@@ -27,7 +27,7 @@ use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
 
 /// Maximum number of publishers that are sent a request for missing messages in one pass.
-const ASKED_SENDERS_MAX: usize = 16;
+const QUERIED_PUBLISHERS_MAX: usize = 16;
 
 /// Fetches batches that do not fit in a packet.
 pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange) {
@@ -74,7 +74,7 @@ impl SyncMessage {
 }
 
 impl Topics {
-    pub(super) fn has_news(&mut self, cx: &mut LayerContext<'_>) {
+    pub(super) fn restart_comparisons(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.restart(cx);
     }
 
@@ -82,7 +82,7 @@ impl Topics {
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>) {
         if self.schedule.is_due(cx.now()) {
             self.sweep(cx);
-            self.ask_senders(cx);
+            self.request_from_publishers(cx);
             match cx.choose(1).first() {
                 Some(other) => send_parts(cx, other, &[Part::Compare(self.digests(cx))]),
                 None => self.schedule.stop(),
@@ -92,7 +92,7 @@ impl Topics {
     }
 
     /// Requests missing messages from their publishers, which are the most likely to have them.
-    fn ask_senders(&mut self, cx: &mut LayerContext<'_>) {
+    fn request_from_publishers(&mut self, cx: &mut LayerContext<'_>) {
         let missing = |(id, topic): (&u64, &Topic)| {
             let wanted = |(sender, numbers): (&Sender, Range<u64>)| {
                 (
@@ -113,7 +113,7 @@ impl Topics {
         let missing: Vec<_> = self
             .shared()
             .flat_map(missing)
-            .take(ASKED_SENDERS_MAX)
+            .take(QUERIED_PUBLISHERS_MAX)
             .collect();
         for (member, wanted) in missing {
             send_parts(cx, &member, &[Part::Ask(wanted)]);
@@ -139,21 +139,16 @@ impl Topics {
     /// Like [`Compared::in_cluster`], but skips the scan of all members if its result makes no
     /// difference.
     fn compared_state(&self, cx: &LayerContext<'_>) -> Compared {
-        let is_moot =
+        let is_irrelevant =
             self.members.len() == 0 && self.shared().all(|(_, topic)| topic.log.era() == 0);
-        if is_moot {
+        if is_irrelevant {
             Compared::Everything
         } else {
             Compared::in_cluster(cx)
         }
     }
 
-    pub(super) fn asked_to_compare(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        by: &str,
-        theirs: Digests,
-    ) {
+    pub(super) fn handle_compare(&mut self, cx: &mut LayerContext<'_>, by: &str, theirs: Digests) {
         // The member may have been unreachable when its key arrived.
         if self
             .members
@@ -164,7 +159,7 @@ impl Topics {
         }
         if theirs == self.digests(cx) {
             send_parts(cx, by, self.confirmation());
-            self.is_same(cx);
+            self.digests_matched(cx);
         } else {
             let turn = self.overview(cx, theirs, false);
             // If too many streams are open, the member will retry.
@@ -173,7 +168,7 @@ impl Topics {
     }
 
     /// Handles a member that has the same digests.
-    pub(super) fn is_same(&mut self, cx: &mut LayerContext<'_>) {
+    pub(super) fn digests_matched(&mut self, cx: &mut LayerContext<'_>) {
         self.schedule.matched();
         self.release_drafts(cx);
         self.by_id
@@ -200,7 +195,7 @@ impl Topics {
         };
         if topic.log.compared(now) {
             let name = Arc::clone(&topic.name);
-            self.has_delivered(id);
+            self.notify_subscribers(id);
             cx.counters().topic_gaps += 1;
             cx.notice(Level::Warn, "topic_messages_lost", || {
                 format!(
@@ -257,7 +252,7 @@ impl Topics {
     }
 
     /// Responds to an anti-entropy message. Returning `None` ends the conversation.
-    pub(super) fn turn(
+    pub(super) fn handle_sync(
         &mut self,
         cx: &mut LayerContext<'_>,
         received: &Bytes,
@@ -272,7 +267,7 @@ impl Topics {
             .digests
             .is_some_and(|theirs| theirs == self.digests(cx))
         {
-            self.is_same(cx);
+            self.digests_matched(cx);
             self.caught_up_on_stream(cx);
             return None;
         }
@@ -300,13 +295,13 @@ impl Topics {
         // releases do, repeats without end if the peer does the same.
         let is_complete = received.topics.is_some() || !forgets(cx);
         if has_drafts || is_complete && !received.definitions.is_empty() {
-            answer.definitions = self.registry.later_than(&received.definitions);
+            answer.definitions = self.registry.newer_than(&received.definitions);
         }
         if received.topics.is_some() {
             self.release_drafts(cx);
         }
         for endorsement in &received.trailer.endorsements {
-            self.take_endorsement(cx, endorsement);
+            self.merge_endorsement(cx, endorsement);
         }
         self.compare_keys(cx, &received, &mut answer);
         let has_advanced = self.accept_fetched(cx, &received);
@@ -331,7 +326,7 @@ impl Topics {
                 .by_id
                 .get(&batch.id.topic)
                 .map_or(Token::None, |topic| topic.settings.token);
-            let batch = batch.vouched(token, cx.keyring());
+            let batch = batch.with_current_token(token, cx.keyring());
             if !answer.batches.is_empty() && batch.whole.len() > room {
                 answer.has_more = true;
                 break;
@@ -383,15 +378,15 @@ impl Topics {
     ) {
         // A new member trusts the keys that its peer trusts.
         let own = cx.own_name();
-        let is_new = |(is_believed, claim): &(bool, Claim)| {
+        let is_new = |(is_trusted, claim): &(bool, Claim)| {
             let own_key = self.own_key.as_ref().filter(|_| claim.member == own);
-            *is_believed && self.members.is_new(&claim.member, own_key)
+            *is_trusted && self.members.is_new(&claim.member, own_key)
         };
         let new: Vec<_> = received.claims.iter().map(is_new).collect();
-        let mut has_news = false;
+        let mut restart_comparisons = false;
         for ((_, claim), is_new) in received.claims.iter().zip(new) {
-            let claimed = self.take_claim(cx, claim, is_new);
-            has_news |= matches!(claimed, Claimed::Believed | Claimed::Doubted);
+            let outcome = self.merge_claim(cx, claim, is_new);
+            restart_comparisons |= matches!(outcome, ClaimResult::Accepted | ClaimResult::Doubted);
         }
         let Some(theirs) = &received.known_claims else {
             return;
@@ -401,9 +396,9 @@ impl Topics {
         answer.claims = self.claims_for(cx, &theirs, lists.is_none());
         let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
         // Do not request claims again that were rejected here, or that the peer keeps to itself.
-        let may_continue = received.claims.is_empty() || has_news;
-        let may_request =
-            has_news || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
+        let may_continue = received.claims.is_empty() || restart_comparisons;
+        let may_request = restart_comparisons
+            || may_continue && !lists.is_some_and(|lists| lists.is_second_claims);
         if may_continue && answer.claims.len() == TURN_CLAIMS_MAX
             || may_request && !theirs.is_subset(&ours)
         {
@@ -505,7 +500,7 @@ impl Topics {
                 lists.is_second_known = true;
             }
         }
-        topic.log.lacking(theirs, slice)
+        topic.log.missing_from(theirs, slice)
     }
 
     /// Merges a peer's list of a topic's publishers, and adds the missing ranges to `wanted`.
@@ -539,7 +534,7 @@ impl Topics {
         let missing = topic.log.compare(&merged.current, now);
         let has_advanced = topic.log.end() > end;
         let is_new_era = topic.log.era() > era;
-        let is_fruitless = topic.log.is_conclusive(slice)
+        let brought_nothing = topic.log.is_conclusive(slice)
             && !missing
                 .iter()
                 .any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
@@ -551,13 +546,13 @@ impl Topics {
         }));
         self.persistence.topic_changed(id);
         if has_advanced {
-            self.has_delivered(id);
+            self.notify_subscribers(id);
         }
         if is_new_era {
-            self.trim_in(cx, expires_in);
-            self.has_news(cx);
+            self.schedule_trim(cx, expires_in);
+            self.restart_comparisons(cx);
         }
-        if is_fruitless {
+        if brought_nothing {
             self.compared(cx, id);
         }
         merged.is_ahead

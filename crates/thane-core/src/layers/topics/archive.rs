@@ -30,7 +30,7 @@ impl Archive {
         if self.0.len() >= ARCHIVED_MAX {
             return None;
         }
-        let mut settings = topic.meaning();
+        let mut settings = topic.normalized_settings();
         settings.insert(WAS.to_owned(), topic.name.clone());
         let mut names = (1_u32..).map(|number| {
             let end = format!(".old{number}");
@@ -44,14 +44,14 @@ impl Archive {
                 .collect::<String>()
         });
         let name = names.find(|name| !self.0.contains_key(name) && !is_taken(name))?;
-        let aside = Definition {
+        let archived = Definition {
             name: name.clone(),
             version: 1,
             settings,
             ..topic.clone()
         };
-        self.0.insert(name, aside.clone());
-        Some(aside)
+        self.0.insert(name, archived.clone());
+        Some(archived)
     }
 
     pub(super) fn restore(&mut self, topic: Definition) {

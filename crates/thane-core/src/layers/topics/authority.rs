@@ -15,8 +15,8 @@ use thane_wire::Error;
 use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
-use super::execute::no_such;
-use super::keys::{Claim, Claimed, KeySeed, OwnKey, PublicKey, Signed};
+use super::execute::unknown_topic;
+use super::keys::{Claim, ClaimResult, KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::{DO_NOT_FORWARD, Part};
 use super::registry::Definition;
@@ -32,7 +32,7 @@ use crate::util::time::Time;
 /// topic definitions. Other groups include their number in the name.
 pub const NAME: &str = "(order)";
 /// The prefix of the other groups' names.
-const OTHERS: &str = "(order ";
+const GROUP_NAME_PREFIX: &str = "(order ";
 /// The reserved topic for [consistent keys](crate::consistent), whose messages are commands that
 /// only the voters apply. It keeps no history, and it cannot be created or deleted because its name
 /// contains a space.
@@ -49,13 +49,13 @@ pub fn name(group: u32) -> String {
     if group == 0 {
         NAME.to_owned()
     } else {
-        format!("{OTHERS}{group})")
+        format!("{GROUP_NAME_PREFIX}{group})")
     }
 }
 
 /// Returns whether a publisher's name belongs to one of the authority's groups.
 pub(super) fn is_authority(publisher: &str) -> bool {
-    publisher == NAME || publisher.starts_with(OTHERS)
+    publisher == NAME || publisher.starts_with(GROUP_NAME_PREFIX)
 }
 
 /// Like [`is_authority`], but only for the few names that a group can really have.
@@ -108,8 +108,8 @@ impl Card {
     pub(super) fn from_words(words: &Words) -> Option<Self> {
         let voters: Vec<String> = words.get("voters")?.split(',').map(str::to_owned).collect();
         let groups = words.get("groups")?.parse().ok()?;
-        let is_possible: bool = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);
-        is_possible.then_some(Self { voters, groups })
+        let is_valid: bool = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);
+        is_valid.then_some(Self { voters, groups })
     }
 }
 
@@ -288,21 +288,21 @@ pub enum Caller {
 }
 
 /// The domain separation label for signed proofs of identity.
-const CALLER: &str = "thane caller 1";
+const CALLER_LABEL: &str = "thane caller 1";
 /// Number of members that must agree about an earlier authority before a new authority starts.
-const ASKED_MAX: usize = 32;
+const AGREEING_MEMBERS_MAX: usize = 32;
 /// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
-const ASKED_TIME: Duration = Duration::from_secs(5);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member that is alone looks for peers first. The two values apply without and with
 /// seed addresses.
-const ALONE_TIME: Duration = Duration::from_secs(1);
-const SEEKING_TIME: Duration = Duration::from_secs(5);
+const WAIT_WITHOUT_SEEDS: Duration = Duration::from_secs(1);
+const WAIT_WITH_SEEDS: Duration = Duration::from_secs(5);
 
 /// Maximum number of callers that a voter compares its keys with.
 const CALLERS_MAX: usize = 256;
 /// Time limit for that comparison. Keys are exchanged at its start, even if messages keep
 /// differing.
-const CALLER_TIME: Duration = Duration::from_secs(2);
+const CALLER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of the comparison with a member that has called this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -315,7 +315,7 @@ enum Comparison {
 /// The state of a voter that started with an empty disk, and is asking its peers whether an
 /// authority already exists.
 #[derive(Debug, Default)]
-pub(super) struct Inquiry {
+pub(super) struct Discovery {
     /// When the first member was queried.
     since: Option<Time>,
     /// Members with the same digests as this node.
@@ -325,10 +325,10 @@ pub(super) struct Inquiry {
     callers: BTreeMap<String, Comparison>,
 }
 
-impl Inquiry {
+impl Discovery {
     /// Records that a member has the same digests.
-    pub(super) fn is_same(&mut self, member: &str) {
-        if self.since.is_some() && self.same.len() < ASKED_MAX {
+    pub(super) fn digests_matched(&mut self, member: &str) {
+        if self.since.is_some() && self.same.len() < AGREEING_MEMBERS_MAX {
             self.same.insert(member.to_owned());
         }
         if let Some(comparison) = self.callers.get_mut(member) {
@@ -354,7 +354,7 @@ impl Inquiry {
         for comparison in self.callers.values_mut() {
             *comparison = match *comparison {
                 Comparison::Due => Comparison::Since(now),
-                Comparison::Since(since) if now.since(since) >= CALLER_TIME => Comparison::Done,
+                Comparison::Since(since) if now.since(since) >= CALLER_TIMEOUT => Comparison::Done,
                 other => other,
             };
         }
@@ -397,7 +397,7 @@ impl Topics {
             Request::Identify(log) => self.card().map_or(Ok(Reply::Done), |card| {
                 self.announce_card(cx, &card, Some(log))
             }),
-            Request::Keys { group, keys } => self.take_authority_keys(cx, group, &keys),
+            Request::Keys { group, keys } => self.set_authority_keys(cx, group, &keys),
             Request::Progress(places) => Ok(Reply::Progress(
                 places
                     .into_iter()
@@ -417,7 +417,7 @@ impl Topics {
             Request::Unproven => Ok(Reply::Members(cx.without(Capabilities::SIGNED_CALLS))),
             Request::Prove(to) => Ok(Reply::Proof(self.proof_for(cx, &to))),
             Request::Check { by, proof } => {
-                self.inquiry.called_by(&by);
+                self.discovery.called_by(&by);
                 let caller = self.check_caller(cx, &by, &proof);
                 Ok(Reply::Caller(caller.unwrap_or(Caller::False)))
             }
@@ -430,12 +430,15 @@ impl Topics {
         let sender = Sender::authority(group);
         let ends = self.by_id.values().map(|topic| topic.log.end_of(&sender));
         let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
-        let (is_certain, has_begun) = match self.inquiry.first_keys.get(&group).copied() {
+        let (is_certain, has_begun) = match self.discovery.first_keys.get(&group).copied() {
             Some(ours) => (
-                self.has_asked_callers(cx),
+                self.has_consulted_callers(cx),
                 self.members.has_unrelated_key(&sender.member, &ours),
             ),
-            None => (self.has_asked(cx), self.members.knows(&sender.member)),
+            None => (
+                self.has_consulted_members(cx),
+                self.members.knows(&sender.member),
+            ),
         };
         // If identities are required, any member can still announce a key, but no member uses a key
         // without an endorsement.
@@ -450,9 +453,9 @@ impl Topics {
 
     /// Returns whether this member has compared with every member that has called it, and queries
     /// the remaining callers.
-    fn has_asked_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let unconfirmed = self.inquiry.unconfirmed_callers(cx.now());
-        for member in unconfirmed.iter().take(ASKED_MAX) {
+    fn has_consulted_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let unconfirmed = self.discovery.unconfirmed_callers(cx.now());
+        for member in unconfirmed.iter().take(AGREEING_MEMBERS_MAX) {
             send_parts(cx, member, &[Part::Compare(self.digests(cx))]);
         }
         unconfirmed.is_empty()
@@ -460,7 +463,7 @@ impl Topics {
 
     /// Returns whether enough members have the same digests, and queries those that have not
     /// responded.
-    fn has_asked(&mut self, cx: &mut LayerContext<'_>) -> bool {
+    fn has_consulted_members(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let now = cx.now();
         let own = cx.own_name();
         let others: Vec<Member> = cx
@@ -470,21 +473,21 @@ impl Topics {
             .collect();
         if others.is_empty() {
             let timeout = if cx.has_seeds() {
-                SEEKING_TIME
+                WAIT_WITH_SEEDS
             } else {
-                ALONE_TIME
+                WAIT_WITHOUT_SEEDS
             };
             return now.since_start() >= timeout;
         }
-        let since = *self.inquiry.since.get_or_insert(now);
-        if now.since(since) >= ASKED_TIME {
+        let since = *self.discovery.since.get_or_insert(now);
+        if now.since(since) >= AGREEMENT_TIMEOUT {
             return true;
         }
         let open = others
             .iter()
-            .filter(|member| !self.inquiry.same.contains(&*member.name));
+            .filter(|member| !self.discovery.same.contains(&*member.name));
         let open: Vec<_> = open
-            .take(ASKED_MAX - self.inquiry.same.len())
+            .take(AGREEING_MEMBERS_MAX - self.discovery.same.len())
             .map(|it| it.name.clone())
             .collect();
         for it in &open {
@@ -507,10 +510,14 @@ impl Topics {
                 .for_each(|chunk| *chunk = cx.random().to_le_bytes());
             let made = self.epoch + cx.now().since_start().as_millis() as u64;
             // If this fails, the callee rejects the call and gives the reason.
-            _ = self.take_key(cx, seed, made, false);
+            _ = self.set_own_key(cx, seed, made, false);
         }
-        let signed =
-            |own: &OwnKey| Some((own.sign(&calling(&cx.own_name(), to))?, own.claim.clone()));
+        let signed = |own: &OwnKey| {
+            Some((
+                own.sign(&caller_statement(&cx.own_name(), to))?,
+                own.claim.clone(),
+            ))
+        };
         let Some((signature, claim)) = self.own_key.as_ref().and_then(signed) else {
             return Bytes::new();
         };
@@ -534,13 +541,13 @@ impl Topics {
         }
         let signature: [u8; 64] = Wire::read(r, "signature")?;
         let claim = Claim::read(r, "claim")?;
-        if &*claim.member != by || self.take_claim(cx, &claim, false) == Claimed::False {
+        if &*claim.member != by || self.merge_claim(cx, &claim, false) == ClaimResult::False {
             return Ok(Caller::False);
         }
         Ok(
             match self
                 .members
-                .is_signed(by, &calling(by, &cx.own_name()), &signature)
+                .is_signed(by, &caller_statement(by, &cx.own_name()), &signature)
             {
                 Signed::Yes => Caller::Proven,
                 Signed::Doubted | Signed::Unknown => Caller::Doubted,
@@ -582,7 +589,7 @@ impl Topics {
                     start,
                 },
                 Some(_) => Route::Direct,
-                None => Route::None(no_such(name).to_string()),
+                None => Route::None(unknown_topic(name).to_string()),
             },
         }
     }
@@ -603,7 +610,7 @@ impl Topics {
         } = batch;
         // A voter's log may contain such names from older releases. No other member could decode
         // the batch.
-        if !origins.iter().all(|origin| origin.sender.has_a_name()) {
+        if !origins.iter().all(|origin| origin.sender.has_valid_name()) {
             return Err(Error::invalid("a publisher's name is empty or too long"));
         }
         let sender = Sender::authority(group);
@@ -618,7 +625,7 @@ impl Topics {
         {
             // After many deletions, a new topic's numbers may not begin at 1. The only voter has no
             // peer to confirm that.
-            draft.log.numbers_begin_at(&sender, first);
+            draft.log.set_first_number(&sender, first);
         }
         let (token, previous_digest) = match self.by_id.get(&topic) {
             Some(it) => (it.settings.token, it.log.digest_before(&sender, first)),
@@ -683,7 +690,7 @@ impl Topics {
             is_deleted: false,
             settings,
         };
-        if !definition.is_short() {
+        if !definition.fits_size_limit() {
             return match log_id {
                 // The names matter more.
                 Some(_) => self.announce_card(cx, card, None),
@@ -696,7 +703,7 @@ impl Topics {
         Ok(Reply::Done)
     }
 
-    fn take_authority_keys(
+    fn set_authority_keys(
         &mut self,
         cx: &mut LayerContext<'_>,
         group: u32,
@@ -715,9 +722,9 @@ impl Topics {
             let claim = key.claim.clone();
             self.authority.insert(group, key);
             self.endorse_own_keys(cx);
-            self.take_claim(cx, &claim, is_first);
+            self.merge_claim(cx, &claim, is_first);
             if is_first {
-                self.inquiry.first_keys.insert(group, claim.key);
+                self.discovery.first_keys.insert(group, claim.key);
             }
             // Gossip delivers the claim to most members before the first message. If it does not
             // fit in a packet, anti-entropy delivers it.
@@ -748,9 +755,9 @@ impl Topics {
 }
 
 /// Returns the bytes that a caller signs.
-fn calling(by: &str, to: &str) -> Vec<u8> {
+fn caller_statement(by: &str, to: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    Writer::rpc(&mut out).str(CALLER).str(by).str(to);
+    Writer::rpc(&mut out).str(CALLER_LABEL).str(by).str(to);
     out
 }
 

@@ -49,15 +49,15 @@ impl Sender {
         mix(thane_wire::gossip::digest(self.member.as_bytes()) ^ u64::from(self.life))
     }
 
-    pub(super) fn has_a_name(&self) -> bool {
+    pub(super) fn has_valid_name(&self) -> bool {
         (1..=config::NAME_BYTES_MAX).contains(&self.member.len())
     }
 }
 
 wire! {
-    struct Sender { member, life } => has_a_name
+    struct Sender { member, life } => has_valid_name
     struct BatchId { topic, sender, first }
-    struct BatchHeader { id, time, previous_digest, proof, size, origins: Origins } => is_possible
+    struct BatchHeader { id, time, previous_digest, proof, size, origins: Origins } => is_valid
 }
 
 /// A batch's ID. Batches from one publisher never overlap.
@@ -152,7 +152,7 @@ impl BatchHeader {
     }
 
     /// Only the authority releases messages that were sent early.
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let BatchId { sender, first, .. } = &self.id;
         sender.group().is_some() && (1..NUMBER_MAX).contains(first) && !self.origins.is_empty()
     }
@@ -369,7 +369,11 @@ impl MessageBatch {
 
     /// Recomputes an HMAC token with the cluster's primary key, since members that join after a key
     /// rotation do not have the old key.
-    pub(crate) fn vouched(self: Arc<Self>, token: Token, keyring: &Keyring) -> Arc<Self> {
+    pub(crate) fn with_current_token(
+        self: Arc<Self>,
+        token: Token,
+        keyring: &Keyring,
+    ) -> Arc<Self> {
         if token != Token::Hmac || keyring.primary().is_none_or(|key| self.has_key(key)) {
             return self;
         }
@@ -586,14 +590,18 @@ mod tests {
         let unproven = batch(3, Bytes::new(), Token::None, &ring);
         assert_eq!(unproven.is_proven(Token::Hash, &ring, &book()), Signed::No);
         let old = Arc::new(batch(3, Bytes::new(), Token::Hmac, &ring));
-        let vouched = Arc::clone(&old).vouched(Token::Hmac, &foreign);
+        let with_current_token = Arc::clone(&old).with_current_token(Token::Hmac, &foreign);
         assert_eq!(old.is_proven(Token::Hmac, &foreign, &book()), Signed::No);
         assert_eq!(
-            vouched.is_proven(Token::Hmac, &foreign, &book()),
+            with_current_token.is_proven(Token::Hmac, &foreign, &book()),
             Signed::Yes
         );
         assert_eq!(
-            (&vouched.id, &vouched.payloads, &vouched.causal_deps),
+            (
+                &with_current_token.id,
+                &with_current_token.payloads,
+                &with_current_token.causal_deps
+            ),
             (&old.id, &old.payloads, &old.causal_deps)
         );
     }

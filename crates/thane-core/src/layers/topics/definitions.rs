@@ -70,18 +70,18 @@ impl Topics {
         }
         self.persistence.definition_changed(name);
         cx.tell(REDEFINED);
-        self.has_news(cx);
+        self.restart_comparisons(cx);
         if name == authority::NAME {
             // This definition names the authority. If there are two, the authority itself resolves
             // the conflict.
             return true;
         }
-        let Some(counts) = self.registry.find(name).cloned() else {
+        let Some(winner) = self.registry.find(name).cloned() else {
             return false;
         };
-        if change == Change::Stays {
+        if change == Change::Retained {
             cx.notice(Level::Warn, "topic_defined_twice", || {
-                let by = &counts.by;
+                let by = &winner.by;
                 let others = &definition.by;
                 format!(
                     "topic {name:?} was also defined by {others}, with different settings; \
@@ -89,9 +89,9 @@ impl Topics {
                 )
             });
         } else {
-            if let Change::Instead(other) = &change {
+            if let Change::Replaced(other) = &change {
                 cx.notice(Level::Warn, "topic_defined_twice", || {
-                    let by = &counts.by;
+                    let by = &winner.by;
                     let others = &other.by;
                     format!(
                         "topic {name:?} was defined concurrently by {by} and {others}, with \
@@ -99,16 +99,16 @@ impl Topics {
                     )
                 });
             }
-            let archives = is_draft || matches!(change, Change::Instead(_));
-            self.apply(cx, &counts, before.as_ref(), archives);
+            let archives = is_draft || matches!(change, Change::Replaced(_));
+            self.apply(cx, &winner, before.as_ref(), archives);
             self.retry_unresolved(cx);
         }
-        if counts == *definition {
+        if winner == *definition {
             return true;
         }
         // The winner's version was raised to beat another definition, which other members have or
         // will receive.
-        _ = cx.spread(&Packet::definition(&counts));
+        _ = cx.spread(&Packet::definition(&winner));
         false
     }
 
@@ -125,7 +125,7 @@ impl Topics {
         let id = new.id();
         let old = before.and_then(|previous| Some((previous, self.by_id.remove(&previous.id())?)));
         if let Some(before) = before.filter(|previous| previous.id() != id) {
-            self.persistence.topic_is_gone(before.id());
+            self.persistence.topic_deleted(before.id());
         }
         let settings = if new.is_deleted {
             None
@@ -140,12 +140,12 @@ impl Topics {
             (Some(Ok(settings)), Some((_, mut topic)))
                 if same(&topic, &settings) && topic.settings.order == settings.order =>
             {
-                topic.log.keeps(settings.keep);
+                topic.log.set_retention(settings.keep);
                 self.by_id.insert(id, Topic { settings, ..topic });
             }
             (Some(Ok(settings)), old) => {
                 // The disk may hold its messages in a different order.
-                self.persistence.topic_is_gone(id);
+                self.persistence.topic_deleted(id);
                 if old.as_ref().is_some_and(|(_, old)| same(old, &settings)) {
                     // The messages get new positions, which invalidates all cursors.
                     self.generations.forget();
@@ -165,11 +165,11 @@ impl Topics {
                     _ => {}
                 }
                 self.by_id.insert(id, topic);
-                self.has_delivered(id);
+                self.notify_subscribers(id);
                 self.claim_key(cx);
             }
             (settings, old) => {
-                self.persistence.topic_is_gone(id);
+                self.persistence.topic_deleted(id);
                 if let Some((before, old)) = old.filter(|_| archives && !new.is_deleted) {
                     self.archive_topic(cx, before, old);
                 }
@@ -199,7 +199,7 @@ impl Topics {
         if messages == 0 {
             return;
         }
-        let Some(aside) = self
+        let Some(archived) = self
             .archive
             .add(definition, |name| self.registry.find(name).is_some())
         else {
@@ -213,14 +213,14 @@ impl Topics {
             });
             return;
         };
-        let id = aside.id();
-        let under = aside.name.clone();
+        let id = archived.id();
+        let new_name = archived.name.clone();
         cx.notice(Level::Warn, "topic_set_aside", || {
             format!(
                 "{messages} messages of a conflicting topic {name:?} were archived here as \
-                     {under:?}, because another member's topic has that name; read them with \
-                     'thane subscribe {under} -from=oldest', and delete them with 'thane topics \
-                     delete {under}'"
+                     {new_name:?}, because another member's topic has that name; read them with \
+                     'thane subscribe {new_name} -from=oldest', and delete them with 'thane topics \
+                     delete {new_name}'"
             )
         });
         if self.persistence.is_on() {
@@ -229,19 +229,19 @@ impl Topics {
         self.by_id.insert(
             id,
             Topic {
-                name: under.as_str().into(),
+                name: new_name.as_str().into(),
                 is_archived: true,
                 ..topic
             },
         );
         self.persistence.topic_changed(id);
-        self.persistence.definition_changed(&under);
+        self.persistence.definition_changed(&new_name);
     }
 
     /// Publishes the drafts: topics that were created before this member knew the cluster's topics.
     /// A peer has now sent all its definitions, so a draft can no longer shadow an existing topic.
     pub(super) fn release_drafts(&mut self, cx: &mut LayerContext<'_>) {
-        self.knows_others = true;
+        self.has_peer_definitions = true;
         for name in self.registry.release_drafts() {
             self.persistence.definition_changed(&name);
             if let Some(definition) = self.registry.find(&name) {
@@ -253,14 +253,14 @@ impl Topics {
 
     pub(super) fn new_topic(&self, cx: &LayerContext<'_>, name: &str, settings: Settings) -> Topic {
         let mut log = Log::new(&settings, self.epoch);
-        log.is_known_since(cx.now());
-        log.is_written_in(self.generations.ordinal().unwrap_or_default());
+        log.set_known_since(cx.now());
+        log.set_generation(self.generations.ordinal().unwrap_or_default());
         if self.persistence.is_on() {
             log.keep_on_disk(self.persistence.is_awaited());
         }
         let next = 1;
         let last = Bytes::new();
-        let news = cx.now();
+        let last_arrival = cx.now();
         Topic {
             name: name.into(),
             settings,
@@ -268,7 +268,7 @@ impl Topics {
             next,
             last,
             differs: None,
-            news,
+            last_arrival,
             is_archived: false,
             stall: None,
         }

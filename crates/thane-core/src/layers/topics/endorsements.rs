@@ -143,7 +143,7 @@ impl Topics {
     }
 
     /// Merges an endorsement from another member. Returns whether it is new.
-    pub(super) fn take_endorsement(
+    pub(super) fn merge_endorsement(
         &mut self,
         cx: &mut LayerContext<'_>,
         endorsement: &Endorsement,

@@ -46,7 +46,7 @@ impl Topics {
             TopicCommand::Keys => TopicAnswer::Keys(self.list_keys(cx)),
             TopicCommand::Trust { member, key } => self.trust(cx, &member, key)?,
             TopicCommand::Distrust { member, key } => {
-                self.members.refuse(&member, key)?;
+                self.members.revoke(&member, key)?;
                 let name = member.into();
                 self.persistence.member_changed(&name);
                 self.send_key_verdict(cx, &name);
@@ -67,7 +67,7 @@ impl Topics {
                 TopicAnswer::Done
             }
             TopicCommand::Commit => TopicAnswer::Committing(self.persistence.journal.commit(true)),
-            TopicCommand::Key { seed, made, renews } => self.take_key(cx, seed, made, renews)?,
+            TopicCommand::Key { seed, made, renews } => self.set_own_key(cx, seed, made, renews)?,
             TopicCommand::Publish { topic, .. } if self.order_of(&topic) == Some(Order::Total) => {
                 TopicAnswer::Ordered
             }
@@ -163,7 +163,7 @@ impl Topics {
             settings: settings.to_words(),
         };
         let others = cx.choose(1);
-        if self.knows_others && !others.is_empty() {
+        if self.has_peer_definitions && !others.is_empty() {
             self.announce(cx, &definition);
         } else {
             // Create it as a draft, since the cluster may already have a topic with this name.
@@ -173,7 +173,7 @@ impl Topics {
             }
         }
         if let Some(topic) = self.by_id.get_mut(&definition.id()) {
-            topic.log.begins_here();
+            topic.log.mark_created_locally();
         }
         Ok(TopicAnswer::Done)
     }
@@ -203,7 +203,7 @@ impl Topics {
         }
         // No other member knows this topic, so its deletion is not announced.
         self.by_id.remove(&known.id());
-        self.persistence.topic_is_gone(known.id());
+        self.persistence.topic_deleted(known.id());
         self.persistence.definition_changed(name);
         cx.tell(REDEFINED);
         cx.tell(name.as_bytes());
@@ -238,17 +238,17 @@ impl Topics {
                  identity has signed it, and no other key can be; check 'thane identity list'"
             )));
         }
-        let key = self.members.believe(member, key)?;
+        let key = self.members.trust_key(member, key)?;
         let name = member.into();
         self.persistence.member_changed(&name);
         self.send_key_verdict(cx, &name);
         // Anti-entropy fetches the messages that were rejected.
-        self.has_news(cx);
+        self.restart_comparisons(cx);
         self.retry_unresolved(cx);
         Ok(TopicAnswer::Key(key))
     }
 
-    pub(super) fn take_key(
+    pub(super) fn set_own_key(
         &mut self,
         cx: &mut LayerContext<'_>,
         seed: KeySeed,
@@ -274,14 +274,14 @@ impl Topics {
         let summary = |definition: &Definition| {
             let topic = self.by_id.get(&definition.id());
             let differs = topic.and_then(|topic: &Topic| {
-                Some(now.since(topic.differs?.max(topic.news)).as_secs())
+                Some(now.since(topic.differs?.max(topic.last_arrival)).as_secs())
             });
             let (messages, bytes, waiting) =
                 topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
             Summary {
                 name: definition.name.clone(),
                 by: definition.by.clone(),
-                settings: definition.meaning(),
+                settings: definition.normalized_settings(),
                 messages,
                 bytes,
                 waiting,
@@ -352,22 +352,22 @@ impl Topics {
         while causal_deps.len() > CAUSAL_DEPS_MAX {
             // An empty batch carries the first dependencies, and the next message then implies
             // them.
-            let tied = causal_deps.drain(..CAUSAL_DEPS_MAX).collect();
-            self.send(cx, &sender, id, time, tied, Vec::new())?;
+            let carried = causal_deps.drain(..CAUSAL_DEPS_MAX).collect();
+            self.send(cx, &sender, id, time, carried, Vec::new())?;
         }
         cx.measure(Measure::TopicFollows, causal_deps.len() as f64);
         let first = self.by_id.get(&id).map_or(1, |it: &Topic| it.next);
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
-            let mut together = Vec::new();
+            let mut batched = Vec::new();
             let mut size = 0;
             while let Some(payload) = rest.next_if(|next: &Bytes| {
-                together.is_empty()
-                    || together.len() < BATCH_MESSAGES_MAX
+                batched.is_empty()
+                    || batched.len() < BATCH_MESSAGES_MAX
                         && size + next.len() <= MESSAGE_BYTES_MAX / 2
             }) {
                 size += payload.len();
-                together.push(payload);
+                batched.push(payload);
             }
             self.send(
                 cx,
@@ -375,7 +375,7 @@ impl Topics {
                 id,
                 time,
                 std::mem::take(&mut causal_deps),
-                together,
+                batched,
             )?;
         }
         Ok(TopicAnswer::Published { sender, first })
@@ -440,7 +440,7 @@ impl Topics {
 
     /// Returns the ID of a topic that this release can read and write.
     pub(super) fn id_to_use(&self, name: &str) -> Result<u64, Error> {
-        let definition = self.definition(name).ok_or_else(|| no_such(name))?;
+        let definition = self.definition(name).ok_or_else(|| unknown_topic(name))?;
         if self.by_id.contains_key(&definition.id()) {
             return Ok(definition.id());
         }
@@ -478,7 +478,7 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         let id = self.id_to_read(cx, name)?;
         let clock = self.clock(cx.now());
-        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let topic = self.by_id.get(&id).ok_or_else(|| unknown_topic(name))?;
         let (position, before) = match from {
             StartAt::Now => (topic.log.now(), clock),
             StartAt::Fresh => (topic.log.first_position() | WITHOUT_HISTORY, 0),
@@ -508,7 +508,7 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         let id = self.id_to_read(cx, name)?;
         let clock = self.clock(cx.now());
-        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let topic = self.by_id.get(&id).ok_or_else(|| unknown_topic(name))?;
         let log = &topic.log;
         let generations = &self.generations;
         let PortableCursor { cursor, read } = from;
@@ -586,7 +586,7 @@ impl Topics {
         }
         let clock = self.clock(cx.now());
         let id = self.id_to_use(name)?;
-        let topic = self.by_id.get(&id).ok_or_else(|| no_such(name))?;
+        let topic = self.by_id.get(&id).ok_or_else(|| unknown_topic(name))?;
         let (position, moved) = find_position(&self.generations, id, &topic.log, cursor, clock);
         Ok(TopicAnswer::Located {
             cursor: self
@@ -637,7 +637,7 @@ fn find_position(
     )
 }
 
-pub(super) fn no_such(name: &str) -> Error {
+pub(super) fn unknown_topic(name: &str) -> Error {
     Error::coded(
         ErrorCode::UnknownTopic,
         format!("there is no topic {name:?}; create it first"),

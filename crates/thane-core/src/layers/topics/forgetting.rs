@@ -20,7 +20,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// Minimum time between two sweeps.
-const SWEEP_GAP: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Forgetting {
@@ -118,16 +118,16 @@ impl Topics {
     /// own.
     pub(super) fn sweep(&mut self, cx: &mut LayerContext<'_>) {
         let now = cx.now();
-        if now.since(self.forgetting.swept) < SWEEP_GAP
+        if now.since(self.forgetting.swept) < SWEEP_INTERVAL
             || self.by_id.is_empty() && self.members.len() == 0
         {
             return;
         }
         self.forgetting.swept = now;
-        self.inquiry.retain_callers(|member| cx.is_live(member));
+        self.discovery.retain_callers(|member| cx.is_live(member));
         let all_forget = Compared::in_cluster(cx) == Compared::LiveState;
         // A member that counted eras alone would make its cluster appear to have been away.
-        let is_unanimous = all_forget && cx.peers().next().is_some();
+        let all_peers_forget = all_forget && cx.peers().next().is_some();
         let mut has_advanced = false;
         for (id, topic) in self
             .by_id
@@ -145,7 +145,7 @@ impl Topics {
             }
             let is_new_era = topic
                 .log
-                .advance_era(now, is_unanimous, |member| cx.is_live(member));
+                .advance_era(now, all_peers_forget, |member| cx.is_live(member));
             let forgotten = topic.log.forget_publishers();
             cx.counters().topic_publishers_forgotten += forgotten as u64;
             if is_trimmed || is_new_era || forgotten > 0 {
@@ -154,7 +154,7 @@ impl Topics {
             has_advanced |= is_new_era;
         }
         if has_advanced {
-            self.has_news(cx);
+            self.restart_comparisons(cx);
         }
         if all_forget || self.members.len() > KEYS_MAX / 2 {
             self.forget_keys(cx);

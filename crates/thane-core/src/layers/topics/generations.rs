@@ -120,10 +120,10 @@ impl Generations {
 
     /// Returns the local generation that issued a cursor.
     pub(super) fn generation_of(&self, cursor: &Cursor, topic: u64) -> Option<u32> {
-        let is_first_form = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
-        let gave = |generation: &&Generation| {
+        let is_first_format = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
+        let has_issued = |generation: &&Generation| {
             cursor.log
-                == if is_first_form {
+                == if is_first_format {
                     generation.number
                 } else {
                     log(generation.number, topic)
@@ -132,7 +132,7 @@ impl Generations {
         self.all
             .iter()
             .rev()
-            .find(gave)
+            .find(has_issued)
             .map(|generation| generation.ordinal)
     }
 
@@ -172,11 +172,11 @@ impl Generations {
     // ---- persistence ----
 
     /// The latest generation's number, which the first format puts in all cursors.
-    pub(super) fn first_form(&self) -> Option<u32> {
+    pub(super) fn first_format_number(&self) -> Option<u32> {
         self.all.last().map(|generation| generation.number)
     }
 
-    pub(super) fn restore_first_form(&mut self, number: u32) {
+    pub(super) fn restore_first_format(&mut self, number: u32) {
         // The log entries show when it ran.
         self.all = vec![Generation {
             ordinal: 0,
@@ -271,15 +271,15 @@ mod tests {
             Some(1)
         );
         // The first format, which had one number for all topics.
-        let first_form = Cursor {
+        let first_format_number = Cursor {
             log: 7,
             position: 5,
             time: 9,
         };
         assert_eq!(
             (
-                Generations::is_of(&first_form, 2),
-                generations.generation_of(&first_form, 2)
+                Generations::is_of(&first_format_number, 2),
+                generations.generation_of(&first_format_number, 2)
             ),
             (true, Some(0))
         );

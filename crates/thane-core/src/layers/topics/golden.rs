@@ -321,7 +321,7 @@ fn packets_keep_their_bytes() {
     let draw = |drawn: &mut Drawn| match drawn.below(20) {
         0 => Packet::Claim(drawn.claim(), None),
         1..4 => Packet::Definition(drawn.definition()),
-        _ => Packet::Parcel {
+        _ => Packet::Bundle {
             by: drawn.text(),
             parts: vec![drawn.part(), drawn.part()],
         },
@@ -329,8 +329,8 @@ fn packets_keep_their_bytes() {
     let write = |packet: &Packet| match packet {
         Packet::Claim(claim, _) => Packet::claim(claim).into(),
         Packet::Definition(definition) => Packet::definition(definition).into(),
-        Packet::Parcel { by, parts } => {
-            let mut out = Packet::parcel(by);
+        Packet::Bundle { by, parts } => {
+            let mut out = Packet::bundle(by);
             for part in parts {
                 wire::write_part(part, &mut out);
             }

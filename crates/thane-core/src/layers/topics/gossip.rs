@@ -12,7 +12,7 @@ use super::limits::{OURS_BYTES_MAX, OURS_MAX, UNRESOLVED_MAX, UNRESOLVED_TIME};
 use super::log::Insertion;
 use super::messages::{DO_NOT_FORWARD, MessageRange, Packet, Part};
 use super::settings::Token;
-use super::undelivered::Obstacle;
+use super::undelivered::Rejection;
 use super::{PACKET_OVERHEAD, Topics, anti_entropy, send_parts};
 use crate::api::measure::Measure;
 use crate::api::notice::Level;
@@ -53,14 +53,14 @@ impl Topics {
         by: Option<&str>,
         hops: &[u32],
     ) -> Vec<Signed> {
-        let is_here = |batch: &MessageBatch| {
+        let is_present = |batch: &MessageBatch| {
             let topic = self.by_id.get(&batch.id.topic);
             topic.is_some_and(|topic| topic.log.has(&batch.id.sender, &batch.numbers()))
                 || self.has_early(&batch.id)
         };
         // Duplicates are not verified again.
         let proofs = proofs(batches, |batch| {
-            if is_here(batch) {
+            if is_present(batch) {
                 Signed::Unknown
             } else {
                 self.proof(cx, batch)
@@ -90,7 +90,7 @@ impl Topics {
             .is_some_and(|topic| topic.log.has(&id.sender, &batch.numbers()))
         {
             cx.counters().topic_posts_again += 1;
-            self.rumors.heard_again(id, by);
+            self.rumors.duplicate_received(id, by);
             self.compare_duplicate(cx, batch, by);
             return;
         }
@@ -104,14 +104,14 @@ impl Topics {
                 self.hold_unresolved(now, batch, by, hops);
             }
             if is_known {
-                self.cannot_accept(cx, batch, Obstacle::UnknownKey);
+                self.report_rejection(cx, batch, Rejection::UnknownKey);
             }
             if is_known && cx.requires_identities() {
                 cx.counters().topic_posts_doubted += 1;
                 // If a gossiped batch is genuine, anti-entropy fetches it again along with its
                 // endorsement.
                 if by.is_some() {
-                    self.has_news(cx);
+                    self.restart_comparisons(cx);
                 }
             }
             return;
@@ -119,12 +119,12 @@ impl Topics {
         if proof == Signed::Doubted {
             cx.counters().topic_posts_doubted += 1;
             self.send_key_verdict(cx, &id.sender.member);
-            return self.cannot_accept(cx, batch, Obstacle::UntrustedKey);
+            return self.report_rejection(cx, batch, Rejection::UntrustedKey);
         }
         // Only this member's own batches have made no hop, and the application expects them to be
         // accepted.
         if hops > 0 && !topic.log.has_room_for(&id.sender) {
-            return self.cannot_accept(cx, batch, Obstacle::TooManyPublishers);
+            return self.report_rejection(cx, batch, Rejection::TooManyPublishers);
         }
         if proof == Signed::No {
             let name = Arc::clone(&topic.name);
@@ -148,28 +148,28 @@ impl Topics {
         let Some(topic) = self.by_id.get_mut(&id.topic) else {
             return;
         };
-        topic.news = now;
+        topic.last_arrival = now;
         self.persistence.topic_changed(id.topic);
         topic
             .log
-            .takes_history(by.is_none() && hops == DO_NOT_FORWARD);
+            .is_loading_history(by.is_none() && hops == DO_NOT_FORWARD);
         let taken = topic.log.insert(batch, now);
         let expires_in = topic.log.expires_in(now);
         for waited in topic.log.take_waited() {
             cx.measure(Measure::TopicWait, waited.as_secs_f64());
         }
-        self.trim_in(cx, expires_in);
+        self.schedule_trim(cx, expires_in);
         match taken {
             Insertion::Duplicate => {
                 cx.counters().topic_posts_again += 1;
-                self.rumors.heard_again(id, by);
+                self.rumors.duplicate_received(id, by);
                 return;
             }
-            Insertion::TooEarly => return self.has_news(cx),
-            Insertion::Delivered => self.has_delivered(id.topic),
+            Insertion::TooEarly => return self.restart_comparisons(cx),
+            Insertion::Delivered => self.notify_subscribers(id.topic),
             Insertion::Blocked(missing) => {
                 if let Some(by) = by {
-                    self.ask_for_missing(cx, id, missing, by);
+                    self.request_missing(cx, id, missing, by);
                 }
             }
         }
@@ -181,7 +181,7 @@ impl Topics {
             self.rumors
                 .begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
         }
-        self.has_news(cx);
+        self.restart_comparisons(cx);
     }
 
     /// Briefly holds a batch whose topic or publisher key may still be in flight.
@@ -200,7 +200,7 @@ impl Topics {
     }
 
     /// Notifies subscribers of new messages, either immediately or once they are on disk.
-    pub(super) fn has_delivered(&mut self, id: u64) {
+    pub(super) fn notify_subscribers(&mut self, id: u64) {
         self.persistence.topic_changed(id);
         if !self.persistence.is_awaited() {
             self.to_notify.insert(id);
@@ -209,7 +209,7 @@ impl Topics {
 
     /// Fetches a missing dependency from the member that sent the batch. If this request or its
     /// response is lost too, anti-entropy repairs it.
-    fn ask_for_missing(
+    fn request_missing(
         &mut self,
         cx: &mut LayerContext<'_>,
         id: &BatchId,
@@ -235,7 +235,7 @@ impl Topics {
         );
     }
 
-    pub(super) fn parcel(
+    pub(super) fn bundle(
         &mut self,
         cx: &mut LayerContext<'_>,
         by: &str,
@@ -263,7 +263,7 @@ impl Topics {
                     count,
                     size,
                 } => {
-                    self.offered(cx, by, hops, id, count, size as usize);
+                    self.handle_offer(cx, by, hops, id, count, size as usize);
                 }
                 Part::Release { hops, header } => {
                     let id = header.id.clone();
@@ -278,15 +278,15 @@ impl Topics {
                                 hops + 1
                             });
                         }
-                        None => self.offered(cx, by, hops, id, count, size as usize),
+                        None => self.handle_offer(cx, by, hops, id, count, size as usize),
                     }
                 }
-                Part::Ask(wanted) => self.asked_for(cx, by, &wanted),
-                Part::Compare(theirs) => self.asked_to_compare(cx, by, theirs),
+                Part::Ask(wanted) => self.handle_request(cx, by, &wanted),
+                Part::Compare(theirs) => self.handle_compare(cx, by, theirs),
                 Part::Behind => state = PeerState::Behind,
                 Part::Same => {
-                    self.inquiry.is_same(by);
-                    self.is_same(cx);
+                    self.discovery.digests_matched(by);
+                    self.digests_matched(cx);
                     self.caught_up_with(cx, by, state);
                 }
                 Part::Key { verdict, key } => self.receive_key_verdict(cx, by, verdict, &key),
@@ -297,7 +297,7 @@ impl Topics {
     }
 
     /// Fetches a batch that a member offers, unless this node already has it or has requested it.
-    fn offered(
+    fn handle_offer(
         &mut self,
         cx: &mut LayerContext<'_>,
         by: &str,
@@ -312,7 +312,7 @@ impl Topics {
             return;
         }
         if self.has_early(&id) || topic.is_some_and(|topic| topic.log.has(&id.sender, &numbers)) {
-            self.rumors.heard_again(&id, Some(by));
+            self.rumors.duplicate_received(&id, Some(by));
             return;
         }
         let is_short = size < cx.room() / 2;
@@ -343,11 +343,11 @@ impl Topics {
 
     /// Sends the batches that a member has requested. A batch that does not fit in a packet is
     /// offered instead.
-    fn asked_for(&mut self, cx: &mut LayerContext<'_>, by: &str, wanted: &MessageRange) {
+    fn handle_request(&mut self, cx: &mut LayerContext<'_>, by: &str, wanted: &MessageRange) {
         let room = cx.room();
         for batch in self.wanted(wanted).into_iter().take(ROUND_PACKETS_MAX) {
             let token = self.token_of(&batch.id).unwrap_or(Token::None);
-            let batch = batch.vouched(token, cx.keyring());
+            let batch = batch.with_current_token(token, cx.keyring());
             let hops = self
                 .rumors
                 .get(&batch.id)
@@ -384,7 +384,7 @@ impl Topics {
         let room = cx.room();
         // Voters already have the batches that the authority has sequenced.
         let voters = self.card().map(|card| card.voters).unwrap_or_default();
-        let header = Packet::parcel(&cx.own_name());
+        let header = Packet::bundle(&cx.own_name());
         let copies = self
             .rumors
             .round(cx, header, |Rumor { body: batch, .. }, turn, hops| {

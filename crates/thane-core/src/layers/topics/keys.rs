@@ -61,7 +61,7 @@ impl Claim {
     }
 
     /// Verifies the claim's signatures: by its own key, and by the previous key if there is one.
-    fn is_true(&self) -> bool {
+    fn is_authentic(&self) -> bool {
         let Self {
             member,
             key,
@@ -80,13 +80,13 @@ impl Claim {
         thane_wire::gossip::digest(&wire::encode(self))
     }
 
-    fn has_a_name(&self) -> bool {
+    fn has_valid_name(&self) -> bool {
         (1..=config::NAME_BYTES_MAX).contains(&self.member.len())
     }
 }
 
 wire! {
-    struct Claim[5..] { member, key, made, before: Maybe<Nested<2>>, signature } => has_a_name
+    struct Claim[5..] { member, key, made, before: Maybe<Nested<2>>, signature } => has_valid_name
     enum Trust { 0 Trusted, 1 Doubted, 2 Distrusted }
     struct MemberKey { member, key, made, trust }
 }
@@ -179,11 +179,11 @@ fn public(pair: &Ed25519KeyPair) -> Option<PublicKey> {
 
 /// The result of merging a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Claimed {
+pub(crate) enum ClaimResult {
     /// The claim is already known, or there are enough newer claims.
     Again,
     /// The key is trusted, because it is the member's first or the previous key signed it.
-    Believed,
+    Accepted,
     /// The member had a different key, which did not sign this key.
     Doubted,
     /// A signature is invalid.
@@ -244,9 +244,9 @@ pub(crate) struct KeyDirectory(BTreeMap<Arc<str>, Keys>);
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Keys {
     /// Trusted keys, oldest first.
-    believed: Vec<PublicKey>,
+    trusted: Vec<PublicKey>,
     /// Revoked keys.
-    refused: Vec<PublicKey>,
+    revoked: Vec<PublicKey>,
     /// The latest claims, newest first. They are the same on all members.
     claims: Vec<Claim>,
     /// At most one for each key, newest first.
@@ -261,39 +261,39 @@ type StoredEndorsements = Last<Most<BELIEVED_MAX>>;
 impl Keys {
     /// Extends trust along the chain of signatures. A key and its successor both sign the claim
     /// that links them, so they belong to the same member.
-    fn follow(&mut self) {
+    fn extend_trust(&mut self) {
         loop {
             let next = self.claims.iter().find_map(|claim| {
                 let link = [claim.before.as_ref()?.0, claim.key];
-                let [before, after] = link.map(|key| self.believed.contains(&key));
-                let is_refused = link.iter().any(|key| self.refused.contains(key));
-                (before != after && !is_refused).then(|| link[usize::from(before)])
+                let [before, after] = link.map(|key| self.trusted.contains(&key));
+                let is_revoked = link.iter().any(|key| self.revoked.contains(key));
+                (before != after && !is_revoked).then(|| link[usize::from(before)])
             });
-            let Some(next) = next.filter(|_| self.believed.len() < BELIEVED_MAX) else {
+            let Some(next) = next.filter(|_| self.trusted.len() < BELIEVED_MAX) else {
                 return;
             };
-            self.believed.push(next);
+            self.trusted.push(next);
         }
     }
 
     fn trust(&self, key: &PublicKey) -> Trust {
-        match (self.believed.contains(key), self.refused.contains(key)) {
+        match (self.trusted.contains(key), self.revoked.contains(key)) {
             (true, _) => Trust::Trusted,
             (false, true) => Trust::Distrusted,
             (false, false) => Trust::Doubted,
         }
     }
 
-    fn believe(&mut self, key: PublicKey) {
-        self.refused.retain(|other| *other != key);
-        if !self.believed.contains(&key) {
+    fn trust_key(&mut self, key: PublicKey) {
+        self.revoked.retain(|other| *other != key);
+        if !self.trusted.contains(&key) {
             // Evict the key that was trusted first.
-            if self.believed.len() == BELIEVED_MAX {
-                self.believed.remove(0);
+            if self.trusted.len() == BELIEVED_MAX {
+                self.trusted.remove(0);
             }
-            self.believed.push(key);
+            self.trusted.push(key);
         }
-        self.follow();
+        self.extend_trust();
     }
 }
 
@@ -308,17 +308,17 @@ impl KeyDirectory {
     }
 
     /// Merges a claim.
-    pub(crate) fn take(&mut self, claim: &Claim) -> Claimed {
+    pub(crate) fn take(&mut self, claim: &Claim) -> ClaimResult {
         let digest = claim.digest();
         let known = self.0.get(&claim.member);
         if known.is_some_and(|keys| keys.claims.iter().any(|claim| claim.digest() == digest)) {
-            return Claimed::Again;
+            return ClaimResult::Again;
         }
-        if !claim.is_true() {
-            return Claimed::False;
+        if !claim.is_authentic() {
+            return ClaimResult::False;
         }
         if !self.has_room_for(&claim.member) {
-            return Claimed::Again;
+            return ClaimResult::Again;
         }
         let keys = self.0.entry(Arc::clone(&claim.member)).or_default();
         keys.claims.reserve_exact(1);
@@ -327,16 +327,16 @@ impl KeyDirectory {
             .sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
-            return Claimed::Again;
+            return ClaimResult::Again;
         }
-        if keys.believed.is_empty() && keys.refused.is_empty() {
-            keys.believed.push(claim.key);
+        if keys.trusted.is_empty() && keys.revoked.is_empty() {
+            keys.trusted.push(claim.key);
         }
-        keys.follow();
-        if keys.believed.contains(&claim.key) {
-            Claimed::Believed
+        keys.extend_trust();
+        if keys.trusted.contains(&claim.key) {
+            ClaimResult::Accepted
         } else {
-            Claimed::Doubted
+            ClaimResult::Doubted
         }
     }
 
@@ -358,8 +358,8 @@ impl KeyDirectory {
             .sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
         keys.endorsements.truncate(BELIEVED_MAX);
         let is_retained = keys.endorsements.iter().any(|it| it.key == key);
-        if is_retained && !keys.refused.contains(&key) {
-            keys.believe(key);
+        if is_retained && !keys.revoked.contains(&key) {
+            keys.trust_key(key);
         }
         is_retained
     }
@@ -380,7 +380,7 @@ impl KeyDirectory {
         let mut idle = Vec::new();
         for (member, keys) in &mut self.0 {
             let is_pinned =
-                !keys.refused.is_empty() || keys.claims.is_empty() && keys.endorsements.is_empty();
+                !keys.revoked.is_empty() || keys.claims.is_empty() && keys.endorsements.is_empty();
             keys.idle_since =
                 (!is_pinned && !is_needed(member)).then(|| keys.idle_since.unwrap_or(now));
             if let Some(since) = keys
@@ -408,7 +408,7 @@ impl KeyDirectory {
     ///
     /// # Errors
     /// Fails if there is no such key.
-    pub(crate) fn believe(
+    pub(crate) fn trust_key(
         &mut self,
         member: &str,
         key: Option<PublicKey>,
@@ -416,12 +416,12 @@ impl KeyDirectory {
         let known = self.0.get(member);
         let doubted = known.and_then(
             |Keys {
-                 believed, claims, ..
+                 trusted, claims, ..
              }| {
                 claims
                     .iter()
                     .map(|it| it.key)
-                    .find(|key| !believed.contains(key))
+                    .find(|key| !trusted.contains(key))
             },
         );
         let Some(key) = key.or(doubted) else {
@@ -437,7 +437,7 @@ impl KeyDirectory {
                 "keys are already stored for the maximum of {KEYS_MAX} members"
             )));
         }
-        self.0.entry(member.into()).or_default().believe(key);
+        self.0.entry(member.into()).or_default().trust_key(key);
         Ok(key)
     }
 
@@ -445,17 +445,17 @@ impl KeyDirectory {
     ///
     /// # Errors
     /// Fails if the key is not trusted.
-    pub(crate) fn refuse(&mut self, member: &str, key: PublicKey) -> Result<(), Error> {
+    pub(crate) fn revoke(&mut self, member: &str, key: PublicKey) -> Result<(), Error> {
         let keys = self.0.get_mut(member);
         let keys = keys
-            .filter(|keys| keys.believed.contains(&key))
+            .filter(|keys| keys.trusted.contains(&key))
             .ok_or_else(|| {
                 Error::conflict(format!("this key of {member:?} is not currently trusted"))
             })?;
-        keys.believed.retain(|other| *other != key);
-        keys.refused.push(key);
-        let surplus = keys.refused.len().saturating_sub(BELIEVED_MAX);
-        keys.refused.drain(..surplus);
+        keys.trusted.retain(|other| *other != key);
+        keys.revoked.push(key);
+        let surplus = keys.revoked.len().saturating_sub(BELIEVED_MAX);
+        keys.revoked.drain(..surplus);
         Ok(())
     }
 
@@ -483,7 +483,7 @@ impl KeyDirectory {
             return Signed::Unknown;
         };
         if keys
-            .believed
+            .trusted
             .iter()
             .rev()
             .any(|key| is_signed(key, what, signature))
@@ -494,7 +494,7 @@ impl KeyDirectory {
             .claims
             .iter()
             .map(|it| &it.key)
-            .filter(|key| !keys.believed.contains(*key));
+            .filter(|key| !keys.trusted.contains(*key));
         if others.any(|key| is_signed(key, what, signature)) {
             Signed::Doubted
         } else {
@@ -520,7 +520,7 @@ impl KeyDirectory {
     pub(crate) fn all(&self) -> Vec<MemberKey> {
         let all = self.0.iter().flat_map(|(member, keys)| {
             let named = keys
-                .believed
+                .trusted
                 .iter()
                 .filter(|key| !keys.claims.iter().any(|claim| claim.key == **key));
             let all = keys
@@ -567,15 +567,15 @@ impl KeyDirectory {
         than: &BTreeSet<u64>,
         of: impl Fn(&str) -> bool,
     ) -> impl Iterator<Item = (bool, Claim)> {
-        let is_believed = |claim: &Claim| {
+        let is_trusted = |claim: &Claim| {
             self.0
                 .get(&claim.member)
-                .is_some_and(|keys| keys.believed.contains(&claim.key))
+                .is_some_and(|keys| keys.trusted.contains(&claim.key))
         };
         let others = self
             .claims(of)
             .filter(|claim| !than.contains(&claim.digest()));
-        others.map(move |claim| (is_believed(claim), claim.clone()))
+        others.map(move |claim| (is_trusted(claim), claim.clone()))
     }
 
     // ---- persistence ----
@@ -586,8 +586,8 @@ impl KeyDirectory {
 
     pub(crate) fn write(&self, member: &str, w: &mut Writer<'_>) {
         let Some(Keys {
-            believed,
-            refused,
+            trusted,
+            revoked,
             claims,
             endorsements,
             ..
@@ -596,8 +596,8 @@ impl KeyDirectory {
             return;
         };
         w.array(3)
-            .bytes(&believed.concat())
-            .bytes(&refused.concat())
+            .bytes(&trusted.concat())
+            .bytes(&revoked.concat())
             .array(claims.len());
         for claim in claims {
             claim.write(w);
@@ -611,7 +611,7 @@ impl KeyDirectory {
                 "the keys of a member have too few fields",
             ));
         }
-        let [believed, refused] = [r.bytes("believed")?, r.bytes("refused")?]
+        let [trusted, revoked] = [r.bytes("believed")?, r.bytes("refused")?]
             .map(|keys| keys.unwrap_or_default().as_chunks::<32>().0.to_vec());
         let count = r.array("claims")?.unwrap_or_default().min(CLAIMS_MAX);
         let claims = (0..count)
@@ -621,8 +621,8 @@ impl KeyDirectory {
         self.0.insert(
             member.into(),
             Keys {
-                believed,
-                refused,
+                trusted,
+                revoked,
                 claims,
                 endorsements,
                 idle_since: None,
@@ -640,7 +640,7 @@ mod tests {
         OwnKey::new([byte; 32], &"ada".into(), made, before).unwrap()
     }
 
-    fn book(claims: &[&OwnKey]) -> (KeyDirectory, Vec<Claimed>) {
+    fn book(claims: &[&OwnKey]) -> (KeyDirectory, Vec<ClaimResult>) {
         let mut book = KeyDirectory::default();
         let taken = claims.iter().map(|key| book.take(&key.claim)).collect();
         (book, taken)
@@ -659,10 +659,10 @@ mod tests {
         assert_eq!(
             taken,
             [
-                Claimed::Believed,
-                Claimed::Doubted,
-                Claimed::Believed,
-                Claimed::Again
+                ClaimResult::Accepted,
+                ClaimResult::Doubted,
+                ClaimResult::Accepted,
+                ClaimResult::Again
             ]
         );
         assert_eq!(
@@ -689,7 +689,7 @@ mod tests {
         let told = others(&[]);
         assert_eq!(
             told.iter()
-                .map(|(is_believed, _)| *is_believed)
+                .map(|(is_trusted, _)| *is_trusted)
                 .collect::<Vec<bool>>(),
             [false, true, true]
         );
@@ -707,37 +707,43 @@ mod tests {
         let old = own(1, 10, None);
         let new = own(2, 20, None);
         let (mut book, taken) = book(&[&old, &new]);
-        assert_eq!(taken[1], Claimed::Doubted);
-        assert_eq!(book.believe("ada", None), Ok(new.claim.key));
+        assert_eq!(taken[1], ClaimResult::Doubted);
+        assert_eq!(book.trust_key("ada", None), Ok(new.claim.key));
         assert_eq!(
             [signed(&book, &old), signed(&book, &new)],
             [Signed::Yes; 2],
             "old messages still verify"
         );
         assert!(
-            book.believe("ada", None)
+            book.trust_key("ada", None)
                 .unwrap_err()
                 .message()
                 .contains("are already trusted")
         );
         assert!(
-            book.believe("ben", None)
+            book.trust_key("ben", None)
                 .unwrap_err()
                 .message()
                 .contains("no key is known for \"ben\"")
         );
         // A stolen key must not be able to sign a successor.
-        assert_eq!(book.refuse("ada", old.claim.key), Ok(()));
-        assert!(book.refuse("ada", old.claim.key).is_err());
-        assert_eq!(book.take(&own(3, 30, Some(&old)).claim), Claimed::Doubted);
+        assert_eq!(book.revoke("ada", old.claim.key), Ok(()));
+        assert!(book.revoke("ada", old.claim.key).is_err());
+        assert_eq!(
+            book.take(&own(3, 30, Some(&old)).claim),
+            ClaimResult::Doubted
+        );
         assert_eq!(
             [signed(&book, &old), signed(&book, &new)],
             [Signed::Doubted, Signed::Yes]
         );
         // An operator may trust a key before it is announced.
         let ben = OwnKey::new([4; 32], &"ben".into(), 1, None).unwrap();
-        assert_eq!(book.believe("ben", Some(ben.claim.key)), Ok(ben.claim.key));
-        assert_eq!(book.take(&ben.claim), Claimed::Believed);
+        assert_eq!(
+            book.trust_key("ben", Some(ben.claim.key)),
+            Ok(ben.claim.key)
+        );
+        assert_eq!(book.take(&ben.claim), ClaimResult::Accepted);
         let states: Vec<_> = book.all().iter().map(|key| key.trust).collect();
         assert_eq!(
             states,
@@ -754,9 +760,9 @@ mod tests {
     fn distrusting_the_only_key_does_not_make_the_next_claim_the_first() {
         let stolen = own(1, 10, None);
         let (mut book, _) = book(&[&stolen]);
-        book.refuse("ada", stolen.claim.key).unwrap();
-        for claimed in [own(1, 11, None), own(2, 20, None)] {
-            assert_eq!(book.take(&claimed.claim), Claimed::Doubted);
+        book.revoke("ada", stolen.claim.key).unwrap();
+        for outcome in [own(1, 11, None), own(2, 20, None)] {
+            assert_eq!(book.take(&outcome.claim), ClaimResult::Doubted);
         }
     }
 
@@ -771,8 +777,8 @@ mod tests {
         for (made, name) in (1..).zip(["needed", "distrusted", "left later", "old", "new"]) {
             book.take(&key(name, made));
         }
-        book.refuse("distrusted", key("distrusted", 2).key).unwrap();
-        book.believe("expected", Some([9; 32])).unwrap();
+        book.revoke("distrusted", key("distrusted", 2).key).unwrap();
+        book.trust_key("expected", Some([9; 32])).unwrap();
         assert_eq!(
             book.forget_idle(Time::ZERO, 0, |name| ["needed", "left later"]
                 .contains(&name)),
@@ -809,7 +815,7 @@ mod tests {
                 ..stranger.claim.clone()
             },
         ] {
-            assert_eq!(KeyDirectory::default().take(&forged), Claimed::False);
+            assert_eq!(KeyDirectory::default().take(&forged), ClaimResult::False);
         }
     }
 
@@ -843,9 +849,9 @@ mod tests {
             (read("new").claim.key, read("new").claim.before),
             (second.claim.key, None)
         );
-        assert!(read("new").claim.is_true());
+        assert!(read("new").claim.is_authentic());
         let (mut book, _) = book(&[&first, &second]);
-        book.believe("ada", Some(second.claim.key)).unwrap();
+        book.trust_key("ada", Some(second.claim.key)).unwrap();
         let mut bytes = Vec::new();
         book.write("ada", &mut Writer::rpc(&mut bytes));
         let mut again = KeyDirectory::default();

@@ -71,7 +71,7 @@ pub(crate) struct Log {
     /// The causal frontier: each publisher's last message, unless another message depends on it.
     causal_frontier: BTreeMap<u32, u64>,
     /// The number of consecutive comparisons that brought none of the missing messages.
-    fruitless: u32,
+    failed_comparisons: u32,
     /// When the last fruitless comparison was counted.
     counted: Option<Time>,
     /// Whether a comparison has completed since this process started. Messages that peers trimmed
@@ -80,7 +80,7 @@ pub(crate) struct Log {
     /// Whether a previous run of this member had the topic.
     is_restored: bool,
     /// Whether the batches being inserted are history sent by another member.
-    takes_history: bool,
+    is_loading_history: bool,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
     epoch: u64,
     /// When this member received the topic's definition, as Unix time in milliseconds.
@@ -130,7 +130,7 @@ struct Entry {
     generation: u32,
     /// Whether this member fetched the entry as part of the history that existed when it joined.
     is_history: bool,
-    what: EntryKind,
+    kind: EntryKind,
 }
 
 #[derive(Debug)]
@@ -213,7 +213,7 @@ impl PublisherState {
 impl Entry {
     /// The number of positions that the entry occupies.
     fn length(&self) -> u64 {
-        match &self.what {
+        match &self.kind {
             EntryKind::Batch(batch) => batch.payloads.len() as u64,
             EntryKind::Late(_) => 0,
             EntryKind::Gap { .. } => 1,
@@ -221,7 +221,7 @@ impl Entry {
     }
 
     fn cost(&self) -> u64 {
-        match &self.what {
+        match &self.kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => cost(batch),
             EntryKind::Gap { .. } => MESSAGE_COST,
         }
@@ -244,17 +244,17 @@ impl Log {
         }
     }
 
-    pub(crate) fn is_known_since(&mut self, now: Time) {
+    pub(crate) fn set_known_since(&mut self, now: Time) {
         self.since = self.clock(now);
         self.eras.began = now;
     }
 
-    pub(crate) fn keeps(&mut self, keep: Keep) {
+    pub(crate) fn set_retention(&mut self, keep: Keep) {
         self.keep = keep;
     }
 
     /// Sets the generation for new entries.
-    pub(crate) fn is_written_in(&mut self, generation: u32) {
+    pub(crate) fn set_generation(&mut self, generation: u32) {
         self.generation = generation;
     }
 
@@ -274,7 +274,7 @@ impl Log {
         let delivered = self
             .entries
             .into_iter()
-            .filter_map(|entry| match entry.what {
+            .filter_map(|entry| match entry.kind {
                 EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
                 EntryKind::Gap { .. } => None,
             });
@@ -303,13 +303,13 @@ impl Log {
     }
 
     /// Notes that the topic was created here, so no other member has any history.
-    pub(crate) fn begins_here(&mut self) {
+    pub(crate) fn mark_created_locally(&mut self) {
         self.has_compared = true;
     }
 
     /// Notes that a publisher's numbers begin at `first`, unless this log already knows the
     /// publisher.
-    pub(crate) fn numbers_begin_at(&mut self, sender: &Sender, first: u64) {
+    pub(crate) fn set_first_number(&mut self, sender: &Sender, first: u64) {
         if first > 1 && !self.senders.contains_key(sender) {
             let publisher = self.sender(sender);
             publisher.known.add(1..first);
@@ -319,8 +319,8 @@ impl Log {
     }
 
     /// Sets whether the next batches are history sent by another member.
-    pub(crate) fn takes_history(&mut self, is_history: bool) {
-        self.takes_history = is_history && !self.has_compared;
+    pub(crate) fn is_loading_history(&mut self, is_history: bool) {
+        self.is_loading_history = is_history && !self.has_compared;
     }
 
     /// The number of messages in the history, their size in bytes, and the number of waiting
@@ -393,7 +393,7 @@ impl Log {
             Insertion::Delivered
         };
         if fills_a_gap {
-            self.fruitless = 0;
+            self.failed_comparisons = 0;
         }
         self.trim(now);
         taken
@@ -445,7 +445,7 @@ impl Log {
     }
 
     /// Returns whether a message has arrived, even if it is still waiting.
-    fn is_here(&self, ShortId { sender, number }: ShortId) -> bool {
+    fn is_present(&self, ShortId { sender, number }: ShortId) -> bool {
         let numbers = number..number + 1;
         self.of(sender)
             .any(|publisher| publisher.known.has_all(&numbers))
@@ -464,7 +464,7 @@ impl Log {
         self.blocked.entry(missing).or_default().push(waiting);
     }
 
-    fn waits_no_longer(&mut self, batch: &MessageBatch) {
+    fn stop_waiting(&mut self, batch: &MessageBatch) {
         self.waiting -= 1;
         self.waiting_bytes -= cost(batch);
     }
@@ -529,7 +529,7 @@ impl Log {
             .collect();
         let mut ready = Vec::new();
         for waiting in free {
-            self.waits_no_longer(&waiting.batch);
+            self.stop_waiting(&waiting.batch);
             if let Some(missing) = self.missing(&waiting.batch) {
                 self.wait(waiting, missing);
             } else {
@@ -545,15 +545,15 @@ impl Log {
         std::mem::take(&mut self.waited)
     }
 
-    fn append(&mut self, what: EntryKind, now: Time) {
+    fn append(&mut self, kind: EntryKind, now: Time) {
         let at = self.clock(now);
         // A message written after this member received the topic is not history, even if gossip
         // missed it.
-        let is_old = match &what {
+        let is_old = match &kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => batch.time < self.since,
             EntryKind::Gap { .. } => true,
         };
-        let is_history = self.takes_history && is_old;
+        let is_history = self.is_loading_history && is_old;
         let arrived = at.cast_signed();
         let generation = self.generation;
         let entry = Entry {
@@ -562,7 +562,7 @@ impl Log {
             arrived,
             generation,
             is_history,
-            what,
+            kind,
         };
         self.next += entry.length();
         self.held.0 += entry.cost();
@@ -631,7 +631,7 @@ impl Log {
         while let Some(missing) = self
             .blocked
             .keys()
-            .find(|id| !self.is_here(**id))
+            .find(|id| !self.is_present(**id))
             .or_else(|| self.blocked.keys().next())
             .copied()
         {
@@ -669,7 +669,7 @@ impl Log {
     pub(crate) fn compared(&mut self, now: Time) -> bool {
         self.has_compared = true;
         if !self.is_incomplete() {
-            self.fruitless = 0;
+            self.failed_comparisons = 0;
             return false;
         }
         // Several comparisons may finish at once while the only member with the messages is briefly
@@ -681,11 +681,11 @@ impl Log {
             return false;
         }
         self.counted = Some(now);
-        self.fruitless += 1;
-        if self.fruitless < FRUITLESS_MAX {
+        self.failed_comparisons += 1;
+        if self.failed_comparisons < FRUITLESS_MAX {
             return false;
         }
-        self.fruitless = 0;
+        self.failed_comparisons = 0;
         self.give_up_all(now);
         self.trim(now);
         true
@@ -746,7 +746,7 @@ impl Log {
                 self.trimmed_history.remove_first();
             }
         }
-        match &entry.what {
+        match &entry.kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
                 let batches = &mut self.senders.get_mut(&batch.id.sender)?.batches;
                 batches
@@ -833,7 +833,7 @@ impl Log {
 
     /// Returns different batches with the same sequence numbers, which only a rolled-back publisher
     /// can create.
-    pub(crate) fn others_than(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
+    pub(crate) fn conflicts_with(&self, batch: &Arc<MessageBatch>) -> Vec<Arc<MessageBatch>> {
         // Fast path: it is almost always an exact duplicate.
         let retained = self
             .senders

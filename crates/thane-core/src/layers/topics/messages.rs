@@ -32,7 +32,7 @@ pub(crate) enum Packet {
     /// A member's public key. The node spreads it to all members.
     Claim(Claim, Option<Box<Endorsement>>),
     /// Several parts for one member.
-    Parcel {
+    Bundle {
         /// The sending member, to which requests can be sent.
         by: String,
         parts: Vec<Part>,
@@ -86,7 +86,7 @@ pub(crate) struct MessageRange {
 
 mod kind {
     pub(super) const DEFINITION: u8 = 1;
-    pub(super) const PARCEL: u8 = 2;
+    pub(super) const BUNDLE: u8 = 2;
     pub(super) const CLAIM: u8 = 3;
 }
 
@@ -131,9 +131,9 @@ impl Packet {
         [vec![kind::CLAIM], wire::encode(it)].concat()
     }
 
-    /// Encodes a parcel's header, to which the parts are appended.
-    pub(crate) fn parcel(by: &str) -> Vec<u8> {
-        let mut out = vec![kind::PARCEL];
+    /// Encodes a bundle's header, to which the parts are appended.
+    pub(crate) fn bundle(by: &str) -> Vec<u8> {
+        let mut out = vec![kind::BUNDLE];
         Writer::rpc(&mut out).str(by);
         out
     }
@@ -148,9 +148,9 @@ impl Packet {
                 Claim::read(r, "claim")?,
                 <Last as wire::Form<_>>::read(r, "endorsement")?,
             )),
-            kind::PARCEL => {
+            kind::BUNDLE => {
                 let by = r.str("by")?.to_owned();
-                Ok(Self::Parcel {
+                Ok(Self::Bundle {
                     by,
                     parts: wire::read_parts(r)?,
                 })
@@ -285,17 +285,17 @@ mod tests {
                 key: [7; 32],
             },
         ];
-        let mut bytes = Packet::parcel("ben");
+        let mut bytes = Packet::bundle("ben");
         for part in &parts {
             wire::write_part(part, &mut bytes);
         }
         // A kind from a later release.
         Writer::rpc(&mut bytes).array(2).uint(200_u32).str("news");
-        let parcel = Packet::Parcel {
+        let bundle = Packet::Bundle {
             by: "ben".into(),
             parts,
         };
-        assert_eq!(Packet::read(&bytes.into()), Ok(parcel));
+        assert_eq!(Packet::read(&bytes.into()), Ok(bundle));
         assert_eq!(
             Packet::read(&Packet::definition(&definition()).into()),
             Ok(Packet::Definition(definition()))
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn an_inverted_range_is_malformed() {
-        let mut bytes = Packet::parcel("ben");
+        let mut bytes = Packet::bundle("ben");
         wire::write_part(
             &Part::Ask(MessageRange {
                 topic: 1,

@@ -21,7 +21,7 @@ use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 /// Combined with the topic ID to mark the IDs of early batches.
-const AHEAD: u64 = 0x6f70_7469_6d69_7374;
+const EARLY_TOPIC_MASK: u64 = 0x6f70_7469_6d69_7374;
 /// Maximum count, total size and age of held batches. The oldest are evicted first.
 const HELD_MAX: usize = 4096;
 const HELD_BYTES_MAX: usize = 64 << 20;
@@ -59,7 +59,7 @@ impl Topics {
     /// Returns the topic of an early batch, or `None` for any other batch.
     pub(super) fn optimistic_topic(&self, id: &BatchId) -> Option<&Topic> {
         self.by_id
-            .get(&(id.topic ^ AHEAD))
+            .get(&(id.topic ^ EARLY_TOPIC_MASK))
             .filter(|topic| topic.settings.start == Start::Optimistic)
     }
 
@@ -77,7 +77,7 @@ impl Topics {
     ) -> Reply {
         let sender = self.sender(cx);
         let id = BatchId {
-            topic: topic ^ AHEAD,
+            topic: topic ^ EARLY_TOPIC_MASK,
             sender,
             first: self.early.last + 1,
         };
@@ -115,7 +115,7 @@ impl Topics {
     ) {
         if self.has_early(&batch.id) {
             cx.counters().topic_posts_again += 1;
-            return self.rumors.heard_again(&batch.id, by);
+            return self.rumors.duplicate_received(&batch.id, by);
         }
         let Some(rule) = self
             .optimistic_topic(&batch.id)
@@ -177,7 +177,7 @@ impl Topics {
         } in &header.origins
         {
             let id = BatchId {
-                topic: header.id.topic ^ AHEAD,
+                topic: header.id.topic ^ EARLY_TOPIC_MASK,
                 sender: sender.clone(),
                 first: *ahead,
             };

@@ -36,14 +36,14 @@ pub(super) mod row {
     pub(in crate::layers::topics) const MEMBER: u8 = b'm';
     pub(in crate::layers::topics) const OWN_KEY: u8 = b'o';
     /// The random number in cursors for the first format, which had one number for all topics.
-    pub(in crate::layers::topics) const PLACES: u8 = b'p';
+    pub(in crate::layers::topics) const CURSOR_NUMBER: u8 = b'p';
     /// A topic that has lost its name to another topic.
     pub(in crate::layers::topics) const ARCHIVED: u8 = b'a';
     /// A topic that other members do not know yet, and the version with which it began. Earlier
     /// releases omit that version.
     pub(in crate::layers::topics) const DRAFT: u8 = b'f';
     /// See [`super::super::generations`].
-    pub(in crate::layers::topics) const LIVES: u8 = b'q';
+    pub(in crate::layers::topics) const GENERATIONS: u8 = b'q';
     /// When the latest generation last ran.
     pub(in crate::layers::topics) const CLOCK: u8 = b't';
 }
@@ -102,7 +102,7 @@ impl Persistence {
         self.changed(|| Item::Log(id));
     }
 
-    pub(super) fn topic_is_gone(&mut self, id: u64) {
+    pub(super) fn topic_deleted(&mut self, id: u64) {
         if self.journal.backlog() < BACKLOG_MAX {
             self.changed(|| Item::Gone(id));
         }
@@ -120,7 +120,7 @@ impl Persistence {
         self.changed(|| Item::Own);
     }
 
-    pub(super) fn clock_is_due(&mut self) {
+    pub(super) fn persist_clock(&mut self) {
         self.changed(|| Item::Clock { is_due: true });
     }
 }
@@ -140,7 +140,7 @@ impl Topics {
         let generations = &self.generations;
         self.by_id
             .values_mut()
-            .for_each(|topic| topic.log.name_generations(|at| generations.at(at)));
+            .for_each(|topic| topic.log.assign_generations(|at| generations.at(at)));
         for (generation, at) in self.by_id.values().flat_map(|topic| topic.log.times()) {
             self.generations.ran_at(generation, at);
         }
@@ -154,12 +154,12 @@ impl Topics {
                 .log
                 .ages(now, |generation, at| generations.age(generation, at));
         });
-        self.trim_in(cx, Some(Duration::ZERO));
+        self.schedule_trim(cx, Some(Duration::ZERO));
         self.by_id
             .values_mut()
             .for_each(|topic| topic.log.keep_on_disk(true));
         for id in damaged {
-            self.persistence.topic_is_gone(id);
+            self.persistence.topic_deleted(id);
             self.persistence.topic_changed(id);
             if let Some(topic) = self.by_id.get_mut(&id) {
                 topic.log.rewrite();
@@ -183,10 +183,10 @@ impl Topics {
         let has_all = persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Own => {
-                    if let Some(places) = generations.first_form() {
-                        changes.put_with(&[row::PLACES], |w| _ = w.uint(places));
+                    if let Some(places) = generations.first_format_number() {
+                        changes.put_with(&[row::CURSOR_NUMBER], |w| _ = w.uint(places));
                     }
-                    changes.put_with(&[row::LIVES], |w| generations.write(w));
+                    changes.put_with(&[row::GENERATIONS], |w| generations.write(w));
                     if let Some(own_key) = own_key {
                         changes.put_with(&[row::OWN_KEY], |w| own_key.write(w));
                     }
@@ -304,10 +304,10 @@ impl Topics {
                     .persistence
                     .journal
                     .restore_version(value, NOTICES.what)?,
-                row::PLACES => r
+                row::CURSOR_NUMBER => r
                     .u32("places")
-                    .map(|places| self.generations.restore_first_form(places)),
-                row::LIVES => self.generations.restore(r),
+                    .map(|places| self.generations.restore_first_format(places)),
+                row::GENERATIONS => self.generations.restore(r),
                 row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
                 row::ARCHIVED => Definition::read(r, "definition")
                     .map(|definition| self.restore_archived(cx, definition)),

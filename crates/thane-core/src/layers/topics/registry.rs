@@ -67,7 +67,7 @@ impl Definition {
 
     /// The settings in normal form, including all defaults. Settings that this release cannot parse
     /// are returned unchanged.
-    pub(crate) fn meaning(&self) -> Words {
+    pub(crate) fn normalized_settings(&self) -> Words {
         Settings::from_words(&self.settings)
             .map_or_else(|_unknown| self.settings.clone(), Settings::to_words)
     }
@@ -88,10 +88,10 @@ impl Definition {
 
     /// The tiebreak between two topics that both have messages. A signed topic wins, since any
     /// member can create an unsigned topic. The hash does not depend on the encoding.
-    fn merit(&self) -> (bool, u64) {
+    fn tiebreak(&self) -> (bool, u64) {
         let mut bytes = Vec::new();
         let mut w = Writer::rpc(&mut bytes);
-        for (name, value) in self.meaning() {
+        for (name, value) in self.normalized_settings() {
             w.str(&name).str(&value);
         }
         (self.is_signed(), digest(&bytes))
@@ -99,11 +99,11 @@ impl Definition {
 
     /// Re-encodes the definition so that it outranks `other`. Returns `None` if no encoding does.
     fn raised_above(&self, other: &Self) -> Option<Self> {
-        let meaning = self.meaning();
+        let normalized_settings = self.normalized_settings();
         let other = other.rank();
-        (1..ZEROS_MAX.pow(NUMBERS.len() as u32)).find_map(|spelling| {
-            let mut settings = meaning.clone();
-            let mut rest = spelling;
+        (1..ZEROS_MAX.pow(NUMBERS.len() as u32)).find_map(|encoding| {
+            let mut settings = normalized_settings.clone();
+            let mut rest = encoding;
             for name in NUMBERS {
                 settings
                     .get_mut(name)?
@@ -114,7 +114,7 @@ impl Definition {
                 settings,
                 ..self.clone()
             };
-            (raised.rank() > other && raised.is_short()).then_some(raised)
+            (raised.rank() > other && raised.fits_size_limit()).then_some(raised)
         })
     }
 
@@ -127,7 +127,7 @@ impl Definition {
     }
 
     /// Returns whether the encoding is short enough for other members to accept.
-    pub(crate) fn is_short(&self) -> bool {
+    pub(crate) fn fits_size_limit(&self) -> bool {
         wire::encode(self).len() <= DEFINITION_BYTES_MAX
     }
 }
@@ -207,10 +207,10 @@ pub(crate) enum Change {
     Later,
     /// The incoming definition replaced the enclosed definition, which had the same version but
     /// different settings.
-    Instead(Definition),
+    Replaced(Definition),
     /// The local definition won, and was raised above the incoming definition. It must be sent to
     /// other members.
-    Stays,
+    Retained,
 }
 
 #[derive(Debug, Default)]
@@ -332,7 +332,7 @@ impl Registry {
             return Change::None;
         }
         let is_conflict = old.version == new.version && !old.is_deleted && !new.is_deleted;
-        if !is_conflict || old.meaning() == new.meaning() {
+        if !is_conflict || old.normalized_settings() == new.normalized_settings() {
             let is_shadowed = !new.is_deleted
                 && self
                     .first_version(&new.name)
@@ -349,7 +349,7 @@ impl Registry {
             used.ours || !is_draft && (old.is_raised() || old.is_signed() && !new.is_signed());
         let theirs = used.theirs || new.is_raised() || is_draft && !used.ours;
         let is_replaced = match (ours, theirs) {
-            (true, true) => new.merit() > old.merit(),
+            (true, true) => new.tiebreak() > old.tiebreak(),
             (false, false) => new.rank() > old.rank(),
             (_, theirs) => theirs,
         };
@@ -369,12 +369,12 @@ impl Registry {
             self.drafts.remove(&new.name);
             self.all
                 .insert(new.name.clone(), raised.unwrap_or_else(|| new.clone()));
-            return Change::Instead(old);
+            return Change::Replaced(old);
         }
         match raised {
             Some(raised) => {
                 self.all.insert(raised.name.clone(), raised);
-                Change::Stays
+                Change::Retained
             }
             None => Change::None,
         }
@@ -388,7 +388,7 @@ impl Registry {
     }
 
     /// Returns the definitions that outrank the peer's, or that the peer does not have.
-    pub(crate) fn later_than(&self, theirs: &[Definition]) -> Vec<Definition> {
+    pub(crate) fn newer_than(&self, theirs: &[Definition]) -> Vec<Definition> {
         let theirs: BTreeMap<_, _> = theirs
             .iter()
             .map(|definition| (definition.name.as_str(), definition))
@@ -440,7 +440,7 @@ mod tests {
             }
             assert_eq!(one.digest(), other.digest());
             assert_eq!(one.find("deploys"), Some(&all[3]));
-            assert_eq!(one.later_than(&all[..2]), [all[3].clone()]);
+            assert_eq!(one.newer_than(&all[..2]), [all[3].clone()]);
         }
         let mut registry = Registry::default();
         let changes = [
@@ -448,7 +448,7 @@ mod tests {
             registry.take(&all[1], UNUSED),
         ];
         assert!(
-            matches!(changes, [Change::Later, Change::Instead(_) | Change::None]),
+            matches!(changes, [Change::Later, Change::Replaced(_) | Change::None]),
             "{changes:?}"
         );
     }
@@ -473,9 +473,9 @@ mod tests {
                 },
             );
             let stays = holder.find("deploys").unwrap().clone();
-            assert_eq!(stays.meaning(), used.meaning());
+            assert_eq!(stays.normalized_settings(), used.normalized_settings());
             assert_eq!(old_member([&used, &made, &stays]), &stays);
-            assert_eq!(change == Change::Stays, made.rank() > used.rank());
+            assert_eq!(change == Change::Retained, made.rank() > used.rank());
             // A member that received the other definition first makes the same choice.
             let mut other = Registry::default();
             other.take(&made, UNUSED);
@@ -487,7 +487,7 @@ mod tests {
                 },
             );
             let theirs = other.find("deploys").unwrap();
-            assert_eq!(theirs.meaning(), used.meaning());
+            assert_eq!(theirs.normalized_settings(), used.normalized_settings());
             // Both still agree after they exchange definitions.
             holder.take(
                 &theirs.clone(),
@@ -561,7 +561,7 @@ mod tests {
             let mut registry = Registry::default();
             registry.take(&draft, UNUSED);
             registry.mark_draft("deploys", 1);
-            assert_eq!(registry.take(&theirs, UNUSED), Change::Instead(draft));
+            assert_eq!(registry.take(&theirs, UNUSED), Change::Replaced(draft));
             assert_eq!(
                 (registry.find("deploys"), registry.has_drafts()),
                 (Some(&theirs), false)

@@ -47,7 +47,8 @@ pub(crate) fn remove_authority(rows: &[(Bytes, Bytes)]) -> Changes {
         changes.remove_one(&key(row::MEMBER, &authority::name(group)));
     }
     let is_ordered = |topic: &Definition| {
-        Settings::from_words(&topic.meaning()).is_ok_and(|settings| settings.order == Order::Total)
+        Settings::from_words(&topic.normalized_settings())
+            .is_ok_and(|settings| settings.order == Order::Total)
     };
     for topic in definitions(rows).filter(is_ordered) {
         disk::clear(topic.id(), rows, &mut changes);

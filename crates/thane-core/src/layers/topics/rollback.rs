@@ -18,7 +18,7 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 
 /// How many of its most recent messages a publisher compares with other members' copies.
-const CHECKED: u64 = 1024;
+const COMPARED_MESSAGES: u64 = 1024;
 
 impl Topics {
     fn is_own_publisher(&self, cx: &LayerContext<'_>, sender: &Sender) -> bool {
@@ -54,7 +54,7 @@ impl Topics {
         });
         self.renew_publisher();
         self.begin_generation(cx);
-        let numbers = next.saturating_sub(CHECKED).max(1)..next;
+        let numbers = next.saturating_sub(COMPARED_MESSAGES).max(1)..next;
         (!numbers.is_empty()).then(|| MessageRange {
             topic: id,
             sender: sender.short(),
@@ -76,7 +76,7 @@ impl Topics {
             .get(&batch.id.topic)
             .filter(|_| sender.group().is_none());
         let others = topic
-            .map(|topic| topic.log.others_than(batch))
+            .map(|topic| topic.log.conflicts_with(batch))
             .unwrap_or_default();
         // An identical duplicate does not need its signature checked.
         if others.is_empty() || self.proof(cx, batch) != Signed::Yes {
@@ -86,7 +86,7 @@ impl Topics {
             // Only the publisher itself sends a batch that no other member has accepted.
             if by == Some(&*sender.member) {
                 for first in &others {
-                    show(cx, &sender.member, first);
+                    send_batch(cx, &sender.member, first);
                 }
             }
             return;
@@ -119,7 +119,7 @@ impl Topics {
 }
 
 /// Sends a batch to one member.
-fn show(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
+fn send_batch(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
     if batch.whole.len() + PACKET_OVERHEAD <= cx.room() {
         send_parts(
             cx,

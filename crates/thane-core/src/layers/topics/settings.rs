@@ -133,7 +133,7 @@ impl Settings {
             settings.token = Token::Ed25519;
         }
         for (name, value) in words {
-            let what_fits = match name.as_str() {
+            let parsed = match name.as_str() {
                 "order" => one_of(value, &ORDERS).map(|order| settings.order = order),
                 "token" => one_of(value, &TOKENS).map(|token| settings.token = token),
                 "stop" if value == AUTO => {
@@ -174,7 +174,7 @@ impl Settings {
                 "shard" => one_of(value, &SHARDS).map(|shard| settings.shard = shard),
                 _ => return Err(format!("unknown topic setting {name:?}")),
             };
-            what_fits.map_err(|what| format!("{name} is {value:?}, but it must be {what}"))?;
+            parsed.map_err(|what| format!("{name} is {value:?}, but it must be {what}"))?;
         }
         Ok(settings)
     }

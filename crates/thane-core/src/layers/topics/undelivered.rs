@@ -19,7 +19,7 @@ const EXPIRED_AFTER: Duration = Duration::from_secs(300);
 
 /// Why a batch cannot be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum Rejection {
     UnknownKey,
     UntrustedKey,
     TooManyPublishers,
@@ -58,11 +58,11 @@ impl Topic {
 }
 
 impl Topics {
-    pub(super) fn cannot_accept(
+    pub(super) fn report_rejection(
         &mut self,
         cx: &mut LayerContext<'_>,
         batch: &MessageBatch,
-        why: Obstacle,
+        why: Rejection,
     ) {
         let Some(topic) = self.by_id.get_mut(&batch.id.topic) else {
             return;
@@ -72,14 +72,14 @@ impl Topics {
         }
         let publisher = &batch.id.sender.member;
         let reason = match why {
-            Obstacle::UnknownKey if cx.requires_identities() => {
+            Rejection::UnknownKey if cx.requires_identities() => {
                 "no valid identity has signed its key"
             }
-            Obstacle::UnknownKey => "no member has supplied its signing key",
-            Obstacle::UntrustedKey => {
+            Rejection::UnknownKey => "no member has supplied its signing key",
+            Rejection::UntrustedKey => {
                 "its signing key is not trusted here; see 'thane topics keys'"
             }
-            Obstacle::TooManyPublishers => "the topic has too many publishers",
+            Rejection::TooManyPublishers => "the topic has too many publishers",
         };
         cx.counters().topic_posts_undelivered += 1;
         cx.notice(Level::Warn, "topic_undelivered", || {

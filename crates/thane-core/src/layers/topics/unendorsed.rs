@@ -179,8 +179,8 @@ impl Topics {
             });
         }
         let expires_in = topic.log.expires_in(cx.now());
-        self.trim_in(cx, expires_in);
-        self.has_delivered(id);
+        self.schedule_trim(cx, expires_in);
+        self.notify_subscribers(id);
         true
     }
 }

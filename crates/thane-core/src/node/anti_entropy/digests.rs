@@ -39,7 +39,7 @@ use crate::util::member_id::MemberId;
 #[derive(Debug)]
 pub(in crate::node) enum Move {
     /// Send this, and expect a reply.
-    Say(Body),
+    Send(Body),
     /// Send this as the last message.
     Last(Body),
     /// Send nothing more.
@@ -75,18 +75,18 @@ impl Node {
     /// delegate, which must see all members; for a command, which may need to know which members
     /// were found; and for a leave, which has special rules.
     pub(in crate::node) fn may_compare(&self) -> bool {
-        self.cx.config.abilities.has(Capabilities::DIGESTS) && self.merges_plainly()
+        self.cx.config.abilities.has(Capabilities::DIGESTS) && self.is_merge_idempotent()
     }
 
     /// Whether merging a record that this node already holds has no effect.
-    pub(super) fn merges_plainly(&self) -> bool {
+    pub(super) fn is_merge_idempotent(&self) -> bool {
         self.cx.config.delegate.is_none()
             && self.ops.is_empty()
             && self.cx.life == LifeState::Alive
             && self.cx.table[self.cx.own].status == Some(Status::Alive)
     }
 
-    pub(in crate::node) fn ask_what_differs(&self, events: Range<u64>) -> Body {
+    pub(in crate::node) fn digest_request(&self, events: Range<u64>) -> Body {
         Body::Ask(self.digest(events))
     }
 
@@ -135,7 +135,7 @@ impl Node {
     }
 
     /// Handles the next turn of an exchange that a peer started.
-    pub(in crate::node) fn answer_turn(
+    pub(in crate::node) fn respond_to_turn(
         &mut self,
         peer: SocketAddr,
         body: Body,
@@ -154,7 +154,7 @@ impl Node {
                     .iter()
                     .map(|(_, entry)| self.short_digest_of(entry))
                     .collect();
-                Ok(Move::Say(Body::List {
+                Ok(Move::Send(Body::List {
                     digest: ours,
                     members,
                 }))
@@ -163,7 +163,7 @@ impl Node {
                 Ok(Move::nothing())
             }
             // A partial list does not show whether the peer belongs to another cell.
-            Body::Differ { state, .. } if self.objection_to(&state).is_some() => {
+            Body::Differ { state, .. } if self.veto_for(&state).is_some() => {
                 Ok(Move::Last(Body::Whole))
             }
             Body::Differ {
@@ -193,7 +193,7 @@ impl Node {
 
     /// Ends an exchange that was meant for the previous owner of this node's address. The peer may
     /// be in another cluster.
-    pub(in crate::node) fn answer_for_another(&mut self, peer: SocketAddr) -> Move {
+    pub(in crate::node) fn end_misdirected_exchange(&mut self, peer: SocketAddr) -> Move {
         self.cx
             .drop_message(Subsystem::Memberlist, "state_for_another", || {
                 format!(
@@ -205,7 +205,7 @@ impl Node {
     }
 
     /// Handles the next turn of an exchange that this node started.
-    pub(in crate::node) fn go_on_comparing(
+    pub(in crate::node) fn continue_comparison(
         &mut self,
         peer: SocketAddr,
         body: Body,
@@ -245,7 +245,7 @@ impl Node {
                     theirs.event_times
                 };
                 let state = self.part_of_state(&differ, &events);
-                Ok(Move::Say(Body::Differ {
+                Ok(Move::Send(Body::Differ {
                     state,
                     wanted,
                     events,

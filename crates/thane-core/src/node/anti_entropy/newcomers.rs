@@ -178,7 +178,7 @@ impl Node {
 
     /// Retries a failed extra exchange with a different member. A new member does not yet know
     /// which members are dead, and it needs the state of the layers, such as topic definitions.
-    pub(in crate::node) fn ask_another(&mut self, silent: SocketAddr) {
+    pub(in crate::node) fn retry_with_another_peer(&mut self, silent: SocketAddr) {
         if self
             .anti_entropy
             .newcomers

@@ -25,7 +25,7 @@ use crate::membership::entry::Entry;
 use crate::membership::identity::Identity;
 use crate::membership::shared_state::{Form, Listed, SharedMessage};
 use crate::node::Node;
-use crate::node::anti_entropy::own_roll::SHARED_MEMBERS_MIN;
+use crate::node::anti_entropy::own_member_list::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
 use crate::trust::announcement::Proof;
@@ -124,22 +124,22 @@ impl Node {
             user_state: self.encode_user_state(Vec::new(), false, &trailer).into(),
         };
         let table = &self.cx.table;
-        let own_roll = &mut self.anti_entropy.own_roll;
-        let roll = interner.states(|states| own_roll.update(table, states))?;
-        if let Some(bytes) = interner.states(|states| states.message(&roll, &form)) {
+        let own_member_list = &mut self.anti_entropy.own_member_list;
+        let member_list = interner.states(|states| own_member_list.update(table, states))?;
+        if let Some(bytes) = interner.states(|states| states.message(&member_list, &form)) {
             return Some(bytes);
         }
-        let records = roll
+        let records = member_list
             .iter()
             .map(|held| (&*held.identity, held.incarnation, held.state));
-        let known = roll.iter().filter(|held| held.status.is_some());
+        let known = member_list.iter().filter(|held| held.status.is_some());
         let status_ltimes = known
             .map(|held| (&*held.identity.name, held.status_ltime))
             .collect();
         let message = self.encode_state(join, records, status_ltimes, &trailer);
         // Nothing is encrypted here, so there is no nonce.
         let bytes = Bytes::from(self.cx.codec.seal_stream(role, &message, [0; 12]));
-        interner.states(|states| states.add(roll, form, bytes.clone()));
+        interner.states(|states| states.add(member_list, form, bytes.clone()));
         Some(bytes)
     }
 
@@ -167,13 +167,16 @@ impl Node {
 
     /// Reduces a shared state exchange to the records that differ from this node's. Merging them
     /// has the same result, since a known announcement, death or status time changes nothing.
-    pub(in crate::node) fn news_of(&self, message: &SharedMessage) -> Option<PushPull> {
+    pub(in crate::node) fn changed_records(&self, message: &SharedMessage) -> Option<PushPull> {
         // A delegate must see all members, a command may need to know which were found, and a leave
         // has special rules.
-        if !self.merges_plainly() {
+        if !self.is_merge_idempotent() {
             return None;
         }
-        let news = self.anti_entropy.own_roll.news_in(&self.cx.table, message);
+        let news = self
+            .anti_entropy
+            .own_member_list
+            .changed_members(&self.cx.table, message);
         // The cell guard needs the complete list.
         let cell = self.cx.config.cell.as_ref();
         if cell.is_some_and(|own| {
@@ -287,7 +290,7 @@ impl Node {
         let own_name = self.cx.own_name();
         // Check this before merging, since afterward every member is known.
         let is_history = self.declines_history_of(remote, part_of);
-        self.detector.catching_up = self.is_news_to_us_alone();
+        self.detector.catching_up = self.is_new_only_locally();
         if self.detector.catching_up {
             self.cx.table.expect(remote.header.nodes);
         }
@@ -296,7 +299,7 @@ impl Node {
         let mut misfit: Option<Arc<str>> = None;
         for record in remote
             .nodes()
-            .skip(FailureDetector::needless_records(&self.cx, remote))
+            .skip(FailureDetector::serf_only_records(&self.cx, remote))
         {
             match record {
                 Ok(record)
@@ -350,7 +353,7 @@ impl Node {
     ///
     /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to
     /// members that already know them.
-    fn is_news_to_us_alone(&self) -> bool {
+    fn is_new_only_locally(&self) -> bool {
         let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
         !self.cx.has_cluster
             && self.cx.table.len() == 1
@@ -456,7 +459,7 @@ impl Node {
                 .cell
                 .as_ref()
                 .is_some_and(|own| own.other_in(record.meta.unwrap_or_default()).is_some()) => {}
-            _ if !self.vouch_for_departed(&alive, via) => {}
+            _ if !self.verify_departed_record(&alive, via) => {}
             NodeStateKind::Left => {
                 let dead = Dead {
                     incarnation,
@@ -518,7 +521,7 @@ impl Node {
                     payload,
                     coalesce: false,
                 };
-                self.serf.user_events.hear(&mut self.cx, &event);
+                self.serf.user_events.receive(&mut self.cx, &event);
             }
         }
         self.caught_up();
@@ -562,7 +565,7 @@ impl Node {
                 continue;
             }
             if **name == *own_name {
-                self.serf.peer_holds_of_us(&mut self.cx, *ltime);
+                self.serf.refute_peer_status(&mut self.cx, *ltime);
             } else {
                 // Intents learned in an exchange are not gossiped further.
                 self.serf.join_intent(&mut self.cx, *ltime, name, via);

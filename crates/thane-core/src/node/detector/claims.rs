@@ -36,20 +36,20 @@ use crate::util::time::Time;
 
 /// Minimum silence before the old address is considered unused, unless its host refuses
 /// connections.
-const SILENCE_MIN: Duration = Duration::from_secs(2);
+const HOLDER_SILENCE_MIN: Duration = Duration::from_secs(2);
 /// Maximum number of members notified directly that the name has moved. The rest learn of it by
 /// gossip.
 const NOTIFIED_MAX: usize = 16;
 /// Maximum number of times a name is taken from the same address without a vote.
-const TIMES_MAX: u32 = 2;
+const TAKEOVERS_MAX: u32 = 2;
 /// Minimum time between repeated announcements for members that missed the first.
-const REPEAT_MIN: Duration = Duration::from_secs(1);
+const REANNOUNCE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The state of names that are moving to a different address.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Claims {
-    inquiry: Option<Inquiry>,
-    taken: Option<Taken>,
+    holder_check: Option<HolderCheck>,
+    takeover: Option<Takeover>,
     leave: Option<PendingLeave>,
     /// Whether this node is holding back its announcement, because the first member it met listed a
     /// different node under this node's name.
@@ -81,22 +81,22 @@ impl Holder {
 
 /// A check of whether the holder is still running at its address.
 #[derive(Debug)]
-struct Inquiry {
+struct HolderCheck {
     holder: Holder,
     seq: u32,
     begun: Time,
     timer: TimerKey,
     stream: StreamId,
-    others_asked: bool,
+    has_used_relays: bool,
     /// Whether the host refused a connection, which means that the process is gone.
     is_gone: bool,
     /// Whether the holder is this node itself, at an earlier address.
-    is_ourselves: bool,
+    is_local_node: bool,
 }
 
 /// The former holder of this node's name.
 #[derive(Debug)]
-struct Taken {
+struct Takeover {
     from: Holder,
     /// When the move was last announced to the cluster.
     notified: Time,
@@ -125,31 +125,32 @@ impl FailureDetector {
         if self.claims.is_voting {
             return true;
         }
-        if let Some(inquiry) = &mut self.claims.inquiry {
-            if inquiry.holder.addr == holder.addr {
-                inquiry.holder.incarnation = inquiry.holder.incarnation.max(holder.incarnation);
+        if let Some(holder_check) = &mut self.claims.holder_check {
+            if holder_check.holder.addr == holder.addr {
+                holder_check.holder.incarnation =
+                    holder_check.holder.incarnation.max(holder.incarnation);
             }
             return true;
         }
-        match &self.claims.taken {
+        match &self.claims.takeover {
             // The holder has a newer incarnation, so it may be alive and merely unreachable from
             // here. The name must not move back and forth in that case.
-            Some(taken)
-                if taken.from.addr == holder.addr
-                    && holder.incarnation > taken.from.incarnation =>
+            Some(takeover)
+                if takeover.from.addr == holder.addr
+                    && holder.incarnation > takeover.from.incarnation =>
             {
-                if taken.times < TIMES_MAX {
-                    self.inquire(cx, holder);
+                if takeover.times < TAKEOVERS_MAX {
+                    self.check_holder(cx, holder);
                 } else {
                     self.claims.rival = Some((holder.addr, holder.incarnation));
                 }
             }
-            Some(taken) if taken.from.addr == holder.addr => {
-                if cx.now.since(taken.notified) >= REPEAT_MIN {
-                    self.tell_that_name_moved(cx);
+            Some(takeover) if takeover.from.addr == holder.addr => {
+                if cx.now.since(takeover.notified) >= REANNOUNCE_INTERVAL_MIN {
+                    self.announce_takeover(cx);
                 }
             }
-            _ => self.inquire(cx, holder),
+            _ => self.check_holder(cx, holder),
         }
         true
     }
@@ -161,18 +162,18 @@ impl FailureDetector {
     }
 
     /// Sends the deferred announcement after this node has won the vote on its name.
-    pub(in crate::node) fn announce_late(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn send_deferred_announcement(&mut self, cx: &mut Context) {
         if std::mem::take(&mut self.claims.is_unannounced) {
-            self.announce_ourselves(cx, Cause::Started, None);
+            self.announce_self(cx, Cause::Started, None);
         }
     }
 
     /// Returns whether this node has taken over its name from another address.
     pub(in crate::node) fn has_taken_name(&self) -> bool {
-        self.claims.taken.is_some()
+        self.claims.takeover.is_some()
     }
 
-    pub(in crate::node) fn note_vote(&mut self, is_voting: bool) {
+    pub(in crate::node) fn set_voting(&mut self, is_voting: bool) {
         self.claims.is_voting = is_voting;
     }
 
@@ -186,7 +187,7 @@ impl FailureDetector {
 
     /// Returns whether ownership of this node's name is still undecided.
     pub(in crate::node) fn name_is_disputed(&self) -> bool {
-        self.claims.inquiry.is_some() || self.claims.is_voting
+        self.claims.holder_check.is_some() || self.claims.is_voting
     }
 
     /// Returns the holder if a peer's record lists this node's name at a different address.
@@ -198,7 +199,7 @@ impl FailureDetector {
         is_elsewhere.then(|| Holder::new(addr, record.incarnation, record.meta))
     }
 
-    fn inquire(&mut self, cx: &mut Context, holder: Holder) {
+    fn check_holder(&mut self, cx: &mut Context, holder: Holder) {
         let name = cx.own_name();
         let addr = holder.addr;
         cx.notice(Level::Info, Subsystem::Serf, "name_held", Some(name.clone()), || {
@@ -216,23 +217,23 @@ impl FailureDetector {
         let stream = cx.dial(
             addr,
             Receiver::Member(cx.own),
-            Purpose::Look { seq, target: name },
+            Purpose::Check { seq, target: name },
         );
-        self.claims.inquiry = Some(Inquiry {
+        self.claims.holder_check = Some(HolderCheck {
             holder,
             seq,
             begun: cx.now,
             timer,
             stream,
-            others_asked: false,
+            has_used_relays: false,
             is_gone: false,
-            is_ourselves: false,
+            is_local_node: false,
         });
         self.ping_holder(cx);
     }
 
     fn ping_holder(&mut self, cx: &mut Context) {
-        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else {
+        let Some(HolderCheck { holder, seq, .. }) = &self.claims.holder_check else {
             return;
         };
         let to = holder.addr;
@@ -241,8 +242,8 @@ impl FailureDetector {
     }
 
     /// Sends indirect pings, in case other members can reach the holder.
-    fn ask_others_for_holder(&mut self, cx: &mut Context) {
-        let Some(Inquiry { holder, seq, .. }) = &self.claims.inquiry else {
+    fn ping_holder_indirectly(&mut self, cx: &mut Context) {
+        let Some(HolderCheck { holder, seq, .. }) = &self.claims.holder_check else {
             return;
         };
         let addr = holder.addr;
@@ -259,63 +260,63 @@ impl FailureDetector {
         }
     }
 
-    /// Advances an inquiry, or announces its result.
+    /// Advances a holder check, or announces its result.
     pub(in crate::node) fn claim_step(&mut self, cx: &mut Context) {
         let timeout = cx.config.probe_timeout;
-        let Some(inquiry) = &mut self.claims.inquiry else {
-            if self.claims.taken.is_some() && !self.sent_leave {
-                self.tell_that_name_moved(cx);
+        let Some(holder_check) = &mut self.claims.holder_check else {
+            if self.claims.takeover.is_some() && !self.sent_leave {
+                self.announce_takeover(cx);
             }
             return;
         };
         // While packets cannot be sent, silence proves nothing.
         if cx.held.is_some() {
-            inquiry.begun = cx.now;
-            inquiry.timer = cx.timers.set(cx.now + timeout, Timer::ClaimStep);
-        } else if !inquiry.others_asked {
-            inquiry.others_asked = true;
-            let silent = inquiry.begun + (timeout * 2).max(SILENCE_MIN);
+            holder_check.begun = cx.now;
+            holder_check.timer = cx.timers.set(cx.now + timeout, Timer::ClaimStep);
+        } else if !holder_check.has_used_relays {
+            holder_check.has_used_relays = true;
+            let silent = holder_check.begun + (timeout * 2).max(HOLDER_SILENCE_MIN);
             let end = cx.now + timeout;
-            inquiry.timer = cx.timers.set(
-                if inquiry.is_gone {
+            holder_check.timer = cx.timers.set(
+                if holder_check.is_gone {
                     end
                 } else {
                     end.max(silent)
                 },
                 Timer::ClaimStep,
             );
-            if !inquiry.is_ourselves {
+            if !holder_check.is_local_node {
                 self.ping_holder(cx);
-                self.ask_others_for_holder(cx);
+                self.ping_holder_indirectly(cx);
             }
-        } else if let Some(inquiry) = self.end_inquiry(cx) {
-            self.take_name(cx, inquiry.holder);
+        } else if let Some(holder_check) = self.end_holder_check(cx) {
+            self.take_name(cx, holder_check.holder);
         }
     }
 
-    fn end_inquiry(&mut self, cx: &mut Context) -> Option<Inquiry> {
-        let inquiry = self.claims.inquiry.take()?;
-        cx.timers.cancel(inquiry.timer);
-        cx.give_up_dialing(inquiry.stream);
-        Some(inquiry)
+    fn end_holder_check(&mut self, cx: &mut Context) -> Option<HolderCheck> {
+        let holder_check = self.claims.holder_check.take()?;
+        cx.timers.cancel(holder_check.timer);
+        cx.give_up_dialing(holder_check.stream);
+        Some(holder_check)
     }
 
-    /// Restarts the inquiry after this node was paused, since silence during a pause proves
+    /// Restarts the holder check after this node was paused, since silence during a pause proves
     /// nothing.
-    pub(in crate::node) fn repeat_inquiry(&mut self, cx: &mut Context) {
-        if let Some(inquiry) = self.end_inquiry(cx) {
-            self.inquire(cx, inquiry.holder);
+    pub(in crate::node) fn restart_holder_check(&mut self, cx: &mut Context) {
+        if let Some(holder_check) = self.end_holder_check(cx) {
+            self.check_holder(cx, holder_check.holder);
         }
     }
 
     /// Handles an ack from a node with the same name at the other address. Returns whether the ack
-    /// belongs to an inquiry.
-    pub(in crate::node) fn holder_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
+    /// belongs to a holder check.
+    pub(in crate::node) fn holder_acked(&mut self, cx: &mut Context, seq: u32) -> bool {
         if self
             .claims
-            .inquiry
+            .holder_check
             .as_ref()
-            .is_none_or(|inquiry| inquiry.seq != seq)
+            .is_none_or(|holder_check| holder_check.seq != seq)
         {
             return false;
         }
@@ -324,7 +325,7 @@ impl FailureDetector {
             // previous address.
             return true;
         }
-        if let Some(Inquiry { holder, .. }) = self.end_inquiry(cx) {
+        if let Some(HolderCheck { holder, .. }) = self.end_holder_check(cx) {
             let name = cx.own_name();
             let ours = cx.table[cx.own].addr();
             let theirs = holder.addr;
@@ -347,34 +348,38 @@ impl FailureDetector {
     /// Handles a connection refused by the holder's host. Relays get a short time to show that the
     /// holder is still alive.
     pub(in crate::node) fn holder_refused(&mut self, cx: &mut Context, seq: u32) -> bool {
-        let Some(inquiry) = self
+        let Some(holder_check) = self
             .claims
-            .inquiry
+            .holder_check
             .as_mut()
-            .filter(|inquiry| inquiry.seq == seq)
+            .filter(|holder_check| holder_check.seq == seq)
         else {
             return false;
         };
-        inquiry.is_gone = true;
-        if inquiry.others_asked {
-            cx.timers.cancel(inquiry.timer);
-            inquiry.timer = cx
+        holder_check.is_gone = true;
+        if holder_check.has_used_relays {
+            cx.timers.cancel(holder_check.timer);
+            holder_check.timer = cx
                 .timers
                 .set(cx.now + cx.config.probe_timeout, Timer::ClaimStep);
         }
         true
     }
 
-    /// Returns whether a ping belongs to this node's own inquiry.
-    pub(in crate::node) fn is_own_inquiry(&mut self, cx: &mut Context, ping: &Ping<'_>) -> bool {
+    /// Returns whether a ping belongs to this node's own holder check.
+    pub(in crate::node) fn is_own_holder_check(
+        &mut self,
+        cx: &mut Context,
+        ping: &Ping<'_>,
+    ) -> bool {
         let own = &cx.table[cx.own];
         let ip = ip_from_bytes(ping.source_addr);
         let port = ping.source_port;
         let is_own = *ping.source_node == *own.name
             && ip.is_none_or(|ip| SocketAddr::new(ip.to_canonical(), port) == own.addr());
         let is_own = is_own && self.holder_refused(cx, ping.seq);
-        if is_own && let Some(inquiry) = &mut self.claims.inquiry {
-            inquiry.is_ourselves = true;
+        if is_own && let Some(holder_check) = &mut self.claims.holder_check {
+            holder_check.is_local_node = true;
         }
         is_own
     }
@@ -395,7 +400,7 @@ impl FailureDetector {
             Some(name.clone()),
             || format!("{name} no longer responds at {from}; its address is now {to}"),
         );
-        // The leave message needs one incarnation (see `name_passed_on`), and this node's
+        // The leave message needs one incarnation (see `encode_name_transfer`), and this node's
         // announcement needs the next.
         holder.incarnation = holder.incarnation.saturating_add(1);
         self.own_incarnation = self
@@ -406,11 +411,11 @@ impl FailureDetector {
         cx.sign_announcement();
         let times = self
             .claims
-            .taken
+            .takeover
             .as_ref()
-            .filter(|taken| taken.from.addr == from)
+            .filter(|takeover| takeover.from.addr == from)
             .map_or(0, |it| it.times);
-        self.claims.taken = Some(Taken {
+        self.claims.takeover = Some(Takeover {
             from: holder,
             notified: cx.now,
             times: times + 1,
@@ -457,13 +462,13 @@ impl FailureDetector {
         );
     }
 
-    fn tell_that_name_moved(&mut self, cx: &mut Context) {
-        let Some(taken) = &mut self.claims.taken else {
+    fn announce_takeover(&mut self, cx: &mut Context) {
+        let Some(takeover) = &mut self.claims.takeover else {
             return;
         };
-        taken.notified = cx.now;
+        takeover.notified = cx.now;
         self.claims.is_unannounced = false;
-        let incarnation = taken.from.incarnation.saturating_sub(1);
+        let incarnation = takeover.from.incarnation.saturating_sub(1);
         let own = cx.own;
         let versions = cx.announced_versions(cx.own);
         Self::broadcast_alive(cx, own, &versions, None);
@@ -474,7 +479,7 @@ impl FailureDetector {
     /// Encodes a list that moves this node's name regardless of the receiver's state. It has three
     /// records: alive at the old address (a dead member cannot leave), left, and alive at the new
     /// address.
-    pub(in crate::node) fn name_passed_on(&self, cx: &Context) -> Vec<u8> {
+    pub(in crate::node) fn encode_name_transfer(&self, cx: &Context) -> Vec<u8> {
         let own = &cx.table[cx.own];
         let unsigned = own.identity().version_bytes();
         let mut records = Vec::new();
@@ -495,7 +500,7 @@ impl FailureDetector {
                 .encode(&mut records);
                 count += 1;
             };
-        if let Some(Taken { from, .. }) = &self.claims.taken {
+        if let Some(Takeover { from, .. }) = &self.claims.takeover {
             let meta = from.meta.as_deref();
             list(
                 from.addr,
@@ -524,13 +529,13 @@ impl FailureDetector {
     }
 
     /// Whether a peer still lists this node at its former address.
-    pub(in crate::node) fn missed_the_move(&self, cx: &Context, remote: &PushPull) -> bool {
-        self.claims.taken.as_ref().is_some_and(|taken| {
+    pub(in crate::node) fn lists_former_address(&self, cx: &Context, remote: &PushPull) -> bool {
+        self.claims.takeover.as_ref().is_some_and(|takeover| {
             let held = remote
                 .nodes()
                 .flatten()
                 .find_map(|record| Self::holder_in(cx, &record));
-            held.is_some_and(|held| held.addr == taken.from.addr)
+            held.is_some_and(|held| held.addr == takeover.from.addr)
         })
     }
 
@@ -539,7 +544,7 @@ impl FailureDetector {
     /// Returns the number of leading records that only Serf members need. A list that moves a name
     /// starts with the old address, and this node must not conclude that the member has moved back
     /// there.
-    pub(in crate::node) fn needless_records(cx: &Context, remote: &PushPull) -> usize {
+    pub(in crate::node) fn serf_only_records(cx: &Context, remote: &PushPull) -> usize {
         if remote.header.nodes != 3 {
             return 0;
         }
@@ -547,7 +552,7 @@ impl FailureDetector {
         let [first, second, last] = &records[..] else {
             return 0;
         };
-        let passes_on = first.name == second.name
+        let is_transfer = first.name == second.name
             && second.name == last.name
             && [first.state, second.state, last.state]
                 == [
@@ -555,7 +560,7 @@ impl FailureDetector {
                     NodeStateKind::Left,
                     NodeStateKind::Alive,
                 ];
-        if !passes_on {
+        if !is_transfer {
             return 0;
         }
         let known = cx.table.find(last.name).map(|id| cx.table[id].addr());

@@ -24,8 +24,8 @@ use crate::membership::identity::{Announced, Identity};
 use crate::membership::networks;
 use crate::membership::suspicion::{Suspicion, SuspicionTerms};
 use crate::node::detector::FailureDetector;
+use crate::node::detector::check::REFUSING_MAX;
 use crate::node::detector::claims::Holder;
-use crate::node::detector::look::REFUSING_MAX;
 use crate::timers::Timer;
 use crate::trust::announcement::Proof;
 use crate::util::encoded;
@@ -42,7 +42,7 @@ const LINGERING_INTERVALS: u32 = 3;
 
 /// Fraction of a dead member's retention time after which its name is free. It is less than 1
 /// because members learn of a death at different times.
-const NEARLY_FORGOTTEN: f64 = 0.9;
+const NAME_RELEASE_SHARE: f64 = 0.9;
 
 /// Maximum unsigned incarnation that this node refutes if identities are required. Its name may
 /// have been used without an identity before, so some unsigned claims are genuine. The limit keeps
@@ -52,7 +52,7 @@ const UNSIGNED_INCARNATION_MAX: u32 = 1 << 24;
 
 /// What is known about the author of an announcement.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::node) struct Vouched {
+pub(in crate::node) struct Provenance {
     /// Its signatures, if they were verified.
     pub(in crate::node) proof: Option<Proof>,
     /// Whether the announcement replaces the member's entry regardless of incarnation, because no
@@ -77,7 +77,7 @@ impl FailureDetector {
         &mut self,
         cx: &mut Context,
         alive: &Alive<'_>,
-        vouched: Vouched,
+        provenance: Provenance,
         via: Path,
     ) -> Announcement {
         let known = cx.table.find(alive.node);
@@ -86,7 +86,7 @@ impl FailureDetector {
             return announcement;
         };
         if known == Some(cx.own) {
-            self.alive_about_ourselves(cx, alive, ip, via);
+            self.alive_about_self(cx, alive, ip, via);
             return announcement;
         }
         let id = if let Some(id) = known {
@@ -104,10 +104,10 @@ impl FailureDetector {
             };
             cx.table.add(&heard, cx.now, &mut cx.rng)
         };
-        if vouched.overrides
+        if provenance.overrides
             && known.is_some()
             && alive.incarnation > 0
-            && !Self::holds(cx, id, alive, ip)
+            && !Self::matches_entry(cx, id, alive, ip)
         {
             if Self::has_moved(cx, id, ip, alive.port) && !self.is_vacant(cx, id) {
                 self.expel(cx, id, Cause::SaidGoodbye { via });
@@ -121,9 +121,9 @@ impl FailureDetector {
         // Differs from Serf: there, an older announcement from a different address revives a member
         // that left, and any stale gossip revives a member that the detector has forgotten.
         if alive.incarnation <= cx.table[id].incarnation {
-            Self::learn_abilities(cx, id, alive);
-            if vouched.proof.is_some() && Self::holds(cx, id, alive, ip) {
-                cx.set_proof(id, vouched.proof);
+            Self::learn_capabilities(cx, id, alive);
+            if provenance.proof.is_some() && Self::matches_entry(cx, id, alive, ip) {
+                cx.set_proof(id, provenance.proof);
             }
             self.remind(cx, id, ip, alive.port);
             return announcement;
@@ -133,13 +133,13 @@ impl FailureDetector {
             // Serf's layer still lists the member as failed or left, but it is new to the detector.
             cx.table.enter_ring(id, &mut cx.rng);
         }
-        self.accept_alive(cx, id, (alive, vouched.proof), ip, via);
+        self.accept_alive(cx, id, (alive, provenance.proof), ip, via);
         announcement
     }
 
     /// Returns whether a member's entry holds this announcement, apart from capabilities that were
     /// lost on the way.
-    fn holds(cx: &Context, id: MemberId, alive: &Alive<'_>, ip: IpAddr) -> bool {
+    fn matches_entry(cx: &Context, id: MemberId, alive: &Alive<'_>, ip: IpAddr) -> bool {
         let entry = &cx.table[id];
         alive.incarnation == entry.incarnation
             && !Self::has_moved(cx, id, ip, alive.port)
@@ -151,7 +151,7 @@ impl FailureDetector {
 
     /// Learns a member's capabilities from an otherwise known announcement, because Serf members do
     /// not always forward them.
-    fn learn_abilities(cx: &mut Context, id: MemberId, alive: &Alive<'_>) {
+    fn learn_capabilities(cx: &mut Context, id: MemberId, alive: &Alive<'_>) {
         let entry = &cx.table[id];
         let abilities = Capabilities::announced(alive.versions);
         if alive.incarnation != entry.incarnation || abilities == Capabilities::NONE {
@@ -261,7 +261,10 @@ impl FailureDetector {
         // Other members may already have forgotten the dead member, so the newcomer would not learn
         // that this node still lists the dead member.
         let is_free = !reclaim.is_zero() && dead_for > reclaim
-            || dead_for > cx.config.gossip_to_the_dead_time.mul_f64(NEARLY_FORGOTTEN)
+            || dead_for
+                > cx.config
+                    .gossip_to_the_dead_time
+                    .mul_f64(NAME_RELEASE_SHARE)
             || self.pending_leave(cx, id).is_some();
         matches!(entry.state, State::Left | State::Forgotten)
             || entry.state == State::Dead && is_free
@@ -277,7 +280,7 @@ impl FailureDetector {
     ) {
         cx.counters.alive_accepted += 1;
         Self::clear_suspicion(cx, id);
-        self.look_over(cx, alive.node);
+        self.end_check_of(cx, alive.node);
         self.end_verification(cx, id);
         let port = cx.port_of(alive.port);
         let meta = alive.meta.unwrap_or_default();
@@ -310,8 +313,8 @@ impl FailureDetector {
         cx.table[id].incarnation = alive.incarnation;
         Self::find_route(cx, id);
         cx.set_proof(id, proof);
-        let is_left_to_exchanges = cx.table[id].status.is_none() && cx.is_in_crowd();
-        if !self.catching_up && !is_left_to_exchanges {
+        let skips_gossip = cx.table[id].status.is_none() && cx.is_in_crowd();
+        if !self.catching_up && !skips_gossip {
             // Bytes after a signature are not signed, and could make the announcement too long to
             // gossip.
             let signed = proof.map(|proof| proof.behind(alive.versions));
@@ -326,7 +329,7 @@ impl FailureDetector {
         }
         if before == State::Suspect || cx.table[id].status == Some(Status::Failed) {
             cx.spread_at_once();
-            self.lives(cx, alive.node);
+            self.note_sign_of_life(cx, alive.node);
         }
         let cause = Cause::Announced {
             incarnation: alive.incarnation,
@@ -339,7 +342,7 @@ impl FailureDetector {
             cx.emit(id, Event::Reachable, cause.clone());
         }
         match before {
-            State::Dead | State::Forgotten if self.unsteady_returns(cx, id) => {
+            State::Dead | State::Forgotten if self.stays_failed_on_return(cx, id) => {
                 cx.record(id, &cause);
             }
             State::Dead | State::Left | State::Forgotten => cx.member_joined(id, cause),
@@ -403,13 +406,7 @@ impl FailureDetector {
 
     /// Handles an announcement of this node's name: a node with the same name, an echo of its own
     /// announcement, or a forgery.
-    fn alive_about_ourselves(
-        &mut self,
-        cx: &mut Context,
-        alive: &Alive<'_>,
-        ip: IpAddr,
-        via: Path,
-    ) {
+    fn alive_about_self(&mut self, cx: &mut Context, alive: &Alive<'_>, ip: IpAddr, via: Path) {
         if Self::has_moved(cx, cx.own, ip, alive.port) {
             self.conflict(cx, cx.own, ip, alive);
             return;
@@ -421,8 +418,8 @@ impl FailureDetector {
         // Serf members may drop capabilities when they forward an announcement. If the capabilities
         // are present but differ, the announcement predates an upgrade of this node.
         let abilities = Capabilities::announced(alive.versions);
-        let same_abilities = abilities == Capabilities::NONE || abilities == own.abilities;
-        let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_abilities;
+        let same_capabilities = abilities == Capabilities::NONE || abilities == own.abilities;
+        let same_versions = alive.versions.get(..6) == Some(&own.versions[..]) && same_capabilities;
         let proofs = Proof::attached_to(alive).zip(cx.proof_of(&own.name));
         let same_key = proofs.is_none_or(|(theirs, ours)| theirs.admission == ours.admission);
         let same = own.meta == alive.meta.unwrap_or_default() && same_versions && same_key;
@@ -462,7 +459,7 @@ impl FailureDetector {
             || format!("{name} is claimed by {theirs} and held by {ours}; names must be unique"),
         );
         if self.may_remind(cx, id) {
-            self.look_at_holder(cx, id);
+            self.maybe_check_name_holder(cx, id);
         }
     }
 
@@ -494,11 +491,11 @@ impl FailureDetector {
             };
             Self::gossip_suspect(cx, id, &suspect);
         }
-        Self::say_what_is_held(cx, id, to);
+        Self::send_accusation(cx, id, to);
     }
 
     /// Notifies a member that this node considers it suspect, dead or left.
-    pub(in crate::node) fn say_what_is_held(cx: &mut Context, id: MemberId, to: SocketAddr) {
+    pub(in crate::node) fn send_accusation(cx: &mut Context, id: MemberId, to: SocketAddr) {
         let entry = &cx.table[id];
         let from = &cx.table[cx.own].name;
         let incarnation = entry.incarnation;
@@ -542,7 +539,7 @@ impl FailureDetector {
                 })
             });
         for id in suspects {
-            Self::say_what_is_held(cx, id, cx.table[id].reached_at());
+            Self::send_accusation(cx, id, cx.table[id].reached_at());
         }
     }
 
@@ -584,7 +581,7 @@ impl FailureDetector {
         if self.is_unannounced_incarnation(cx, id, suspect.incarnation) {
             return Self::ignore_accusation(cx, suspect.node, suspect.incarnation);
         }
-        if id != cx.own && self.withholds(cx, Some(&cause)) {
+        if id != cx.own && self.withholds_suspicion(cx, Some(&cause)) {
             return;
         }
         if entry.suspicion().is_some() {
@@ -593,7 +590,7 @@ impl FailureDetector {
         }
         // The accuser knows a later incarnation than this node.
         if entry.state == State::Dead && suspect.incarnation == entry.incarnation {
-            Self::tell_of_death(cx, id, suspect.from, via);
+            Self::send_death_notice(cx, id, suspect.from, via);
         }
         if cx.table[id].state != State::Alive {
             return;
@@ -642,12 +639,12 @@ impl FailureDetector {
         cx.table[id].set_suspicion(Suspicion::new(serial, accuser, terms, cx.now, timer));
         cx.record(id, &cause);
         cx.emit(id, Event::Suspected, cause);
-        self.consider_looking(cx, id, suspect.from, via);
+        self.maybe_check_accused(cx, id, suspect.from, via);
         self.watch_accused(cx, id);
     }
 
     /// Returns whether this node would refute a statement about itself with this incarnation.
-    pub(in crate::node) fn may_outbid(&self, incarnation: u32) -> bool {
+    pub(in crate::node) fn may_refute(&self, incarnation: u32) -> bool {
         incarnation
             <= self
                 .own_incarnation
@@ -664,7 +661,7 @@ impl FailureDetector {
         incarnation: u32,
     ) -> bool {
         let is_known = if id == cx.own {
-            self.may_outbid(incarnation)
+            self.may_refute(incarnation)
         } else {
             incarnation <= cx.table[id].incarnation
         };
@@ -687,13 +684,13 @@ impl FailureDetector {
             return;
         };
         if !suspicion.confirm(&accuser) {
-            self.judge(cx, id);
+            self.judge_refusals(cx, id);
             return;
         }
         Self::reschedule_suspicion(cx, id);
         cx.record(id, cause);
         Self::gossip_suspect(cx, id, suspect);
-        self.judge(cx, id);
+        self.judge_refusals(cx, id);
     }
 
     /// Moves the timer of a suspicion whose end has changed.
@@ -734,21 +731,21 @@ impl FailureDetector {
         };
         // A suspicion cannot expire while packets cannot be sent. When sending resumes, it is
         // extended by the lost time and its timer is reset.
-        if suspicion.serial != serial || cx.verdict_must_wait() {
+        if suspicion.serial != serial || cx.are_suspicions_paused() {
             return;
         }
         // This node may wake long after the suspicion expired, so measure the grace period from
         // now.
         let late = cx.now.since(suspicion.ends());
         if self.accusers_are_unsteady(cx, id) {
-            Self::excuse_suspect(cx, id, late + Self::last_chance(cx));
+            Self::extend_suspicion(cx, id, late + Self::suspect_grace_period(cx));
             return;
         }
         let Some(suspicion) = cx.table.get(id).and_then(|entry| entry.suspicion()) else {
             return;
         };
         cx.counters.suspicions_expired += 1;
-        if suspicion.confirmations() < suspicion.hoped_for() {
+        if suspicion.confirmations() < suspicion.expected_confirmations() {
             cx.counters.suspicions_expired_unconfirmed += 1;
         }
         let cause = Cause::SuspicionExpired {
@@ -779,7 +776,7 @@ impl FailureDetector {
     }
 
     /// Extends every suspicion, after a pause of this node.
-    pub(in crate::node) fn excuse_suspects(cx: &mut Context, span: Duration) {
+    pub(in crate::node) fn extend_suspicions(cx: &mut Context, span: Duration) {
         let suspects: Vec<MemberId> = cx
             .table
             .ring()
@@ -791,15 +788,15 @@ impl FailureDetector {
             let Some(suspicion) = cx.table[id].suspicion() else {
                 continue;
             };
-            Self::excuse_suspect(cx, id, span.min(cx.now.since(suspicion.since())));
+            Self::extend_suspicion(cx, id, span.min(cx.now.since(suspicion.since())));
         }
     }
 
-    fn excuse_suspect(cx: &mut Context, id: MemberId, span: Duration) {
+    fn extend_suspicion(cx: &mut Context, id: MemberId, span: Duration) {
         let Some(suspicion) = cx.table[id].suspicion_mut() else {
             return;
         };
-        suspicion.excuse(span);
+        suspicion.extend(span);
         Self::reschedule_suspicion(cx, id);
     }
 
@@ -837,7 +834,7 @@ impl FailureDetector {
         }
         let entry = &cx.table[id];
         if matches!(entry.state, State::Dead | State::Left)
-            || self.is_notice_of_unsteady(cx, dead) && id != cx.own
+            || self.is_from_unsteady_member(cx, dead) && id != cx.own
         {
             return;
         }
@@ -859,7 +856,7 @@ impl FailureDetector {
             },
             None,
         );
-        self.bury(cx, id, dead, cause);
+        self.mark_departed(cx, id, dead, cause);
         if is_crash {
             self.recent_crashes.truncate(REFUSING_MAX);
             self.recent_crashes.push_front(cx.now);
@@ -882,7 +879,7 @@ impl FailureDetector {
         };
         Self::gossip_dead(cx, cx.own, &gossip::Message::Dead(dead), Some(op));
         cx.spread_at_once();
-        self.bury(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
+        self.mark_departed(cx, cx.own, &dead, Cause::SaidGoodbye { via: Path::Local });
     }
 
     /// Queues a leave message or a death notice. If the member has a leave intent, the intent is
@@ -902,7 +899,7 @@ impl FailureDetector {
         cx.queue_statement(message, escort, op);
     }
 
-    fn bury(&mut self, cx: &mut Context, id: MemberId, dead: &Dead<'_>, cause: Cause) {
+    fn mark_departed(&mut self, cx: &mut Context, id: MemberId, dead: &Dead<'_>, cause: Cause) {
         cx.counters.dead_accepted += 1;
         let state = if dead.node == dead.from {
             State::Left
@@ -913,7 +910,7 @@ impl FailureDetector {
         cx.table.set_state(id, state, cx.now);
         self.stop_tracking(cx, id);
         cx.member_gone(id, cause);
-        self.probe_is_settled(cx, dead.node);
+        self.end_probe_of(cx, dead.node);
     }
 
     /// Lists a member as left without telling other members, which reach the same verdict by
@@ -932,14 +929,14 @@ impl FailureDetector {
             cx.member_left(id, cause);
         }
         self.stop_tracking(cx, id);
-        self.probe_is_settled(cx, &name);
+        self.end_probe_of(cx, &name);
         cx.gone.push(name);
     }
 
     /// Ends all checks and observation of a member that is no longer live.
     fn stop_tracking(&mut self, cx: &mut Context, id: MemberId) {
         let name = cx.table[id].name.clone();
-        self.look_over(cx, &name);
+        self.end_check_of(cx, &name);
         self.end_verification(cx, id);
         self.observation.forget(cx, id);
         cx.unmark(id);
@@ -948,7 +945,7 @@ impl FailureDetector {
     // ---- this node ----
 
     /// Announces this node with the next incarnation, at startup and whenever its tags change.
-    pub(in crate::node) fn announce_ourselves(
+    pub(in crate::node) fn announce_self(
         &mut self,
         cx: &mut Context,
         cause: Cause,
@@ -994,7 +991,7 @@ impl FailureDetector {
     /// Announces the local node again, with the next incarnation.
     pub(in crate::node) fn announce_update(&mut self, cx: &mut Context, op: Option<OpId>) {
         let incarnation = self.own_incarnation.saturating_add(1);
-        self.announce_ourselves(
+        self.announce_self(
             cx,
             Cause::Announced {
                 incarnation,
@@ -1049,7 +1046,7 @@ impl FailureDetector {
         Self::broadcast_alive(cx, cx.own, &versions, None);
         cx.spread_at_once();
         if let Path::Packet(from) = via
-            && by.is_some_and(|by| Self::is_dead_to_us(cx, &by))
+            && by.is_some_and(|by| Self::is_considered_dead(cx, &by))
         {
             // The accuser is considered dead here, so it does not receive this node's gossip.
             let message = encode_alive(&cx.table[cx.own], &versions);
@@ -1092,14 +1089,14 @@ impl FailureDetector {
         if let Path::Packet(from) = via
             && accused == cx.own
             && is_running
-            && (cx.sender().is_some() || cx.observes() && Self::speaks_from(cx, accuser, from))
+            && (cx.sender().is_some() || cx.observes() && Self::is_address_of(cx, accuser, from))
         {
             let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
             cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
     }
 
-    fn is_dead_to_us(cx: &Context, name: &str) -> bool {
+    fn is_considered_dead(cx: &Context, name: &str) -> bool {
         cx.table
             .find(name)
             .is_some_and(|id| cx.table[id].state == State::Dead)

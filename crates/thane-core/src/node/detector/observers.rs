@@ -67,7 +67,7 @@ struct Subject {
     dialed: Time,
     /// The round-trip time, measured on that connection.
     rtt: Duration,
-    expected: Option<Expected>,
+    expected: Option<ExpectedHeartbeat>,
     /// Whether the end of the last accepted connection suggests that the process is gone. `None` if
     /// none was accepted.
     has_exited: Option<bool>,
@@ -78,7 +78,7 @@ struct Subject {
 
 /// The next heartbeat of a subject.
 #[derive(Debug)]
-struct Expected {
+struct ExpectedHeartbeat {
     timer: TimerKey,
     period: Duration,
     last: Time,
@@ -142,20 +142,20 @@ impl Observation {
     }
 
     /// Returns the other two observers of a subject.
-    pub(super) fn fellow_observers(&self, cx: &Context, subject: MemberId) -> Vec<MemberId> {
+    pub(super) fn other_observers(&self, cx: &Context, subject: MemberId) -> Vec<MemberId> {
         let between = self
             .before
             .iter()
             .position(|id| *id == subject)
             .unwrap_or(0);
-        let mut fellows = Vec::new();
+        let mut others = Vec::new();
         for &id in self.before[..between].iter().rev().chain(&self.after) {
-            if id != subject && cx.is_observer(id) && !fellows.contains(&id) {
-                fellows.push(id);
+            if id != subject && cx.is_observer(id) && !others.contains(&id) {
+                others.push(id);
             }
         }
-        fellows.truncate(OBSERVERS - 1);
-        fellows
+        others.truncate(OBSERVERS - 1);
+        others
     }
 
     /// Returns how long a subject may take to respond: four round trips, but at least `minimum`.
@@ -189,7 +189,7 @@ impl Observation {
     /// Closes all connections with a member, in both roles.
     pub(super) fn forget(&mut self, cx: &mut Context, id: MemberId) {
         self.stop_observing(cx, id);
-        self.dismiss_observer(cx, id);
+        self.remove_observer(cx, id);
     }
 
     fn stop_observing(&mut self, cx: &mut Context, id: MemberId) {
@@ -202,7 +202,7 @@ impl Observation {
         }
     }
 
-    fn dismiss_observer(&mut self, cx: &mut Context, id: MemberId) {
+    fn remove_observer(&mut self, cx: &mut Context, id: MemberId) {
         let at = self
             .observers
             .iter()
@@ -257,7 +257,7 @@ impl Observation {
     }
 
     /// Sends the next heartbeat.
-    pub(in crate::node) fn beat(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn send_next_heartbeat(&mut self, cx: &mut Context) {
         self.observers
             .retain(|(_, stream)| cx.streams.contains_key(stream));
         if !self.observers.is_empty() {
@@ -294,7 +294,7 @@ impl Observation {
 
     /// Keeps the connection of a new observer, in place of any earlier one.
     pub(in crate::node) fn admit(&mut self, cx: &mut Context, id: MemberId, stream: StreamId) {
-        self.dismiss_observer(cx, id);
+        self.remove_observer(cx, id);
         cx.keep_idle(stream);
         self.observers.push_back((id, stream));
         self.send_heartbeat(cx);
@@ -329,8 +329,8 @@ impl FailureDetector {
         if !cx.observes() {
             return;
         }
-        self.observation.beat(cx);
-        if cx.detector_has_company() {
+        self.observation.send_next_heartbeat(cx);
+        if cx.detector_has_peers() {
             cx.timers
                 .set(cx.now + cx.config.probe_interval / 2, Timer::Heartbeat);
         }
@@ -367,7 +367,7 @@ impl FailureDetector {
             cx.now + period + Self::grace(cx),
             Timer::HeartbeatLate { member: id },
         );
-        let expected = Expected {
+        let expected = ExpectedHeartbeat {
             timer,
             period,
             last: cx.now,

@@ -67,10 +67,10 @@ impl FailureDetector {
             });
             return;
         }
-        if self.is_own_inquiry(cx, ping) {
+        if self.is_own_holder_check(cx, ping) {
             return;
         }
-        let to = Self::way_back(
+        let to = Self::reply_address(
             cx,
             ping.source_node,
             ping.source_addr,
@@ -115,9 +115,9 @@ impl FailureDetector {
         } else {
             request.port
         };
-        let to = cx.way_to(request.node, SocketAddr::new(target.to_canonical(), port));
+        let to = cx.address_of(request.node, SocketAddr::new(target.to_canonical(), port));
         let seq = cx.next_seq();
-        let requester = Self::way_back(
+        let requester = Self::reply_address(
             cx,
             request.source_node,
             request.source_addr,
@@ -171,7 +171,7 @@ impl FailureDetector {
 
     /// Returns the reply address: the member and address named in the request if present, otherwise
     /// the packet's source, which is known to work.
-    pub(in crate::node) fn way_back(
+    pub(in crate::node) fn reply_address(
         cx: &Context,
         name: &str,
         addr: &[u8],
@@ -179,13 +179,13 @@ impl FailureDetector {
         from: SocketAddr,
     ) -> SocketAddr {
         match ip_from_bytes(addr).map(|ip: IpAddr| ip.to_canonical()) {
-            Some(ip) if port != 0 => cx.way_to(name, SocketAddr::new(ip, port)),
+            Some(ip) if port != 0 => cx.address_of(name, SocketAddr::new(ip, port)),
             _ => from,
         }
     }
 
     /// Forwards an ack to the requester. Returns whether the ack belongs to a relayed ping.
-    pub(in crate::node) fn relay_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
+    pub(in crate::node) fn relay_acked(&mut self, cx: &mut Context, seq: u32) -> bool {
         let Some(relayed) = self.relayed_pings.remove(&seq) else {
             return false;
         };

@@ -33,7 +33,7 @@ const NACK_PROTOCOL_MIN: u8 = 4;
 /// The current probe, if any, and the position in the ring.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Prober {
-    ring_at: usize,
+    ring_index: usize,
     /// Whether a tick came due during the current probe. At most one tick is remembered.
     tick_pending: bool,
     pub(in crate::node) current: Option<Probe>,
@@ -62,7 +62,7 @@ pub(in crate::node) struct Probe {
     relays: Vec<(SocketAddr, Relay)>,
     nacks_expected: u32,
     tcp: TcpProbe,
-    tcp_answered: bool,
+    tcp_acked: bool,
     /// The timers for both stages, kept so that an ack can cancel them and avoid a wake-up.
     timers: [TimerKey; 2],
 }
@@ -100,14 +100,14 @@ impl FailureDetector {
     /// Probes the next live member in the ring, skipping this node.
     fn probe_next(&mut self, cx: &mut Context) {
         for _ in 0..=cx.table.ring().len() {
-            if self.prober.ring_at >= cx.table.ring().len() {
+            if self.prober.ring_index >= cx.table.ring().len() {
                 let window = cx.config.gossip_to_the_dead_time;
                 cx.table
                     .forget_and_shuffle(cx.now, window, cx.own, &mut cx.rng);
-                self.prober.ring_at = 0;
+                self.prober.ring_index = 0;
             }
-            let id = cx.table.ring()[self.prober.ring_at];
-            self.prober.ring_at += 1;
+            let id = cx.table.ring()[self.prober.ring_index];
+            self.prober.ring_index += 1;
             if id != cx.own && cx.table[id].is_live() && !cx.skips_probe_of(id) {
                 self.probe(cx, id);
                 return;
@@ -126,12 +126,13 @@ impl FailureDetector {
         let state = entry.state;
         let deadline = cx.now + span;
         // If a check comes first, its timer sets the probe timeout when it fires.
-        let look_after = Self::look_after(cx, id);
-        let looks = cx.config.detector.refusals
-            && Self::answers_over_tcp(cx, id)
-            && look_after < cx.config.probe_timeout;
-        let first = if looks {
-            cx.timers.set(cx.now + look_after, Timer::ProbeLook { seq })
+        let check_delay = Self::check_delay(cx, id);
+        let checks = cx.config.detector.refusals
+            && Self::supports_tcp_pings(cx, id)
+            && check_delay < cx.config.probe_timeout;
+        let first = if checks {
+            cx.timers
+                .set(cx.now + check_delay, Timer::ProbeOverTcp { seq })
         } else {
             cx.timers.set(
                 cx.now + cx.config.probe_timeout,
@@ -152,7 +153,7 @@ impl FailureDetector {
             relays: Vec::new(),
             nacks_expected: 0,
             tcp: TcpProbe::NotTried,
-            tcp_answered: false,
+            tcp_acked: false,
             timers,
         });
         let is_short = cx.config.abilities.has(Capabilities::SHORT_PINGS)
@@ -184,7 +185,7 @@ impl FailureDetector {
 
     /// Tries TCP once the ack has taken more than a few round trips. A connection shows immediately
     /// if the process is gone.
-    pub(in crate::node) fn probe_look(&mut self, cx: &mut Context, seq: u32) {
+    pub(in crate::node) fn probe_ack_is_late(&mut self, cx: &mut Context, seq: u32) {
         let Some(probe) = self
             .prober
             .current
@@ -212,14 +213,14 @@ impl FailureDetector {
             && cx.now.since(probe.sent) >= cx.config.probe_timeout
         {
             if let Some(id) = cx.table.find(&probe.target) {
-                self.ping_was_lost(cx, id);
+                self.ping_timed_out(cx, id);
             }
             self.probe_indirectly(cx);
         }
     }
 
     /// Whether there is a probe whose deadline has passed.
-    pub(in crate::node) fn probe_is_over(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn probe_is_overdue(&self, cx: &Context) -> bool {
         self.prober
             .current
             .as_ref()
@@ -255,7 +256,7 @@ impl FailureDetector {
 
     /// Sends the ping over TCP as well, once per probe, if there is time left.
     fn probe_over_tcp(&mut self, cx: &mut Context, id: MemberId) {
-        let answers = Self::answers_over_tcp(cx, id);
+        let answers = Self::supports_tcp_pings(cx, id);
         let Some(probe) = &mut self.prober.current else {
             return;
         };
@@ -312,11 +313,11 @@ impl FailureDetector {
             probe.nacks_expected = nacks_expected;
         }
         self.probe_over_tcp(cx, target_id);
-        if !Self::answers_over_tcp(cx, target_id) {
+        if !Self::supports_tcp_pings(cx, target_id) {
             // Otherwise the ping over TCP replaces any keys that the target has lost.
             cx.renew_keys(target_id);
         }
-        self.ask_elsewhere(cx, target_id);
+        self.ping_alternate_address(cx, target_id);
     }
 
     /// Whether this member can send nacks as a relay.
@@ -340,7 +341,7 @@ impl FailureDetector {
             return;
         };
         cx.counters.probes_answered += 1;
-        self.look_over(cx, &probe.target);
+        self.end_check_of(cx, &probe.target);
         let rtt = cx.now.since(probe.sent);
         if !probe.indirect && !probe.waited && rtt <= cx.config.probe_timeout {
             // No relay was involved, so this is a true round trip.
@@ -353,16 +354,16 @@ impl FailureDetector {
         };
         if probe.indirect || !probe.waited {
             cx.note_answer(&probe.target, probe.sent, way);
-            cx.note_tcp_result(&probe.target, probe.tcp_answered);
+            cx.note_tcp_result(&probe.target, probe.tcp_acked);
         }
-        self.ping_had_answer(cx, way == AnswerWay::Direct, &probe.target);
+        self.ping_acked(cx, way == AnswerWay::Direct, &probe.target);
         if way == AnswerWay::Direct {
-            self.way_works(cx, &probe.target);
+            self.note_route_works(cx, &probe.target);
         }
         if !probe.unsendable {
             cx.awareness.apply(-1);
         }
-        self.probe_over(cx, &probe);
+        self.finish_probe(cx, &probe);
     }
 
     /// Handles a nack, which shows that this node's own network works. Only the probe's relays
@@ -378,14 +379,14 @@ impl FailureDetector {
         }
     }
 
-    pub(in crate::node) fn tcp_ping_answered(&mut self, cx: &mut Context, seq: u32) {
+    pub(in crate::node) fn tcp_ping_acked(&mut self, cx: &mut Context, seq: u32) {
         if let Some(probe) = &mut self.prober.current
             && probe.seq == seq
         {
-            probe.tcp_answered = true;
+            probe.tcp_acked = true;
             let target = probe.target.clone();
-            self.look_over(cx, &target);
-            self.ping_had_answer(cx, false, &target);
+            self.end_check_of(cx, &target);
+            self.ping_acked(cx, false, &target);
         }
     }
 
@@ -428,10 +429,10 @@ impl FailureDetector {
             return;
         };
         let target = probe.target.clone();
-        if probe.tcp != TcpProbe::Refused && self.blames_own_address(cx, probe.tcp_answered) {
-            cx.counters.probes_answered += u64::from(probe.tcp_answered);
-            cx.counters.probes_failed += u64::from(!probe.tcp_answered);
-        } else if probe.tcp_answered {
+        if probe.tcp != TcpProbe::Refused && self.blames_own_address(cx, probe.tcp_acked) {
+            cx.counters.probes_answered += u64::from(probe.tcp_acked);
+            cx.counters.probes_failed += u64::from(!probe.tcp_acked);
+        } else if probe.tcp_acked {
             cx.counters.probes_answered += 1;
             cx.counters.probes_answered_by_tcp_only += 1;
             cx.note_answer(&target, probe.sent, AnswerWay::TcpOnly);
@@ -448,7 +449,7 @@ impl FailureDetector {
         } else {
             self.probe_failed(cx, &probe);
         }
-        self.probe_over(cx, &probe);
+        self.finish_probe(cx, &probe);
     }
 
     fn probe_failed(&mut self, cx: &mut Context, probe: &Probe) {
@@ -517,15 +518,15 @@ impl FailureDetector {
     }
 
     /// Ends the probe of a member that has been declared failed in the meantime.
-    pub(in crate::node) fn probe_is_settled(&mut self, cx: &mut Context, name: &str) {
+    pub(in crate::node) fn end_probe_of(&mut self, cx: &mut Context, name: &str) {
         if cx.config.detector.refusals
             && let Some(probe) = self.prober.current.take_if(|probe| *probe.target == *name)
         {
-            self.probe_over(cx, &probe);
+            self.finish_probe(cx, &probe);
         }
     }
 
-    fn probe_over(&mut self, cx: &mut Context, probe: &Probe) {
+    fn finish_probe(&mut self, cx: &mut Context, probe: &Probe) {
         for timer in probe.timers {
             cx.timers.cancel(timer);
         }

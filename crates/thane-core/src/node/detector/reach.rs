@@ -31,7 +31,7 @@ pub(in crate::node) struct Reach {
 }
 
 impl Reach {
-    /// Looks for a message that a peer has sent to the advertised address, rather than to the
+    /// Scans for a message that a peer has sent to the advertised address, rather than to the
     /// source of an earlier packet.
     pub(in crate::node) fn packet_arrived(
         &mut self,
@@ -67,7 +67,7 @@ impl FailureDetector {
 
     /// Whether to ignore a suspicion of another member. A refused connection counts, because it
     /// arrives over this node's own connection.
-    pub(in crate::node) fn withholds(&self, cx: &Context, cause: Option<&Cause>) -> bool {
+    pub(in crate::node) fn withholds_suspicion(&self, cx: &Context, cause: Option<&Cause>) -> bool {
         let is_refusal =
             matches!(cause, Some(Cause::ProbeFailed(failure)) if failure.tcp == TcpProbe::Refused);
         self.awaits_reach(cx) && self.reach.silent_probes < SILENT_PROBES_MAX && !is_refusal
@@ -78,12 +78,12 @@ impl FailureDetector {
     pub(in crate::node) fn blames_own_address(
         &mut self,
         cx: &mut Context,
-        is_tcp_answered: bool,
+        is_tcp_acked: bool,
     ) -> bool {
         if !self.awaits_reach(cx) {
             return false;
         }
-        self.reach.silent_probes = if is_tcp_answered {
+        self.reach.silent_probes = if is_tcp_acked {
             0
         } else {
             self.reach.silent_probes.saturating_add(1)
@@ -100,6 +100,6 @@ impl FailureDetector {
         });
         }
         self.reach.unacked_probes += 1;
-        self.withholds(cx, None)
+        self.withholds_suspicion(cx, None)
     }
 }

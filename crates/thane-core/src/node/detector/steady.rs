@@ -50,52 +50,53 @@ use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
 /// Number of pings in a trial.
-const PINGS: usize = 5;
+const TRIAL_PINGS: usize = 5;
 /// Number of probe intervals to wait for late acks after the last ping, so that a slow member is
 /// not penalized.
 const LATE_ACK_INTERVALS: u32 = 2;
 /// Number of lost pings that triggers a complaint.
-const LOST: usize = 4;
+const LOST_TO_COMPLAIN: usize = 4;
 /// Number of distinct members that must complain.
-const COMPLAINTS: usize = 5;
+const COMPLAINTS_TO_FAIL: usize = 5;
 /// Number of recent complaints beyond which further complaints add no information. A complaint is
 /// recent during the first third of its lifetime. At this number, members stop running trials on
 /// the target and stop forwarding complaints.
-const ENOUGH: usize = 8;
+const COMPLAINTS_SUFFICIENT: usize = 8;
 /// An unsteady member recovers once it has fewer complaints than this.
-const QUIET: usize = 2;
+const COMPLAINTS_TO_DISTRUST: usize = 2;
 /// How long a complaint stays valid, in probe intervals.
-const WINDOW: u32 = 30;
+const WINDOW_INTERVALS: u32 = 30;
 /// Number of windows without complaints after which an unsteady member recovers.
-const BACK_AFTER: u32 = 2;
+const RECOVERY_WINDOWS: u32 = 2;
 /// How long a sign of life stays valid, in probe intervals. It must be about as recent as the
 /// trial.
-const LIFE: u32 = 3;
+const SIGN_OF_LIFE_INTERVALS: u32 = 3;
 /// Number of pings that a local trial must lose for this node to believe other members' complaints.
 /// To send its own complaint, this node must lose one more ping. A member that acknowledges one
 /// ping in five passes one trial in seventeen, and is then tried again.
-const BELIEVED: usize = 3;
-/// The number of pings that a local trial must lose when there are [`ENOUGH`] complaints. That many
-/// members are unlikely to all be wrong about a healthy member. Among a thousand nodes, some nodes
-/// would otherwise need five trials, or half a minute, to lose three pings.
-const BELIEVED_OF_MANY: usize = 2;
+const LOST_TO_CONFIRM: usize = 3;
+/// The number of pings that a local trial must lose when there are [`COMPLAINTS_SUFFICIENT`]
+/// complaints. That many members are unlikely to all be wrong about a healthy member. Among a
+/// thousand nodes, some nodes would otherwise need five trials, or half a minute, to lose three
+/// pings.
+const LOST_TO_CONFIRM_MANY: usize = 2;
 /// Number of complaints at which each node runs its own trial.
-const DOUBTED: usize = 2;
+const COMPLAINTS_TO_CONFIRM: usize = 2;
 /// Number of probe intervals before a member that passed a trial is tried again for the same
 /// complaints.
-const REST: u32 = 4;
+const RETRIAL_INTERVALS: u32 = 4;
 /// Number of extra probe intervals that a suspect gets if all of its accusers are themselves
 /// complained about. This node runs a trial on the suspect during that time.
-const LAST_CHANCE: u32 = 4;
+const GRACE_INTERVALS: u32 = 4;
 /// Maximum number of nodes across the cluster that start their own trial of a member in one probe
 /// interval.
-const CHECKS: f64 = 1000.0;
+const CONFIRMING_NODES_MAX: f64 = 1000.0;
 /// Expected number of nodes across the cluster that run a trial after an accusation or a complaint.
-const HEARSAY_TRIALS: f64 = 6.0;
+const GOSSIP_TRIALS: f64 = 6.0;
 /// Minimum number of a node's last ten pings that must have been acknowledged for it to complain.
-const OWN_ANSWERS: u32 = 7;
+const OWN_ACKS_MIN: u32 = 7;
 /// Minimum cluster size. Smaller clusters have too few members that could complain.
-const MEMBERS_MIN: usize = 2 * COMPLAINTS + 2;
+const MEMBERS_MIN: usize = 2 * COMPLAINTS_TO_FAIL + 2;
 /// Maximum number of concurrent trials.
 pub(in crate::node) const TRIALS_MAX: usize = 16;
 /// Maximum number of watched members.
@@ -103,13 +104,13 @@ pub(in crate::node) const WATCHED_MAX: usize = 256;
 /// Maximum number of complaints kept per member.
 const COMPLAINTS_PER_MEMBER_MAX: usize = 32;
 /// Maximum number of complaints forwarded per probe interval.
-const PASSED_ON_MAX: u32 = 64;
+const FORWARDED_MAX: u32 = 64;
 /// Maximum number of complaints queued for gossip, in addition to one statement per member. More
 /// would only pile up while packets cannot be sent.
-const WAITING_MAX: usize = 64;
+const QUEUED_COMPLAINTS_MAX: usize = 64;
 
 /// Size of the cache of counted complaints. Must be a power of two.
-const AT_A_GLANCE: usize = 256;
+const COMPLAINT_CACHE_SIZE: usize = 256;
 
 /// Members under observation, running trials, and the packet loss of this node itself.
 #[derive(Debug, Default)]
@@ -117,8 +118,8 @@ pub(in crate::node) struct Steadiness {
     /// Indexed by the keyed hash of the name, since they are looked up for every packet and most
     /// messages.
     watched: BTreeMap<u64, Watched>,
-    /// Maps an address, encoded by [`place`], to the hash of the member's name.
-    speakers: BTreeMap<u128, u64>,
+    /// Maps an address, encoded by [`address_key`], to the hash of the member's name.
+    by_address: BTreeMap<u128, u64>,
     /// The keyed hash and expiry time of complaints already counted. Gossip delivers each complaint
     /// about a dozen times.
     counted: Vec<(u64, Time)>,
@@ -127,14 +128,14 @@ pub(in crate::node) struct Steadiness {
     own_lost: u16,
     ticking: bool,
     /// The number of complaints forwarded since the last tick.
-    passed_on: u32,
+    forwarded: u32,
 }
 
 /// A mask for the last ten pings.
-const OWN_PINGS: u16 = (1 << 10) - 1;
+const OWN_PINGS_MASK: u16 = (1 << 10) - 1;
 
 /// Encodes an address, including its port, as a number.
-fn place(addr: SocketAddr) -> u128 {
+fn address_key(addr: SocketAddr) -> u128 {
     let ip = match addr.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -159,17 +160,17 @@ struct Watched {
     /// The latest complaint from each complainer, oldest first.
     complaints: Vec<Complaint>,
     /// The member's last sign of life.
-    lived: Option<Time>,
+    last_sign_of_life: Option<Time>,
     /// When this node last received an update about the member.
-    heard_of: Time,
+    last_update: Time,
     /// When the member was marked as unsteady.
     unsteady: Option<Time>,
     /// When the member last came back from being dead.
     returned: Option<Time>,
     /// When this node last started a trial of the member.
-    tried: Option<Time>,
+    last_trial: Option<Time>,
     /// The earliest time at which this node needs to verify complaints again.
-    checked: Option<Time>,
+    next_trial: Option<Time>,
     /// When this node's last trial of the member ended, and how many pings it lost.
     found: Option<(Time, usize)>,
 }
@@ -180,18 +181,18 @@ impl Watched {
             name,
             addr,
             complaints: Vec::new(),
-            lived: None,
-            heard_of: Time::ZERO,
+            last_sign_of_life: None,
+            last_update: Time::ZERO,
             unsteady: None,
             returned: None,
-            tried: None,
-            checked: None,
+            last_trial: None,
+            next_trial: None,
             found: None,
         }
     }
 
-    fn says_enough(&self, now: Time, window: Duration) -> bool {
-        self.complaints_within(now, window / 3) >= ENOUGH
+    fn has_enough_complaints(&self, now: Time, window: Duration) -> bool {
+        self.complaints_within(now, window / 3) >= COMPLAINTS_SUFFICIENT
     }
 
     fn complaints_within(&self, now: Time, span: Duration) -> usize {
@@ -210,7 +211,7 @@ struct Trial {
     begun: Time,
     /// The pings' sequence numbers.
     pings: Vec<u32>,
-    answered: usize,
+    acked: usize,
 }
 
 impl Steadiness {
@@ -218,30 +219,32 @@ impl Steadiness {
         (self.watched.len(), self.trials.len())
     }
 
-    fn own_ping(&mut self, answered: bool) {
-        self.own_lost = (self.own_lost << 1 | u16::from(!answered)) & OWN_PINGS;
+    fn own_ping(&mut self, acked: bool) {
+        self.own_lost = (self.own_lost << 1 | u16::from(!acked)) & OWN_PINGS_MASK;
     }
 
-    fn own_answers(&self) -> u32 {
-        (OWN_PINGS & !self.own_lost).count_ones()
+    fn own_acks(&self) -> u32 {
+        (OWN_PINGS_MASK & !self.own_lost).count_ones()
     }
 
     /// Returns whether a complaint has already been counted.
     fn is_counted(&self, complaint: u64, now: Time) -> bool {
-        let at = self.counted.get(complaint as usize & (AT_A_GLANCE - 1));
+        let at = self
+            .counted
+            .get(complaint as usize & (COMPLAINT_CACHE_SIZE - 1));
         at.is_some_and(|(known, until)| *known == complaint && now < *until)
     }
 
     fn count(&mut self, complaint: u64, until: Time) {
         if self.counted.is_empty() {
-            self.counted.resize(AT_A_GLANCE, (0, Time::ZERO));
+            self.counted.resize(COMPLAINT_CACHE_SIZE, (0, Time::ZERO));
         }
-        self.counted[complaint as usize & (AT_A_GLANCE - 1)] = (complaint, until);
+        self.counted[complaint as usize & (COMPLAINT_CACHE_SIZE - 1)] = (complaint, until);
     }
 
     fn forget(&mut self, hash: u64) -> Option<Watched> {
         let forgotten = self.watched.remove(&hash)?;
-        self.speakers.retain(|_, watched| *watched != hash);
+        self.by_address.retain(|_, watched| *watched != hash);
         if !forgotten.complaints.is_empty() {
             // The same complaints must be able to count again once the member is forgotten.
             self.counted.clear();
@@ -259,7 +262,7 @@ impl FailureDetector {
     }
 
     fn window(cx: &Context) -> Duration {
-        cx.config.probe_interval * WINDOW
+        cx.config.probe_interval * WINDOW_INTERVALS
     }
 
     fn watched(&self, cx: &Context, name: &str) -> Option<&Watched> {
@@ -278,7 +281,7 @@ impl FailureDetector {
     // ---- this node's pings ----
 
     /// Records that a probe was acknowledged in time, directly or through a relay.
-    pub(in crate::node) fn ping_had_answer(
+    pub(in crate::node) fn ping_acked(
         &mut self,
         cx: &mut Context,
         directly: bool,
@@ -290,41 +293,41 @@ impl FailureDetector {
         if directly {
             self.steadiness.own_ping(true);
         } else {
-            self.lives(cx, name);
+            self.note_sign_of_life(cx, name);
         }
     }
 
     /// Records that a probe's direct ping timed out.
-    pub(in crate::node) fn ping_was_lost(&mut self, cx: &mut Context, id: MemberId) {
+    pub(in crate::node) fn ping_timed_out(&mut self, cx: &mut Context, id: MemberId) {
         if Self::judges_steadiness(cx) {
             // Packets lost by a member that others complain about say nothing about this node.
-            if self.complaints_that_count(cx, &cx.table[id].name) < QUIET {
+            if self.trusted_complaint_count(cx, &cx.table[id].name) < COMPLAINTS_TO_DISTRUST {
                 self.steadiness.own_ping(false);
             }
-            self.try_member(cx, id);
+            self.start_trial_to_complain(cx, id);
         }
     }
 
     // ---- updates about a member ----
 
     /// Records a sign of life that originated from the member itself.
-    pub(in crate::node) fn lives(&mut self, cx: &mut Context, name: &str) {
+    pub(in crate::node) fn note_sign_of_life(&mut self, cx: &mut Context, name: &str) {
         let now = cx.now;
         if !self.steadiness.watched.is_empty()
             && let Some(watched) = self.watched_mut(cx, name)
         {
-            watched.lived = Some(now);
+            watched.last_sign_of_life = Some(now);
         }
     }
 
     /// Records a packet from this address. A member that sends while it is suspect has not received
     /// the accusation, so it gets a trial.
-    pub(in crate::node) fn speaks(&mut self, cx: &mut Context, from: SocketAddr) {
-        if self.steadiness.speakers.is_empty() {
+    pub(in crate::node) fn note_packet_from(&mut self, cx: &mut Context, from: SocketAddr) {
+        if self.steadiness.by_address.is_empty() {
             return;
         }
         let now = cx.now;
-        let Some(hash) = self.steadiness.speakers.get(&place(from)) else {
+        let Some(hash) = self.steadiness.by_address.get(&address_key(from)) else {
             return;
         };
         let Some(watched) = self
@@ -335,7 +338,7 @@ impl FailureDetector {
         else {
             return;
         };
-        watched.lived = Some(now);
+        watched.last_sign_of_life = Some(now);
         let name = watched.name.clone();
         if let Some(id) = cx
             .table
@@ -343,14 +346,14 @@ impl FailureDetector {
             .filter(|id| cx.table[*id].state == State::Suspect)
             && Self::judges_steadiness(cx)
         {
-            self.try_member(cx, id);
+            self.start_trial_to_complain(cx, id);
         }
     }
 
     /// Starts watching a member that was accused by this node or a peer.
     pub(in crate::node) fn watch_accused(&mut self, cx: &mut Context, id: MemberId) {
         if Self::judges_steadiness(cx) && self.watch(cx, id).is_some() {
-            self.try_by_chance(cx, id);
+            self.maybe_start_trial(cx, id);
         }
     }
 
@@ -365,7 +368,7 @@ impl FailureDetector {
     ) -> bool {
         if suspect.incarnation > 0 {
             if cx.config.detector.unsteady {
-                self.lives(cx, suspect.from);
+                self.note_sign_of_life(cx, suspect.from);
             }
             return false;
         }
@@ -391,7 +394,7 @@ impl FailureDetector {
         let window = Self::window(cx);
         let hash = cx.table.hash_of(complainer);
         let number = hash ^ cx.table.hash_of(&cx.table[id].name).rotate_left(32);
-        self.lives(cx, complainer);
+        self.note_sign_of_life(cx, complainer);
         let Some(watched) = self.watch(cx, id) else {
             return;
         };
@@ -403,12 +406,12 @@ impl FailureDetector {
             return;
         }
         watched.complaints.retain(|complaint| {
-            complaint.hash != hash && now.since(complaint.at) < window * BACK_AFTER
+            complaint.hash != hash && now.since(complaint.at) < window * RECOVERY_WINDOWS
         });
         if watched.complaints.len() >= COMPLAINTS_PER_MEMBER_MAX {
             watched.complaints.remove(0);
         }
-        let enough = watched.says_enough(now, window);
+        let enough = watched.has_enough_complaints(now, window);
         watched.complaints.push(Complaint {
             by: complainer.clone(),
             hash,
@@ -417,18 +420,18 @@ impl FailureDetector {
         self.steadiness.count(number, now + window);
         cx.counters.complaints += 1;
         if !enough {
-            self.pass_on(cx, id, complainer);
+            self.forward_complaint(cx, id, complainer);
         }
         self.judge_steadiness(cx, id);
         if !self.is_unsteady(cx, &cx.table[id].name) {
-            self.try_by_chance(cx, id);
+            self.maybe_start_trial(cx, id);
         }
     }
 
-    fn pass_on(&mut self, cx: &mut Context, id: MemberId, complainer: &str) {
-        let has_room = cx.statements.len() < cx.table.known() + WAITING_MAX;
-        if has_room && self.steadiness.passed_on < PASSED_ON_MAX {
-            self.steadiness.passed_on += 1;
+    fn forward_complaint(&mut self, cx: &mut Context, id: MemberId, complainer: &str) {
+        let has_room = cx.statements.len() < cx.table.known() + QUEUED_COMPLAINTS_MAX;
+        if has_room && self.steadiness.forwarded < FORWARDED_MAX {
+            self.steadiness.forwarded += 1;
             let mut message = Vec::new();
             Suspect {
                 incarnation: 0,
@@ -463,32 +466,34 @@ impl FailureDetector {
             .or_insert_with(|| Watched::new(name.clone(), addr));
         if !is_known || watched.addr != addr {
             self.steadiness
-                .speakers
+                .by_address
                 .retain(|_, speaker| *speaker != hash);
-            self.steadiness.speakers.insert(place(addr), hash);
+            self.steadiness.by_address.insert(address_key(addr), hash);
         }
-        watched.heard_of = now;
+        watched.last_update = now;
         watched.addr = addr;
         Some(watched)
     }
 
     // ---- trials ----
 
-    fn try_by_chance(&mut self, cx: &mut Context, id: MemberId) {
+    fn maybe_start_trial(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
-        if cx.rng.unit() < HEARSAY_TRIALS / others as f64 {
-            self.try_member(cx, id);
+        if cx.rng.unit() < GOSSIP_TRIALS / others as f64 {
+            self.start_trial_to_complain(cx, id);
         }
     }
 
     /// Starts a trial on behalf of the cluster, which may result in a complaint.
-    fn try_member(&mut self, cx: &mut Context, id: MemberId) {
+    fn start_trial_to_complain(&mut self, cx: &mut Context, id: MemberId) {
         let name = &cx.table[id].name;
         let rest = Self::window(cx) / 10;
-        let tried = self.watched(cx, name).and_then(|watched| watched.tried);
-        if self.may_try(cx, id)
-            && self.has_news(cx, name)
-            && tried.is_none_or(|at| cx.now.since(at) >= rest)
+        let last_trial = self
+            .watched(cx, name)
+            .and_then(|watched| watched.last_trial);
+        if self.may_start_trial(cx, id)
+            && self.may_complain(cx, name)
+            && last_trial.is_none_or(|at| cx.now.since(at) >= rest)
         {
             self.begin_trial(cx, id);
         }
@@ -496,14 +501,14 @@ impl FailureDetector {
 
     /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger
     /// their trials.
-    fn check_member(&mut self, cx: &mut Context, id: MemberId) {
+    fn start_trial_to_confirm(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
-        let checked = self
+        let next_trial = self
             .watched(cx, &cx.table[id].name)
-            .and_then(|watched| watched.checked);
-        if self.may_try(cx, id)
-            && checked.is_none_or(|until| cx.now >= until)
-            && cx.rng.unit() < CHECKS / others as f64
+            .and_then(|watched| watched.next_trial);
+        if self.may_start_trial(cx, id)
+            && next_trial.is_none_or(|until| cx.now >= until)
+            && cx.rng.unit() < CONFIRMING_NODES_MAX / others as f64
         {
             self.begin_trial(cx, id);
         }
@@ -511,7 +516,7 @@ impl FailureDetector {
 
     /// Returns whether a complaint from this node would add information: its last complaint has
     /// expired, and there are not yet enough from other members.
-    fn has_news(&self, cx: &Context, name: &str) -> bool {
+    fn may_complain(&self, cx: &Context, name: &str) -> bool {
         let Some(watched) = self.watched(cx, name) else {
             return true;
         };
@@ -522,15 +527,15 @@ impl FailureDetector {
             .complaints
             .iter()
             .any(|complaint| complaint.by == *own && now.since(complaint.at) < window);
-        !complained && !watched.says_enough(now, window)
+        !complained && !watched.has_enough_complaints(now, window)
     }
 
-    fn may_try(&self, cx: &Context, id: MemberId) -> bool {
+    fn may_start_trial(&self, cx: &Context, id: MemberId) -> bool {
         let name = &cx.table[id].name;
         cx.table[id].is_live()
             && cx.held.is_none()
             && self.steadiness.trials.len() < TRIALS_MAX
-            && self.steadiness.own_answers() >= OWN_ANSWERS
+            && self.steadiness.own_acks() >= OWN_ACKS_MIN
             && !self
                 .steadiness
                 .trials
@@ -545,14 +550,14 @@ impl FailureDetector {
         let Some(watched) = self.watch(cx, id) else {
             return;
         };
-        watched.tried = Some(now);
+        watched.last_trial = Some(now);
         let number = cx.next_seq();
         let trial = Trial {
             target: name,
             addr,
             begun: now,
             pings: Vec::new(),
-            answered: 0,
+            acked: 0,
         };
         self.steadiness.trials.insert(number, trial);
         self.trial_step(cx, number);
@@ -570,8 +575,8 @@ impl FailureDetector {
             self.steadiness.trials.remove(&number);
             return;
         };
-        if sent == PINGS {
-            self.trial_over(cx, number, id);
+        if sent == TRIAL_PINGS {
+            self.finish_trial(cx, number, id);
             return;
         }
         let seq = cx.next_seq();
@@ -579,7 +584,7 @@ impl FailureDetector {
         if let Some(trial) = self.steadiness.trials.get_mut(&number) {
             trial.pings.push(seq);
         }
-        let wait = if sent + 1 == PINGS {
+        let wait = if sent + 1 == TRIAL_PINGS {
             cx.config.probe_interval * LATE_ACK_INTERVALS
         } else {
             cx.config.probe_timeout / 2
@@ -588,33 +593,33 @@ impl FailureDetector {
     }
 
     /// Handles an ack. Returns whether it belongs to a trial.
-    pub(in crate::node) fn trial_answered(&mut self, cx: &mut Context, seq: u32) -> bool {
+    pub(in crate::node) fn trial_acked(&mut self, cx: &mut Context, seq: u32) -> bool {
         let mut trials = self.steadiness.trials.iter_mut();
         let Some((number, trial)) = trials.find(|(_, trial)| trial.pings.contains(&seq)) else {
             return false;
         };
-        trial.answered += 1;
+        trial.acked += 1;
         let number = *number;
         let name = trial.target.clone();
         // Acks can be duplicated.
-        let settled = PINGS.saturating_sub(trial.answered) < BELIEVED_OF_MANY;
-        self.lives(cx, &name);
+        let settled = TRIAL_PINGS.saturating_sub(trial.acked) < LOST_TO_CONFIRM_MANY;
+        self.note_sign_of_life(cx, &name);
         if settled && let Some(id) = cx.table.find(&name) {
-            self.trial_over(cx, number, id);
+            self.finish_trial(cx, number, id);
         }
         true
     }
 
-    fn trial_over(&mut self, cx: &mut Context, number: u32, id: MemberId) {
+    fn finish_trial(&mut self, cx: &mut Context, number: u32, id: MemberId) {
         let Some(trial) = self.steadiness.trials.remove(&number) else {
             return;
         };
-        let lost = PINGS.saturating_sub(trial.answered);
+        let lost = TRIAL_PINGS.saturating_sub(trial.acked);
         let now = cx.now;
-        let early = cx.config.probe_interval * LIFE;
+        let early = cx.config.probe_interval * SIGN_OF_LIFE_INTERVALS;
         // Wait longer if every ping was acknowledged. Otherwise, another trial may be conclusive.
-        let rest = if trial.pings.len() == trial.answered {
-            REST
+        let rest = if trial.pings.len() == trial.acked {
+            RETRIAL_INTERVALS
         } else {
             1
         };
@@ -623,10 +628,16 @@ impl FailureDetector {
             return;
         };
         watched.found = Some((now, lost));
-        watched.checked = Some(now + rest);
-        let lives = watched.lived.is_some_and(|at| at + early >= trial.begun);
-        let hears = self.steadiness.own_answers() >= OWN_ANSWERS;
-        if lost >= LOST && lives && hears && self.has_news(cx, &trial.target) {
+        watched.next_trial = Some(now + rest);
+        let is_alive = watched
+            .last_sign_of_life
+            .is_some_and(|at| at + early >= trial.begun);
+        let has_good_reception = self.steadiness.own_acks() >= OWN_ACKS_MIN;
+        if lost >= LOST_TO_COMPLAIN
+            && is_alive
+            && has_good_reception
+            && self.may_complain(cx, &trial.target)
+        {
             let own = cx.own_name();
             self.complaint(cx, id, &own);
         } else {
@@ -643,7 +654,7 @@ impl FailureDetector {
     // ---- verdicts ----
 
     /// Whether a death notice comes from an unsteady member, which may have missed the refutation.
-    pub(in crate::node) fn is_notice_of_unsteady(&self, cx: &Context, dead: &Dead<'_>) -> bool {
+    pub(in crate::node) fn is_from_unsteady_member(&self, cx: &Context, dead: &Dead<'_>) -> bool {
         dead.node != dead.from && !self.is_trusted(cx, dead.from)
     }
 
@@ -658,7 +669,8 @@ impl FailureDetector {
         let window = Self::window(cx);
         let watched = self.steadiness.watched.get(&hash);
         watched.is_none_or(|watched| {
-            watched.unsteady.is_none() && watched.complaints_within(now, window) < QUIET
+            watched.unsteady.is_none()
+                && watched.complaints_within(now, window) < COMPLAINTS_TO_DISTRUST
         })
     }
 
@@ -680,14 +692,14 @@ impl FailureDetector {
         {
             return false;
         }
-        let fresh = cx.config.probe_interval * LAST_CHANCE;
+        let fresh = cx.config.probe_interval * GRACE_INTERVALS;
         let watched = self.watched(cx, &cx.table[id].name);
         let found = watched
             .and_then(|watched| watched.found)
             .filter(|(at, _)| cx.now.since(*at) < fresh);
         match found {
-            Some((_, lost)) => lost < PINGS,
-            None if self.may_try(cx, id) && self.watch(cx, id).is_some() => {
+            Some((_, lost)) => lost < TRIAL_PINGS,
+            None if self.may_start_trial(cx, id) && self.watch(cx, id).is_some() => {
                 self.begin_trial(cx, id);
                 true
             }
@@ -701,8 +713,8 @@ impl FailureDetector {
     }
 
     /// The extra time that the suspect has to respond.
-    pub(in crate::node) fn last_chance(cx: &Context) -> Duration {
-        cx.config.probe_interval * LAST_CHANCE
+    pub(in crate::node) fn suspect_grace_period(cx: &Context) -> Duration {
+        cx.config.probe_interval * GRACE_INTERVALS
     }
 
     /// The trusted members that are complaining about this member.
@@ -722,20 +734,20 @@ impl FailureDetector {
             .map(|it| &it.by)
     }
 
-    fn complaints_that_count(&self, cx: &Context, name: &str) -> usize {
+    fn trusted_complaint_count(&self, cx: &Context, name: &str) -> usize {
         self.trusted_complainers(cx, name).count()
     }
 
     /// Whether a trial run by this node confirms the complaints.
-    fn believes_complaints(&self, cx: &Context, id: MemberId) -> bool {
+    fn trial_confirms_complaints(&self, cx: &Context, id: MemberId) -> bool {
         let name = &cx.table[id].name;
         let Some((at, lost)) = self.watched(cx, name).and_then(|watched| watched.found) else {
             return false;
         };
-        let needed = if self.complaints_that_count(cx, name) >= ENOUGH {
-            BELIEVED_OF_MANY
+        let needed = if self.trusted_complaint_count(cx, name) >= COMPLAINTS_SUFFICIENT {
+            LOST_TO_CONFIRM_MANY
         } else {
-            BELIEVED
+            LOST_TO_CONFIRM
         };
         lost >= needed && cx.now.since(at) < Self::window(cx)
     }
@@ -756,8 +768,8 @@ impl FailureDetector {
         // A dead member has already failed. It is judged again if it comes back.
         if cx.table[id].status != Some(Status::Alive)
             || self.is_unsteady(cx, &name)
-            || self.complaints_that_count(cx, &name) < COMPLAINTS
-            || !self.believes_complaints(cx, id)
+            || self.trusted_complaint_count(cx, &name) < COMPLAINTS_TO_FAIL
+            || !self.trial_confirms_complaints(cx, id)
             || self.too_many_are_unsteady(cx)
         {
             return;
@@ -784,21 +796,25 @@ impl FailureDetector {
 
     /// Handles the return of a dead member. Returns true if it stays failed, because it was
     /// unsteady before it died or five members are complaining about it.
-    pub(in crate::node) fn unsteady_returns(&mut self, cx: &mut Context, id: MemberId) -> bool {
+    pub(in crate::node) fn stays_failed_on_return(
+        &mut self,
+        cx: &mut Context,
+        id: MemberId,
+    ) -> bool {
         let now = cx.now;
         let name = cx.table[id].name.clone();
         if self.steadiness.watched.is_empty() || self.watched(cx, &name).is_none() {
             return false;
         }
         let by: Vec<Arc<str>> = self.trusted_complainers(cx, &name).cloned().collect();
-        let judged = by.len() >= COMPLAINTS
+        let judged = by.len() >= COMPLAINTS_TO_FAIL
             && Self::judges_steadiness(cx)
             && !self.too_many_are_unsteady(cx);
         let is_failed = cx.table[id].status == Some(Status::Failed);
         let Some(watched) = self.watched_mut(cx, &name) else {
             return false;
         };
-        watched.lived = Some(now);
+        watched.last_sign_of_life = Some(now);
         watched.returned = Some(now);
         let was_unsteady = watched.unsteady.is_some();
         if is_failed && !was_unsteady && judged {
@@ -813,33 +829,35 @@ impl FailureDetector {
     /// and forgets members without complaints.
     pub(in crate::node) fn steady_tick(&mut self, cx: &mut Context) {
         self.steadiness.ticking = false;
-        self.steadiness.passed_on = 0;
+        self.steadiness.forwarded = 0;
         let now = cx.now;
         let window = Self::window(cx);
         // Sort by name, so that the hash key cannot affect behavior.
-        let mut those: Vec<_> = self
+        let mut by_name: Vec<_> = self
             .steadiness
             .watched
             .iter()
             .map(|(hash, watched)| (watched.name.clone(), *hash))
             .collect();
-        those.sort_unstable();
-        for (name, hash) in those {
+        by_name.sort_unstable();
+        for (name, hash) in by_name {
             let Some(watched) = self.steadiness.watched.get_mut(&hash) else {
                 continue;
             };
             watched
                 .complaints
-                .retain(|complaint| now.since(complaint.at) < window * BACK_AFTER);
+                .retain(|complaint| now.since(complaint.at) < window * RECOVERY_WINDOWS);
             let Some(id) = cx.table.find(&name) else {
                 self.steadiness.forget(hash);
                 continue;
             };
-            if watched.unsteady.is_none() && self.complaints_that_count(cx, &name) >= DOUBTED {
-                if self.believes_complaints(cx, id) {
+            if watched.unsteady.is_none()
+                && self.trusted_complaint_count(cx, &name) >= COMPLAINTS_TO_CONFIRM
+            {
+                if self.trial_confirms_complaints(cx, id) {
                     self.judge_steadiness(cx, id);
                 } else {
-                    self.check_member(cx, id);
+                    self.start_trial_to_confirm(cx, id);
                 }
             }
             let Some(watched) = self.steadiness.watched.get_mut(&hash) else {
@@ -848,20 +866,20 @@ impl FailureDetector {
             let over = match watched.unsteady {
                 None => {
                     watched.complaints_within(now, window) == 0
-                        && now.since(watched.heard_of) > window / 2
+                        && now.since(watched.last_update) > window / 2
                 }
                 // A member that has left, or was erased, is not restored here.
                 Some(_) if cx.table[id].status != Some(Status::Failed) => true,
                 // A dead member gets no trials, so earlier observations expire.
                 Some(_) if !cx.table[id].is_live() => watched.complaints.is_empty(),
                 Some(since) => {
-                    watched.complaints.len() < QUIET
+                    watched.complaints.len() < COMPLAINTS_TO_DISTRUST
                         && now.since(since) >= window
                         && watched.returned.is_none_or(|at| now.since(at) >= window)
                 }
             };
             if over && let Some(since) = self.steadiness.forget(hash).and_then(|it| it.unsteady) {
-                Self::is_steady_again(cx, id, since);
+                Self::restore_steady_member(cx, id, since);
             }
         }
         if !self.steadiness.watched.is_empty() {
@@ -871,7 +889,7 @@ impl FailureDetector {
         }
     }
 
-    fn is_steady_again(cx: &mut Context, id: MemberId, since: Time) {
+    fn restore_steady_member(cx: &mut Context, id: MemberId, since: Time) {
         if cx.table[id].status == Some(Status::Failed)
             && matches!(cx.table[id].state, State::Alive | State::Suspect)
         {

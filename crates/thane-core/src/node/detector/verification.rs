@@ -24,7 +24,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::context::Context;
 use crate::node::detector::FailureDetector;
-use crate::node::detector::look::QUIET_INTERVALS;
+use crate::node::detector::check::QUIET_INTERVALS;
 use crate::timers::{Timer, TimerKey};
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
@@ -170,7 +170,7 @@ impl FailureDetector {
         };
         let witnesses = self
             .observation
-            .fellow_observers(cx, id)
+            .other_observers(cx, id)
             .into_iter()
             .map(|id| (id, None))
             .collect();

@@ -149,7 +149,7 @@ impl Dissemination {
         for &id in receivers {
             if cx.table[id].state == State::Dead {
                 let to = cx.table[id].reached_at();
-                FailureDetector::say_what_is_held(cx, id, to);
+                FailureDetector::send_accusation(cx, id, to);
                 continue;
             }
             let mut messages: Vec<Arc<Message>> = Vec::new();

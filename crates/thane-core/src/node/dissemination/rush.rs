@@ -59,7 +59,7 @@ impl Dissemination {
             .crowded
             .is_some_and(|needed| cx.now.since(needed) <= interval)
             && !(cx.events.is_empty() && cx.queries.is_empty());
-        let is_possible = !interval.is_zero() && cx.held.is_none() && cx.detector_has_company();
+        let is_possible = !interval.is_zero() && cx.held.is_none() && cx.detector_has_peers();
         if !is_needed || !is_possible || self.rush.is_set {
             return;
         }

@@ -14,7 +14,7 @@ use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
-use crate::node::detector::membership::Vouched;
+use crate::node::detector::membership::Provenance;
 use crate::trust::announcement::Proof;
 use crate::trust::signature::PublicKey;
 use crate::util::time::Time;
@@ -39,26 +39,30 @@ pub(super) struct HeldAnnouncement {
 
 impl Node {
     /// Checks an announcement's signatures. Returns `None` if it must be dropped.
-    pub(in crate::node) fn vouch_for(&mut self, alive: &Alive<'_>, via: Path) -> Option<Vouched> {
+    pub(in crate::node) fn verify_announcement(
+        &mut self,
+        alive: &Alive<'_>,
+        via: Path,
+    ) -> Option<Provenance> {
         let Some(identities) = &self.cx.identities else {
-            return Some(Vouched::default());
+            return Some(Provenance::default());
         };
         let known = self.cx.table.find(alive.node);
         if known == Some(self.cx.own) {
-            return self.heeds_own_name(alive).then(Vouched::default);
+            return self.acts_on_own_name(alive).then(Provenance::default);
         }
         let is_required = identities.is_required;
         let known_role = known.and_then(|_| identities.announced_role(alive.node));
         // Gossip delivers most announcements several times, and a repeat changes nothing.
         let is_repeat = known.is_some_and(|id| alive.incarnation <= self.cx.table[id].incarnation);
         if is_repeat && matches!(known_role, Some(Ok(_))) && !self.is_elsewhere(alive) {
-            return Some(Vouched::default());
+            return Some(Provenance::default());
         }
         let Some(proof) = identities.verify(alive) else {
             if is_required {
                 self.refuse_announcement(alive.node, "it is not signed by that member");
             }
-            return (!is_required).then(Vouched::default);
+            return (!is_required).then(Provenance::default);
         };
         match identities.directory.role(alive.node, &proof.admission) {
             Ok(_) => {
@@ -67,7 +71,7 @@ impl Node {
                     Some(Err(Refusal::Revoked | Refusal::TokenClosed)) => true,
                     _ => is_required,
                 };
-                return Some(Vouched {
+                return Some(Provenance {
                     proof: Some(proof),
                     overrides,
                 });
@@ -76,7 +80,7 @@ impl Node {
                 self.refuse_announcement(alive.node, &reason.to_string());
             }
             Err(_) if !is_required => {
-                return Some(Vouched {
+                return Some(Provenance {
                     proof: Some(proof),
                     overrides: false,
                 });
@@ -89,7 +93,11 @@ impl Node {
 
     /// Checks the record of a member that a peer considers suspect, dead or left. Returns false if
     /// it must be dropped.
-    pub(in crate::node) fn vouch_for_departed(&mut self, record: &Alive<'_>, via: Path) -> bool {
+    pub(in crate::node) fn verify_departed_record(
+        &mut self,
+        record: &Alive<'_>,
+        via: Path,
+    ) -> bool {
         let Some(identities) = &self.cx.identities else {
             return true;
         };
@@ -97,7 +105,7 @@ impl Node {
             return true;
         };
         if id == self.cx.own {
-            return self.heeds_own_name(record);
+            return self.acts_on_own_name(record);
         }
         let proof = Proof::attached_to(record);
         if proof.is_some_and(|proof| {
@@ -120,12 +128,12 @@ impl Node {
 
     /// Returns whether this node acts on a statement about its own name, by refuting it or by
     /// looking for its holder.
-    fn heeds_own_name(&mut self, alive: &Alive<'_>) -> bool {
+    fn acts_on_own_name(&mut self, alive: &Alive<'_>) -> bool {
         let Some(identities) = self.cx.identities.as_ref().filter(|it| it.is_required) else {
             return true;
         };
         let is_elsewhere = self.is_elsewhere(alive);
-        if self.detector.may_outbid(alive.incarnation)
+        if self.detector.may_refute(alive.incarnation)
             && !(is_elsewhere && self.detector.has_taken_name())
         {
             return true;

@@ -56,7 +56,7 @@ impl Node {
         let records = identities.directory.digest();
         let seq = self.gatekeeper.spot_checks.last_seq.wrapping_add(1);
         let turn = Turn {
-            body: self.ask_what_differs(events),
+            body: self.digest_request(events),
             sections: self.layers.open_sections(&mut self.cx),
         };
         let ask = SpotCheck::Ask { seq, records, turn };
@@ -133,7 +133,7 @@ impl Node {
         {
             return None;
         }
-        let Ok(Move::Last(body @ Body::Same(_))) = self.answer_turn(from, turn.body) else {
+        let Ok(Move::Last(body @ Body::Same(_))) = self.respond_to_turn(from, turn.body) else {
             return None;
         };
         Some(Turn {
@@ -153,7 +153,7 @@ impl Node {
 
     fn digests_confirmed(&mut self, from: SocketAddr, Turn { body, sections }: Turn) {
         let is_over = matches!(body, Body::Same(_))
-            && self.go_on_comparing(from, body).is_ok()
+            && self.continue_comparison(from, body).is_ok()
             // A layer that has more to say starts over on the stream, as it would after a broken
             // connection.
             && self.layers.answer_sections(&mut self.cx, &sections).is_empty();

@@ -197,7 +197,7 @@ impl Node {
             .keys_for(name, to)
             .is_none_or(|(_, age)| age >= KEYS_RENEWED)
         {
-            cx.shake_hands(name, to);
+            cx.start_handshake(name, to);
         } else {
             return false;
         }

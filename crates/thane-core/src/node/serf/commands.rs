@@ -144,11 +144,11 @@ impl Node {
                 self.cx.timers.cancel(timer);
             }
             let is_errand = self.cx.fleet.joins.remove(&id).is_some();
-            if is_errand || self.rejoin_over(id, &outcome) {
+            if is_errand || self.rejoin_finished(id, &outcome) {
                 return;
             }
             self.seeds_tried(&outcome);
-            if self.seeds_over(id, &outcome) {
+            if self.seed_join_finished(id, &outcome) {
                 return;
             }
             self.cx.outputs.push_back(Output::Done { op: id, outcome });
@@ -158,7 +158,7 @@ impl Node {
     /// Advances a command whose broadcast has reached its transmit limit or was replaced.
     pub(in crate::node) fn op_broadcast_finished(&mut self, id: OpId) {
         match self.ops.get(&id).map(|op| &op.stage) {
-            Some(Stage::LeaveIntent) => self.leave_the_detector(id),
+            Some(Stage::LeaveIntent) => self.send_leave_message(id),
             Some(Stage::LeaveMessage) => self.linger(id),
             Some(Stage::ForceLeave) => self.finish(id, Outcome::ForceLeave(Ok(()))),
             Some(Stage::SetTags) => self.finish(id, Outcome::SetTags(Ok(()))),
@@ -170,8 +170,8 @@ impl Node {
     ///
     /// Differs from Serf: there, when a whole cluster leaves together, the last member waits for
     /// the full broadcast timeout.
-    pub(in crate::node) fn release_without_audience(&mut self) {
-        if self.ops.is_empty() || self.cx.detector_has_company() {
+    pub(in crate::node) fn finish_broadcasts_if_alone(&mut self) {
+        if self.ops.is_empty() || self.cx.detector_has_peers() {
             return;
         }
         let waiting =
@@ -188,12 +188,12 @@ impl Node {
     }
 
     /// Advances a command whose current stage has timed out.
-    pub(in crate::node) fn op_stage_over(&mut self, id: OpId) {
+    pub(in crate::node) fn op_stage_ended(&mut self, id: OpId) {
         let limit = self.cx.config.broadcast_timeout;
         match self.ops.get(&id).map(|op| &op.stage) {
             Some(Stage::LeaveIntent) => {
                 self.leave_late("intent");
-                self.leave_the_detector(id);
+                self.send_leave_message(id);
             }
             Some(Stage::LeaveMessage) => {
                 self.leave_late("goodbye");
@@ -352,7 +352,7 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn join_exchange_over(
+    pub(in crate::node) fn join_exchange_finished(
         &mut self,
         id: OpId,
         addr: SocketAddr,
@@ -402,8 +402,8 @@ impl Node {
             .flatten()
             .map(|record| *record.name == *own)
             .peekable();
-        let is_ourselves = names.peek().is_some() && names.all(|is_own| is_own);
-        if is_ourselves || self.is_owed_events() {
+        let is_local_node = names.peek().is_some() && names.all(|is_own| is_own);
+        if is_local_node || self.is_owed_events() {
             return false;
         }
         let no_members = BTreeSet::new();
@@ -425,7 +425,7 @@ impl Node {
     /// where that history ends. Gossip can overtake the state exchange that would show it. A new
     /// event dropped at this point arrives again, from other members or in the exchange that
     /// follows the join.
-    pub(in crate::node) fn history_may_come(&self) -> bool {
+    pub(in crate::node) fn awaits_history(&self) -> bool {
         let waits = |op: &Op| {
             matches!(
                 op.stage,
@@ -472,8 +472,9 @@ impl Node {
                 let route =
                     networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
                 is_ours
-                    || self.knew_earlier(record.name, addr)
-                    || route.is_some_and(|(_network, at)| self.knew_earlier(record.name, at))
+                    || self.knew_in_previous_run(record.name, addr)
+                    || route
+                        .is_some_and(|(_network, at)| self.knew_in_previous_run(record.name, at))
             })
     }
 
@@ -550,7 +551,7 @@ impl Node {
         let own = self.cx.own_name();
         let message = self.own_leave_intent(&own, false);
         let id = self.new_op(Stage::LeaveIntent);
-        if self.cx.has_company() {
+        if self.cx.has_peers() {
             self.cx.queue_serf(Queue::Intents, &message, Some(id));
             self.enter_stage(
                 id,
@@ -558,7 +559,7 @@ impl Node {
                 Some(self.cx.config.broadcast_timeout),
             );
         } else {
-            self.leave_the_detector(id);
+            self.send_leave_message(id);
         }
         Ok(id)
     }
@@ -576,14 +577,14 @@ impl Node {
         encoded(|out| SerfMessage::Leave(leave).encode(out))
     }
 
-    fn leave_the_detector(&mut self, id: OpId) {
+    fn send_leave_message(&mut self, id: OpId) {
         self.enter_stage(
             id,
             Stage::LeaveMessage,
             Some(self.cx.config.broadcast_timeout),
         );
         self.detector.send_leave(&mut self.cx, id);
-        if !self.cx.detector_has_company() {
+        if !self.cx.detector_has_peers() {
             self.linger(id);
         }
     }
@@ -614,11 +615,11 @@ impl Node {
             return Err(CommandError::Stopped);
         }
         if self.cx.guards_reconnects() {
-            self.stop_seeking(name);
+            self.stop_retrying(name);
         }
         let message = self.own_leave_intent(name, prune == Prune::Erase);
         let id = self.new_op(Stage::ForceLeave);
-        if self.cx.has_company() {
+        if self.cx.has_peers() {
             self.cx.queue_serf(Queue::Intents, &message, Some(id));
             self.enter_stage(
                 id,
@@ -643,7 +644,7 @@ impl Node {
         self.detector.own_meta = Bytes::from(meta);
         let id = self.new_op(Stage::SetTags);
         self.detector.announce_update(&mut self.cx, Some(id));
-        if self.cx.detector_has_company() {
+        if self.cx.detector_has_peers() {
             self.enter_stage(id, Stage::SetTags, Some(self.cx.config.broadcast_timeout));
         } else {
             self.finish(id, Outcome::SetTags(Ok(())));

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::node::Node;
 use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
-use crate::node::serf::questions::Matter;
+use crate::node::serf::questions::Subject;
 
 const CONFLICT_QUERY: &str = "_serf_conflict";
 
@@ -55,7 +55,7 @@ impl Node {
         };
         self.start_vote(rival, incarnation);
         if !self.detector.is_voting() {
-            self.detector.announce_late(&mut self.cx);
+            self.detector.send_deferred_announcement(&mut self.cx);
         }
     }
 
@@ -83,7 +83,7 @@ impl Node {
             matching: 0,
             rival: (rival, rival_incarnation),
         };
-        if let Err(error) = self.ask(&question, Matter::Vote(vote)) {
+        if let Err(error) = self.ask(&question, Subject::Vote(vote)) {
             self.cx
                 .notice(Level::Error, Subsystem::Serf, "vote_failed", None, || {
                     format!("cannot query the cluster for the owner of this node's name: {error}")
@@ -95,7 +95,7 @@ impl Node {
     /// there, a node gives up if it gets no ballots, so two nodes with the same name and no other
     /// members both stop. Here, the node with the higher incarnation survives, with ties going to
     /// the lower address.
-    pub(in crate::node) fn vote_over(&mut self, vote: &Vote) {
+    pub(in crate::node) fn vote_finished(&mut self, vote: &Vote) {
         let own = &self.cx.table[self.cx.own];
         let survives = if vote.responses == 0 {
             let (rival, incarnation) = vote.rival;
@@ -110,7 +110,7 @@ impl Node {
                 .notice(Level::Info, Subsystem::Serf, "vote_won", None, || {
                     format!("majority in name conflict resolution [{matching} / {responses}]")
                 });
-            self.detector.announce_late(&mut self.cx);
+            self.detector.send_deferred_announcement(&mut self.cx);
         } else {
             let name = self.cx.own_name();
             let rival = vote.rival.0;

@@ -15,7 +15,7 @@ use crate::api::query::{KeyCommand, KeyReport, QueryEnd, QueryParams};
 use crate::context::Context;
 use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
-use crate::node::serf::questions::{Matter, QUERY_PROTOCOL_MIN};
+use crate::node::serf::questions::{QUERY_PROTOCOL_MIN, Subject};
 use crate::node::{Node, OpId};
 use crate::util::encoded;
 
@@ -109,7 +109,7 @@ impl KeyRound {
     /// members.
     ///
     /// Differs from Serf: it makes the change anyway, leaving those members unreachable.
-    fn who_would_be_locked_out(&self, live: BTreeSet<Arc<str>>) -> Option<KeyReport> {
+    fn lockout_report(&self, live: BTreeSet<Arc<str>>) -> Option<KeyReport> {
         let complaints: BTreeMap<String, String> = self
             .rings
             .iter()
@@ -254,13 +254,13 @@ impl Node {
                 payload: Some(&payload),
                 params,
             },
-            Matter::Keys(round),
+            Subject::Keys(round),
         )
     }
 
-    pub(in crate::node) fn key_round_over(&mut self, round: KeyRound) {
+    pub(in crate::node) fn key_round_finished(&mut self, round: KeyRound) {
         if round.is_check {
-            match round.who_would_be_locked_out(self.cx.live_names()) {
+            match round.lockout_report(self.cx.live_names()) {
                 None => {
                     let KeyRound {
                         op,

@@ -48,13 +48,13 @@ pub(crate) struct Queries {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Verdict {
     /// Whether this is an internal query that the core must respond to.
-    pub(crate) asks_the_core: bool,
+    pub(crate) is_internal: bool,
     /// Whether to gossip the query further.
-    pub(crate) goes_on: bool,
+    pub(crate) is_forwarded: bool,
 }
 
 /// Returns the name of an internal query without its prefix, or `None` for an application query.
-pub(crate) fn asked_of_the_core<'a>(query: &Query<'a>) -> Option<&'a str> {
+pub(crate) fn internal_query<'a>(query: &Query<'a>) -> Option<&'a str> {
     query.name.strip_prefix(INTERNAL_PREFIX)
 }
 
@@ -101,7 +101,7 @@ impl Queries {
     }
 
     /// Handles an incoming query.
-    pub(crate) fn hear(&mut self, cx: &mut Context, query: &Query<'_>) -> Verdict {
+    pub(crate) fn receive(&mut self, cx: &mut Context, query: &Query<'_>) -> Verdict {
         let before = self.clock.time();
         if self.clock.witness(query.ltime) == Err(LamportJump) {
             cx.refuse_jump(query.ltime);
@@ -135,19 +135,19 @@ impl Queries {
                 )
             });
         }
-        let mut asks_the_core = false;
-        if self.is_meant(cx, query, cx.own) {
+        let mut is_internal = false;
+        if self.matches_filters(cx, query, cx.own) {
             if query.flags & QUERY_FLAG_ACK != 0 {
                 self.reply(cx, &ReplyTo::new(query), RESPONSE_FLAG_ACK, None);
             }
-            asks_the_core = asked_of_the_core(query).is_some();
-            if !asks_the_core {
+            is_internal = internal_query(query).is_some();
+            if !is_internal {
                 self.deliver(cx, query);
             }
         }
         Verdict {
-            asks_the_core,
-            goes_on: is_whole && query.flags & QUERY_FLAG_NO_BROADCAST == 0,
+            is_internal,
+            is_forwarded: is_whole && query.flags & QUERY_FLAG_NO_BROADCAST == 0,
         }
     }
 }
@@ -156,7 +156,7 @@ impl Queries {
     /// Returns whether a member matches all of a query's filters. As in Serf, this node is matched
     /// against its configured tags, because below protocol 3 it announces only the `role` tag. The
     /// networks tag is not a configured tag, so it is read from the announcement.
-    fn is_meant(&mut self, cx: &Context, query: &Query<'_>, id: MemberId) -> bool {
+    fn matches_filters(&mut self, cx: &Context, query: &Query<'_>, id: MemberId) -> bool {
         let entry = &cx.table[id];
         let own_tags = (id == cx.own).then_some(&cx.config.tags);
         let is_on_networks = !cx.config.networks.is_empty();
@@ -171,10 +171,10 @@ impl Queries {
     }
 
     /// The live members that match a query, according to their known tags.
-    fn names_meant(&mut self, cx: &Context, query: &Query<'_>) -> BTreeSet<Arc<str>> {
+    fn matching_names(&mut self, cx: &Context, query: &Query<'_>) -> BTreeSet<Arc<str>> {
         let mut meant = BTreeSet::new();
         for (id, entry) in cx.live_members() {
-            if self.is_meant(cx, query, id) {
+            if self.matches_filters(cx, query, id) {
                 meant.insert(entry.name.clone());
             }
         }
@@ -186,7 +186,7 @@ impl Queries {
 /// with a type byte. Differs from Serf: a malformed query is not forwarded.
 fn is_whole(query: &Query<'_>) -> bool {
     let needs_payload = matches!(
-        asked_of_the_core(query),
+        internal_query(query),
         Some("install-key" | "use-key" | "remove-key")
     );
     query

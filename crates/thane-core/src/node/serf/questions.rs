@@ -18,14 +18,14 @@ use crate::node::Node;
 use crate::node::serf::Serf;
 use crate::node::serf::conflict::Vote;
 use crate::node::serf::keys::KeyRound;
-use crate::node::serf::queries::{Asker, Question, WireId, asked_of_the_core};
+use crate::node::serf::queries::{Asker, Question, WireId, internal_query};
 
 /// Minimum Serf protocol version that supports queries.
 pub(in crate::node) const QUERY_PROTOCOL_MIN: u8 = 4;
 
 /// The purpose of an internal query, with the responses so far.
 #[derive(Debug)]
-pub(in crate::node) enum Matter {
+pub(in crate::node) enum Subject {
     Vote(Vote),
     Keys(KeyRound),
 }
@@ -33,7 +33,7 @@ pub(in crate::node) enum Matter {
 /// Internal queries that this node has sent.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Questions {
-    matters: BTreeMap<WireId, Matter>,
+    subjects: BTreeMap<WireId, Subject>,
     /// Finished queries. The node evaluates them at the end of the input.
     over: Vec<WireId>,
 }
@@ -47,9 +47,9 @@ impl Questions {
         payload: &[u8],
         own: SocketAddr,
     ) {
-        match self.matters.get_mut(&wire) {
-            Some(Matter::Vote(vote)) => vote.count(payload, own.ip(), own.port()),
-            Some(Matter::Keys(round)) => round.count(from, payload),
+        match self.subjects.get_mut(&wire) {
+            Some(Subject::Vote(vote)) => vote.count(payload, own.ip(), own.port()),
+            Some(Subject::Keys(round)) => round.count(from, payload),
             None => {}
         }
     }
@@ -88,7 +88,7 @@ impl Node {
             .serf
             .queries
             .ask_for_application(&mut self.cx, &question)?;
-        self.tell_question(&message, self.cx.detector_has_company());
+        self.notify_subject(&message, self.cx.detector_has_peers());
         Ok(id)
     }
 
@@ -96,15 +96,15 @@ impl Node {
     pub(in crate::node) fn ask(
         &mut self,
         question: &Question<'_>,
-        matter: Matter,
+        matter: Subject,
     ) -> Result<(), CommandError> {
-        let is_vote = matches!(matter, Matter::Vote(_));
+        let is_vote = matches!(matter, Subject::Vote(_));
         let (wire, message) = self.serf.queries.ask(&mut self.cx, question, Asker::Core)?;
-        self.serf.queries.questions.matters.insert(wire, matter);
+        self.serf.queries.questions.subjects.insert(wire, matter);
         if is_vote {
-            self.detector.note_vote(true);
+            self.detector.set_voting(true);
         }
-        self.tell_question(&message, is_vote || self.cx.detector_has_company());
+        self.notify_subject(&message, is_vote || self.cx.detector_has_peers());
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Node {
     ///
     /// Differs from Serf: a query sent while this node is alone is not left queued for a member
     /// that joins after it has ended.
-    fn tell_question(&mut self, message: &[u8], others_hear: bool) {
+    fn notify_subject(&mut self, message: &[u8], others_hear: bool) {
         if let Ok(SerfMessage::Query(query)) = SerfMessage::decode(message) {
             self.serf.query_arrived(&mut self.cx, &query);
         }
@@ -125,12 +125,12 @@ impl Node {
     /// Acts on the results of finished internal queries.
     pub(in crate::node) fn end_questions(&mut self) {
         for wire in std::mem::take(&mut self.serf.queries.questions.over) {
-            match self.serf.queries.questions.matters.remove(&wire) {
-                Some(Matter::Vote(vote)) => {
-                    self.detector.note_vote(false);
-                    self.vote_over(&vote);
+            match self.serf.queries.questions.subjects.remove(&wire) {
+                Some(Subject::Vote(vote)) => {
+                    self.detector.set_voting(false);
+                    self.vote_finished(&vote);
                 }
-                Some(Matter::Keys(round)) => self.key_round_over(round),
+                Some(Subject::Keys(round)) => self.key_round_finished(round),
                 None => {}
             }
         }
@@ -140,15 +140,15 @@ impl Node {
 impl Serf {
     /// Handles an incoming query. Returns whether to forward it.
     pub(in crate::node) fn query_arrived(&mut self, cx: &mut Context, query: &Query<'_>) -> bool {
-        let verdict = self.queries.hear(cx, query);
-        if verdict.asks_the_core {
+        let verdict = self.queries.receive(cx, query);
+        if verdict.is_internal {
             self.answer_internal(cx, query);
         }
-        verdict.goes_on
+        verdict.is_forwarded
     }
 
     fn answer_internal(&mut self, cx: &mut Context, query: &Query<'_>) {
-        match asked_of_the_core(query) {
+        match internal_query(query) {
             Some("ping") => {}
             Some("conflict") => self.answer_conflict(cx, query),
             Some(what @ ("install-key" | "use-key" | "remove-key" | "list-keys")) => {
@@ -192,7 +192,7 @@ impl Serf {
         match known {
             Some(dest) if is_answer => {
                 cx.counters.relayed += 1;
-                let way: SocketAddr = cx.way_to(relay.dest_name, dest);
+                let way: SocketAddr = cx.address_of(relay.dest_name, dest);
                 cx.send_serf_directly(way, relay.dest_name, relay.inner);
             }
             _ => {

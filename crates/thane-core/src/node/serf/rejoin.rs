@@ -90,7 +90,7 @@ impl Node {
             .iter()
             .map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect();
-        self.cx.search.former = self.earlier_names().cloned().collect();
+        self.cx.search.former = self.previous_run_names().cloned().collect();
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
         self.shuffle_known();
         self.rejoin_step();
@@ -143,16 +143,16 @@ impl Node {
     }
 
     /// Returns whether the previous run knew a member with this name at this address.
-    pub(in crate::node) fn knew_earlier(&self, name: &str, addr: SocketAddr) -> bool {
-        self.earlier_addr(name) == Some(addr)
+    pub(in crate::node) fn knew_in_previous_run(&self, name: &str, addr: SocketAddr) -> bool {
+        self.previous_run_addr(name) == Some(addr)
     }
 
     /// Returns the address at which the previous run knew a member.
-    pub(in crate::node) fn earlier_addr(&self, name: &str) -> Option<SocketAddr> {
+    pub(in crate::node) fn previous_run_addr(&self, name: &str) -> Option<SocketAddr> {
         self.rejoin.earlier.get(name).copied()
     }
 
-    pub(in crate::node) fn earlier_names(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(in crate::node) fn previous_run_names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.rejoin.earlier.keys()
     }
 
@@ -229,7 +229,7 @@ impl Node {
     /// Tries the next few members, or backs off before starting over. The search ends once another
     /// member is live.
     pub(in crate::node) fn rejoin_step(&mut self) {
-        if self.cx.life != LifeState::Alive || self.cx.detector_has_company() {
+        if self.cx.life != LifeState::Alive || self.cx.detector_has_peers() {
             self.rejoin.known = Vec::new();
             self.cx.search.rejoin.succeed();
         }
@@ -285,7 +285,7 @@ impl Node {
 
     /// Stops looking for a member that was removed on purpose. Without this, the last member of a
     /// cluster would stay stale.
-    pub(in crate::node) fn stop_seeking(&mut self, name: &str) {
+    pub(in crate::node) fn stop_retrying(&mut self, name: &str) {
         self.cx.search.former.remove(name);
         let Some(at) = self
             .rejoin
@@ -325,7 +325,7 @@ impl Node {
     }
 
     /// Handles the completion of a join. Returns whether this search started it.
-    pub(in crate::node) fn rejoin_over(&mut self, op: OpId, outcome: &Outcome) -> bool {
+    pub(in crate::node) fn rejoin_finished(&mut self, op: OpId, outcome: &Outcome) -> bool {
         if self.rejoin.trying != Some(op) {
             return false;
         }
@@ -337,7 +337,7 @@ impl Node {
             Outcome::Join {
                 contacted: 1..,
                 failed,
-            } if self.cx.detector_has_company() => {
+            } if self.cx.detector_has_peers() => {
                 self.rejoin.known = Vec::new();
                 self.cx.search.rejoin.succeed();
                 let has_failed =

@@ -30,7 +30,7 @@ use crate::util::time::Time;
 
 /// Time between checks that a seed is still alive. The check costs a healthy cluster nothing, and a
 /// node that is cut off takes longer than this to declare the last of its peers failed anyway.
-const COMPANY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Initial and maximum backoff after an attempt that found no member.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(120);
@@ -55,7 +55,7 @@ pub(in crate::node) const PLACES_MAX: usize = 256;
 pub(in crate::node) struct Seeds {
     step: Step,
     pause: Duration,
-    standing: Standing,
+    standing: Connectivity,
     turn: Turn,
     /// Whether this node has been in a cluster, and therefore wants the events that it missed.
     has_met_others: bool,
@@ -79,12 +79,12 @@ pub(in crate::node) struct Seeds {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Standing {
+enum Connectivity {
     /// No other member is alive.
     #[default]
     Alone,
     /// Other members are alive, but no seed is.
-    Astray,
+    WithoutSeed,
     /// A seed is a live member.
     Seeded,
 }
@@ -123,7 +123,7 @@ impl Node {
             seeds.places.retain(|addr| !cx.is_own_address(*addr));
         }
         self.seeds.pause = Duration::ZERO;
-        self.seeds.standing = Standing::Alone;
+        self.seeds.standing = Connectivity::Alone;
         self.seeds.last_lookup = None;
         if count == 0 {
             self.seeds.foreign.clear();
@@ -148,7 +148,7 @@ impl Node {
     /// the result once [`Node::is_visiting_seeds`] is false.
     pub fn visit_seeds(&mut self, now: Time) {
         self.input(now, |node| {
-            if node.cx.detector_has_company() {
+            if node.cx.detector_has_peers() {
                 node.refresh_seeds();
             }
         });
@@ -157,7 +157,7 @@ impl Node {
     /// Returns whether a visit of the seeds is in progress or about to be repeated.
     pub fn is_visiting_seeds(&self) -> bool {
         let is_busy = matches!(self.seeds.step, Step::LookingUp | Step::Joining(_));
-        self.seeds.standing != Standing::Alone && (is_busy || self.seeds.postponed_visits == 1)
+        self.seeds.standing != Connectivity::Alone && (is_busy || self.seeds.postponed_visits == 1)
     }
 
     /// Returns the seeds that respond but belong to another cluster, each with the evidence.
@@ -187,7 +187,7 @@ impl Node {
         }
         if let Step::Waiting(key) = self.seeds.step {
             self.cx.timers.cancel(key);
-            self.update_standing();
+            self.update_connectivity();
             self.look_up_seeds(Level::Debug);
         }
         None
@@ -258,17 +258,17 @@ impl Node {
             return self.visit_fleet(others);
         }
 
-        self.update_standing();
+        self.update_connectivity();
         let requirement = match self.seeds.standing {
-            Standing::Alone => Requirement::NoNamesakes,
-            Standing::Astray => Requirement::CommonSeeds {
+            Connectivity::Alone => Requirement::NoNamesakes,
+            Connectivity::WithoutSeed => Requirement::CommonSeeds {
                 has_live_seed: false,
             },
-            Standing::Seeded => Requirement::CommonSeeds {
+            Connectivity::Seeded => Requirement::CommonSeeds {
                 has_live_seed: true,
             },
         };
-        if self.seeds.standing == Standing::Seeded {
+        if self.seeds.standing == Connectivity::Seeded {
             let is_stranger = |addr: &SocketAddr| {
                 !self.seeds.aliases.contains_key(addr) && !self.is_member_at(*addr)
             };
@@ -319,7 +319,7 @@ impl Node {
 
     /// Returns whether another member is alive and this node has completed a state exchange.
     pub fn has_met_somebody(&self) -> bool {
-        self.cx.counters.push_pulls > 0 && self.cx.detector_has_company()
+        self.cx.counters.push_pulls > 0 && self.cx.detector_has_peers()
     }
 
     /// Returns the seeds that failed in the last attempt, if it reached none of them.
@@ -385,11 +385,13 @@ impl Node {
         if self.cx.config.cell.is_some() {
             return self.cell_seeds_step();
         }
-        self.update_standing();
+        self.update_connectivity();
         match self.seeds.standing {
             // Without the guard, a visit could merge two clusters.
-            Standing::Seeded if !self.cx.guards_reconnects() => self.seeds_wait_until(Time::NEVER),
-            Standing::Seeded | Standing::Astray if self.cx.now < self.next_turn() => {
+            Connectivity::Seeded if !self.cx.guards_reconnects() => {
+                self.seeds_wait_until(Time::NEVER);
+            }
+            Connectivity::Seeded | Connectivity::WithoutSeed if self.cx.now < self.next_turn() => {
                 self.seeds_wait_until(self.next_turn());
             }
             // Log at info level only once per outage.
@@ -400,30 +402,30 @@ impl Node {
 
     /// Checks whether other members and seeds are alive, and starts the schedule over if that has
     /// changed.
-    fn update_standing(&mut self) {
-        let standing = if !self.cx.detector_has_company() {
+    fn update_connectivity(&mut self) {
+        let standing = if !self.cx.detector_has_peers() {
             self.seeds.aliases.clear();
-            Standing::Alone
+            Connectivity::Alone
         } else if self.knows_a_seed() {
             self.cx.search.seeds.succeed();
-            Standing::Seeded
+            Connectivity::Seeded
         } else {
-            Standing::Astray
+            Connectivity::WithoutSeed
         };
-        self.seeds.has_met_others |= standing != Standing::Alone;
+        self.seeds.has_met_others |= standing != Connectivity::Alone;
         if std::mem::replace(&mut self.seeds.standing, standing) == standing {
             return;
         }
-        self.seeds.pause = if standing == Standing::Seeded {
+        self.seeds.pause = if standing == Connectivity::Seeded {
             VISIT_INTERVAL
         } else {
             Duration::ZERO
         };
         // The other members probably notice the same change at the same time.
         let spread = match standing {
-            Standing::Seeded => VISIT_INTERVAL,
-            Standing::Astray if self.cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
-            Standing::Astray | Standing::Alone => Duration::ZERO,
+            Connectivity::Seeded => VISIT_INTERVAL,
+            Connectivity::WithoutSeed if self.cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
+            Connectivity::WithoutSeed | Connectivity::Alone => Duration::ZERO,
         };
         self.seeds.turn = Turn {
             since: self.cx.now,
@@ -438,14 +440,14 @@ impl Node {
     fn look_up_seeds(&mut self, level: Level) {
         self.seeds.step = Step::LookingUp;
         let standing = self.seeds.standing;
-        if standing != Standing::Seeded {
+        if standing != Connectivity::Seeded {
             self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
-                let whom = if standing == Standing::Astray {
+                let accessed_member = if standing == Connectivity::WithoutSeed {
                     "seed"
                 } else {
                     "other member"
                 };
-                format!("No {whom} is known to be alive; looking up the seeds")
+                format!("No {accessed_member} is known to be alive; looking up the seeds")
             });
         }
         self.cx.outputs.push_back(Output::LookUpSeeds);
@@ -501,7 +503,7 @@ impl Node {
     /// Whether this join is a visit of the seeds by a node that is already in a cluster.
     pub(in crate::node) fn is_visit(&self, op: OpId) -> bool {
         matches!(self.seeds.step, Step::Joining(ours) if ours == op)
-            && self.seeds.standing != Standing::Alone
+            && self.seeds.standing != Connectivity::Alone
     }
 
     /// Records the result of joining seeds, whether this search or the application started the
@@ -511,7 +513,7 @@ impl Node {
             return;
         };
         // A list of seeds often includes this node, which always responds.
-        if *contacted > 0 && (failed.is_empty() || self.cx.detector_has_company()) {
+        if *contacted > 0 && (failed.is_empty() || self.cx.detector_has_peers()) {
             self.cx.search.seeds.succeed();
         } else {
             self.cx.search.seeds.fail();
@@ -519,7 +521,7 @@ impl Node {
     }
 
     /// Handles the completion of a join. Returns whether this search started it.
-    pub(in crate::node) fn seeds_over(&mut self, op: OpId, outcome: &Outcome) -> bool {
+    pub(in crate::node) fn seed_join_finished(&mut self, op: OpId, outcome: &Outcome) -> bool {
         if !matches!(self.seeds.step, Step::Joining(ours) if ours == op) {
             return false;
         }
@@ -535,8 +537,8 @@ impl Node {
             self.seeds_visited(failed);
             return true;
         }
-        if *contacted > 0 && self.cx.detector_has_company() {
-            let level = if self.seeds.standing == Standing::Seeded {
+        if *contacted > 0 && self.cx.detector_has_peers() {
+            let level = if self.seeds.standing == Connectivity::Seeded {
                 Level::Debug
             } else {
                 Level::Info
@@ -552,8 +554,8 @@ impl Node {
 
     /// Schedules the next attempt.
     fn end_visit(&mut self, failed: &[JoinFailure]) {
-        let was_alone = self.seeds.standing == Standing::Alone;
-        self.update_standing();
+        let was_alone = self.seeds.standing == Connectivity::Alone;
+        self.update_connectivity();
         let is_postponed = failed
             .iter()
             .any(|failure| failure.error == ExchangeError::Resolving);
@@ -570,8 +572,8 @@ impl Node {
             return self.seeds_wait_until(self.next_turn());
         }
         match (self.seeds.standing, failed.first()) {
-            (Standing::Seeded | Standing::Astray, _) if was_alone => self.seeds_step(),
-            (Standing::Seeded, _) => {
+            (Connectivity::Seeded | Connectivity::WithoutSeed, _) if was_alone => self.seeds_step(),
+            (Connectivity::Seeded, _) => {
                 self.seeds.turn = Turn {
                     since: self.cx.now,
                     per_member: self.cx.rng.jitter(VISIT_INTERVAL),
@@ -584,7 +586,7 @@ impl Node {
     }
 
     fn seeds_pause(&mut self, reason: &str) {
-        let is_astray = self.seeds.standing == Standing::Astray;
+        let is_astray = self.seeds.standing == Connectivity::WithoutSeed;
         // Log repeated failures at debug level, so that a node whose seeds are permanently gone
         // does not fill its log.
         let level = match is_astray {
@@ -615,8 +617,8 @@ impl Node {
     /// Waits until `next`, checking periodically that other members remain, since a node that is
     /// alone need not wait its turn.
     fn seeds_wait_until(&mut self, next: Time) {
-        let check = if self.cx.detector_has_company() {
-            next.min(self.cx.now + COMPANY_CHECK_INTERVAL.mul_f64(1.25))
+        let check = if self.cx.detector_has_peers() {
+            next.min(self.cx.now + SEED_CHECK_INTERVAL.mul_f64(1.25))
         } else {
             next
         };
@@ -649,7 +651,7 @@ impl Node {
     fn visit_fleet(&mut self, mut seeds: Vec<SocketAddr>) {
         seeds.retain(|seed| !self.is_member_at(*seed));
         if seeds.is_empty() {
-            if self.cx.detector_has_company() {
+            if self.cx.detector_has_peers() {
                 self.cx.search.seeds.succeed();
             }
             return self.seeds_visited(&[]);
@@ -670,7 +672,7 @@ impl Node {
             return self.cell_seeds_wait(CELL_PERIOD);
         }
         if let Some(failure) = failed.first().filter(|_| self.seeds.pause < CELL_PERIOD) {
-            let level = if self.cx.detector_has_company() {
+            let level = if self.cx.detector_has_peers() {
                 Level::Info
             } else {
                 Level::Warn

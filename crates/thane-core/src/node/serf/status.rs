@@ -69,15 +69,15 @@ impl Node {
                     .join_intent(&mut self.cx, join.ltime, join.node, via);
                 (news && !can_wait).then_some(Queue::Intents)
             }
-            SerfMessage::UserEvent(_) if self.history_may_come() => {
+            SerfMessage::UserEvent(_) if self.awaits_history() => {
                 self.cx.counters.user_events_unwanted += 1;
                 None
             }
             SerfMessage::UserEvent(event) => {
-                let heard: Heard = self
-                    .serf
-                    .user_events
-                    .hear_message(&mut self.cx, event, payload);
+                let heard: Heard =
+                    self.serf
+                        .user_events
+                        .receive_message(&mut self.cx, event, payload);
                 (heard == Heard::News).then_some(Queue::Events)
             }
             SerfMessage::Query(query) => self
@@ -251,7 +251,7 @@ impl Serf {
     /// missed, so the peer may show it as leaving.
     ///
     /// Differs from Serf: it silently adopts the time, and then has no way to refute.
-    pub(in crate::node) fn peer_holds_of_us(&mut self, cx: &mut Context, ltime: u64) {
+    pub(in crate::node) fn refute_peer_status(&mut self, cx: &mut Context, ltime: u64) {
         if ltime > cx.table[cx.own].status_ltime && cx.life == LifeState::Alive {
             self.send_join_intent(cx);
         }
@@ -310,7 +310,7 @@ impl Serf {
         }
     }
 
-    pub(in crate::node) fn prune_wait_over(cx: &mut Context, name: &Arc<str>) {
+    pub(in crate::node) fn prune_wait_ended(cx: &mut Context, name: &Arc<str>) {
         cx.awaiting_prune.remove(name);
         if let Some(id) = Self::serf_knows(cx, name) {
             Self::erase_unless_live(cx, id);
@@ -353,7 +353,7 @@ impl Serf {
         }
         cx.recent_intents
             .reap(cx.now, cx.config.recent_intent_timeout);
-        Self::ask_the_leaving(cx);
+        Self::remind_leaving_members(cx);
     }
 
     /// Returns how long to remember a departed member. The delegate can override the default.
@@ -367,7 +367,7 @@ impl Serf {
     /// Sends the leave intent directly to members that have been leaving for longer than any leave
     /// takes but still acknowledge probes, so that they can refute. They have missed the intent,
     /// which is gossiped only a limited number of times.
-    fn ask_the_leaving(cx: &mut Context) {
+    fn remind_leaving_members(cx: &mut Context) {
         if cx.table.leaving() == 0 {
             return;
         }
@@ -427,7 +427,7 @@ impl Serf {
             return;
         }
         // If the member has two addresses, pick one at random.
-        let to = FailureDetector::other_way(cx, failed)
+        let to = FailureDetector::alternate_address(cx, failed)
             .filter(|_| cx.rng.below(2) == 0)
             .unwrap_or(to);
         cx.notice(

@@ -34,7 +34,7 @@ use crate::timers::Timer;
 use crate::util::digest::mix;
 
 /// How long a missing event may still be in flight, as a fraction of the gossip interval.
-const ON_ITS_WAY: f64 = 0.5;
+const IN_FLIGHT_SHARE: f64 = 0.5;
 /// Maximum number of members queried for missing events before giving up.
 const ASKED_MAX: u32 = 3;
 /// During a sustained burst, events are compared each time this fraction (1/n) of the remembered
@@ -112,7 +112,7 @@ impl UserEvents {
             return Err(CommandError::UserEventTooLarge { limit });
         }
         let ltime = if coalesce {
-            self.time_among_others(cx, name)
+            self.coalescing_time(cx, name)
         } else {
             self.clock.time()
         };
@@ -136,7 +136,7 @@ impl UserEvents {
             });
         }
         cx.may_send(Queue::Events)?;
-        self.hear(cx, &event);
+        self.receive(cx, &event);
         self.volleys.sent(ltime);
         if message.len() + ID_BYTES <= room
             && let Some(number) = number_for(cx, ltime)
@@ -158,7 +158,7 @@ impl UserEvents {
 
     /// Returns the Lamport time for an event that can be coalesced. It shares the time of
     /// concurrent events with the same name, as long as all members still accept that time.
-    fn time_among_others(&self, cx: &Context, name: &str) -> u64 {
+    fn coalescing_time(&self, cx: &Context, name: &str) -> u64 {
         let clock = self.clock.time();
         let oldest = clock.saturating_sub(cx.config.event_buffer_size as u64 / REMEMBERED_SHARE);
         let theirs = self
@@ -170,7 +170,7 @@ impl UserEvents {
     }
 
     /// Handles an event from gossip. `message` is the encoded event, with its type byte.
-    pub(crate) fn hear_message(
+    pub(crate) fn receive_message(
         &mut self,
         cx: &mut Context,
         event: &UserEventMessage<'_>,
@@ -178,10 +178,10 @@ impl UserEvents {
     ) -> Heard {
         let extra = Extra::read(message);
         let Some(id) = extra.id else {
-            return self.hear(cx, event);
+            return self.receive(cx, event);
         };
         if let Some(clock) = extra.clock {
-            self.came_back(cx, event, id, clock);
+            self.returned(cx, event, id, clock);
             return Heard::Again;
         }
         let is_new = !self.sends.is_known(id);
@@ -193,7 +193,7 @@ impl UserEvents {
             let is_too_old = event.ltime > self.buffer.declined()
                 && event.ltime < self.buffer.first_remembered(clock)
                 && !cx.expects_late_copies();
-            if is_too_old || self.sends.has_twin(id, event) {
+            if is_too_old || self.sends.has_duplicate(id, event) {
                 let mut message = Vec::new();
                 SerfMessage::UserEvent(*event).encode(&mut message);
                 Extra {
@@ -210,14 +210,8 @@ impl UserEvents {
 
     /// Handles an event that another member returned to this node as too old or a duplicate. If
     /// this node's clock was rolled back, the event is sent again with a new time.
-    fn came_back(
-        &mut self,
-        cx: &mut Context,
-        event: &UserEventMessage<'_>,
-        id: SendId,
-        clock: u64,
-    ) {
-        if !self.sends.came_back(id, event, cx.now) {
+    fn returned(&mut self, cx: &mut Context, event: &UserEventMessage<'_>, id: SendId, clock: u64) {
+        if !self.sends.returned(id, event, cx.now) {
             return;
         }
         let before = self.clock.time();
@@ -261,7 +255,7 @@ impl UserEvents {
     }
 
     /// Handles an event from gossip or a state exchange, and delivers it unless it is a duplicate.
-    pub(crate) fn hear(&mut self, cx: &mut Context, event: &UserEventMessage<'_>) -> Heard {
+    pub(crate) fn receive(&mut self, cx: &mut Context, event: &UserEventMessage<'_>) -> Heard {
         self.take(cx, event, false)
     }
 
@@ -294,7 +288,7 @@ impl UserEvents {
             }
             Verdict::News => {
                 cx.counters.user_events_delivered += 1;
-                cx.counters.user_event_times_given_up = self.buffer.times_given_up();
+                cx.counters.user_event_times_given_up = self.buffer.evicted_times();
                 if coalesce {
                     self.volleys.heard(name, ltime, cx.now);
                 }
@@ -305,7 +299,7 @@ impl UserEvents {
                     payload,
                     coalesce,
                 })));
-                self.look_for_missing(cx, ltime);
+                self.schedule_search_if_burst(cx, ltime);
                 Heard::News
             }
             Verdict::Duplicate => {
@@ -338,15 +332,15 @@ impl UserEvents {
     // ---- missing events ----
 
     /// Schedules a search for missing events if a new event arrives during a burst.
-    fn look_for_missing(&mut self, cx: &mut Context, ltime: u64) {
+    fn schedule_search_if_burst(&mut self, cx: &mut Context, ltime: u64) {
         if self.missing.until.is_none() && cx.hurries() {
             self.missing.until = Some(ltime);
-            look_soon(cx);
+            schedule_search(cx);
         }
     }
 
     /// Looks for missing events.
-    pub(crate) fn look(&mut self, cx: &mut Context, may_compare: bool) {
+    pub(crate) fn search_missing(&mut self, cx: &mut Context, may_compare: bool) {
         let Some(until) = self.missing.until.take() else {
             return;
         };
@@ -372,7 +366,7 @@ impl UserEvents {
             newest
         };
         self.missing.until = Some(next);
-        look_soon(cx);
+        schedule_search(cx);
     }
 
     /// Requests missing events from a member. A member that supports digests is always queried
@@ -407,9 +401,9 @@ fn send_back(cx: &mut Context, to: u32, message: &[u8]) {
     }
 }
 
-/// Schedules [`UserEvents::look`] for when events in flight should have arrived.
-fn look_soon(cx: &mut Context) {
-    let wait = cx.config.gossip_interval.mul_f64(ON_ITS_WAY);
+/// Schedules [`UserEvents::search_missing`] for when events in flight should have arrived.
+fn schedule_search(cx: &mut Context) {
+    let wait = cx.config.gossip_interval.mul_f64(IN_FLIGHT_SHARE);
     cx.timers.set(cx.now + wait, Timer::MissingEvents);
 }
 

@@ -217,7 +217,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
     }
     for (at, key) in found.blank {
         layer
-            .asked_in_vain
+            .empty_key_sources
             .push(format!("{key} at {}", place(shown, text, at)));
     }
     Ok((layer, Specs::default()))

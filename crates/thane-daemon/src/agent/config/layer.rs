@@ -43,7 +43,7 @@ pub(in crate::agent) struct Layer {
     /// Warnings for the operator, formatted for display.
     pub(in crate::agent) warnings: Vec<String>,
     /// The places where encryption was requested with an empty key.
-    pub(super) asked_in_vain: Vec<String>,
+    pub(super) empty_key_sources: Vec<String>,
     /// The files that have set a secret.
     pub(in crate::agent) secret_files: Vec<PathBuf>,
     /// The protective Consul settings in definition files.
@@ -154,7 +154,7 @@ impl Layer {
     pub(super) fn merge(&mut self, later: Self) {
         let is_by_generated_file = later.text("join_token").is_some();
         self.warnings.extend(later.warnings);
-        self.asked_in_vain.extend(later.asked_in_vain);
+        self.empty_key_sources.extend(later.empty_key_sources);
         self.secret_files.extend(later.secret_files);
         self.ignored.extend(later.ignored);
         for (name, setting) in later.settings {
@@ -196,7 +196,7 @@ impl Layer {
     /// supplies a key.
     pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
         let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
-        self.asked_in_vain
+        self.empty_key_sources
             .first()
             .map(String::as_str)
             .filter(|_place| !has_key)

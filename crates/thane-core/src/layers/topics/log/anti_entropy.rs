@@ -202,16 +202,20 @@ impl Log {
     }
 
     /// Returns the batches that a peer is missing, oldest first.
-    pub(crate) fn lacking(&self, theirs: &[KnownMessages], slice: Slice) -> Vec<Arc<MessageBatch>> {
+    pub(crate) fn missing_from(
+        &self,
+        theirs: &[KnownMessages],
+        slice: Slice,
+    ) -> Vec<Arc<MessageBatch>> {
         let theirs = by_sender(theirs);
         let mut batches = Vec::new();
         for (sender, publisher) in self.shared().filter(|(sender, _)| slice.has(sender)) {
-            let lacks = |batch: &&Arc<MessageBatch>| {
+            let is_missing = |batch: &&Arc<MessageBatch>| {
                 !theirs
                     .get(sender)
                     .is_some_and(|known| known.has_any(&batch.numbers()))
             };
-            batches.extend(publisher.batches.values().filter(lacks).cloned());
+            batches.extend(publisher.batches.values().filter(is_missing).cloned());
         }
         batches.sort_by_key(|batch| (batch.time, batch.id.first));
         batches

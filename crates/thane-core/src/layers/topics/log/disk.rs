@@ -19,13 +19,13 @@ use crate::util::time::Time;
 /// How much of the log is on disk.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    is_there: bool,
+    is_enabled: bool,
     /// Whether subscribers wait for the disk. They do not wait while the disk is failing.
     is_awaited: bool,
     /// Entries before this index are persisted.
     has: u64,
     /// Entries before this index are persisted or being written.
-    given: u64,
+    submitted: u64,
     /// Entries before this index have been deleted from disk, or are being deleted.
     removed: u64,
     /// Publishers whose state has changed.
@@ -43,7 +43,7 @@ mod kind {
 }
 
 /// The placeholder generation for rows in the first format, which did not store a generation.
-const UNNAMED: u32 = u32::MAX;
+const UNKNOWN_GENERATION: u32 = u32::MAX;
 
 /// The first byte of a row's key.
 pub(in crate::layers::topics) const ENTRY: u8 = b'e';
@@ -112,9 +112,9 @@ pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], chan
 impl Entry {
     fn write(&self, w: &mut Writer<'_>) {
         let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
-        match &self.what {
+        match &self.kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
-                head(if matches!(self.what, EntryKind::Late(_)) {
+                head(if matches!(self.kind, EntryKind::Late(_)) {
                     kind::LATE
                 } else {
                     kind::BATCH
@@ -148,7 +148,7 @@ impl Entry {
         let kind = r.u8("kind")?;
         let position = r.u64("position")?;
         let at = r.u64("at")?;
-        let what = match kind {
+        let kind = match kind {
             kind::BATCH | kind::LATE => {
                 let whole = Bytes::copy_from_slice(r.bytes("batch")?.unwrap_or_default());
                 r.skip()?;
@@ -174,7 +174,11 @@ impl Entry {
             }
             _ => return Err(DecodeError::Malformed("unknown topic entry type")),
         };
-        let generation = if fields > 5 { r.u32("life")? } else { UNNAMED };
+        let generation = if fields > 5 {
+            r.u32("life")?
+        } else {
+            UNKNOWN_GENERATION
+        };
         // New subscribers skip entries from before the restart.
         Ok(Self {
             position,
@@ -182,7 +186,7 @@ impl Entry {
             arrived: at.cast_signed(),
             generation,
             is_history: true,
-            what,
+            kind,
         })
     }
 }
@@ -224,7 +228,7 @@ impl Log {
     /// Starts persisting entries. With `is_awaited`, subscribers can read an entry only once it is
     /// on disk.
     pub(in crate::layers::topics) fn keep_on_disk(&mut self, is_awaited: bool) {
-        self.disk.is_there = true;
+        self.disk.is_enabled = true;
         self.disk.is_awaited = is_awaited;
     }
 
@@ -238,7 +242,7 @@ impl Log {
             ..
         } = self;
         disk.has = *first;
-        disk.given = *first;
+        disk.submitted = *first;
         disk.removed = *first;
         disk.is_era_changed = true;
         disk.forgotten = eras.forgotten.publishers().collect();
@@ -246,7 +250,7 @@ impl Log {
     }
 
     pub(super) fn changed(&mut self, sender: &Sender) {
-        if self.disk.is_there && !self.disk.changed.contains(sender) {
+        if self.disk.is_enabled && !self.disk.changed.contains(sender) {
             self.disk.changed.insert(sender.clone());
         }
     }
@@ -256,14 +260,14 @@ impl Log {
         self.eras.forgotten.insert(sender.digest(), known);
         self.disk
             .forgotten
-            .extend(self.disk.is_there.then(|| sender.digest()));
+            .extend(self.disk.is_enabled.then(|| sender.digest()));
     }
 
     /// Notes that the log is about to leave its current era. Rows of era 0 have no stamps, so they
     /// are all rewritten.
-    pub(super) fn leaves_era(&mut self) {
+    pub(super) fn prepare_era_change(&mut self) {
         self.disk.is_era_changed = true;
-        if self.disk.is_there && self.era() == 0 {
+        if self.disk.is_enabled && self.era() == 0 {
             self.disk.changed.extend(self.senders.keys().cloned());
         }
     }
@@ -296,17 +300,17 @@ impl Log {
             changes.remove(&entry_key(topic, 0), &entry_key(topic, self.first));
             self.disk.removed = self.first;
         }
-        self.disk.given = self.disk.given.max(self.first);
+        self.disk.submitted = self.disk.submitted.max(self.first);
         if self.entries.is_empty() {
             changes.put_with(&topic_key(NEXT, topic), |w| _ = w.uint(self.next));
         }
-        let start = (self.disk.given - self.first) as usize;
+        let start = (self.disk.submitted - self.first) as usize;
         for entry in self.entries.range(start..) {
             if changes.len() >= room {
                 return false;
             }
-            changes.put_with(&entry_key(topic, self.disk.given), |w| entry.write(w));
-            self.disk.given += 1;
+            changes.put_with(&entry_key(topic, self.disk.submitted), |w| entry.write(w));
+            self.disk.submitted += 1;
         }
         // A publisher's state may refer to these entries, so write it together with the last entry.
         if std::mem::take(&mut self.disk.is_era_changed) && self.era() > 0 {
@@ -334,13 +338,13 @@ impl Log {
     pub(in crate::layers::topics) fn persisted_until(&self, sender: &Sender) -> u64 {
         // While the disk is failing, subscribers do not wait for it, but the authority must still
         // wait.
-        let persisted = if self.disk.is_there {
+        let persisted = if self.disk.is_enabled {
             self.persisted()
         } else {
             self.entries.len()
         };
         let unread = self.entries.range(persisted..);
-        let first = unread.filter_map(|entry| match &entry.what {
+        let first = unread.filter_map(|entry| match &entry.kind {
             EntryKind::Batch(batch) if batch.id.sender == *sender => Some(batch.id.first),
             _ => None,
         });
@@ -350,7 +354,7 @@ impl Log {
     /// Notes that the last record is on disk. Returns whether subscribers can now read more.
     pub(in crate::layers::topics) fn written(&mut self) -> bool {
         let before = self.readable();
-        self.disk.has = self.disk.given;
+        self.disk.has = self.disk.submitted;
         self.disk.is_awaited = true;
         self.readable() > before
     }
@@ -363,7 +367,7 @@ impl Log {
             eras,
             ..
         } = self;
-        disk.given = disk.has;
+        disk.submitted = disk.has;
         disk.removed = 0;
         disk.is_awaited = false;
         disk.is_era_changed = true;
@@ -388,12 +392,12 @@ impl Log {
         self.next = entry.position + entry.length();
         self.held.0 += entry.cost();
         self.held.1 += entry.length();
-        if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.what {
+        if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.kind {
             let publisher = self.sender(&batch.id.sender);
             publisher.known.add(batch.numbers());
             publisher.newest = publisher.newest.max(batch.time);
             publisher.batches.insert(batch.id.first, Arc::clone(batch));
-            if matches!(entry.what, EntryKind::Batch(_)) {
+            if matches!(entry.kind, EntryKind::Batch(_)) {
                 publisher.delivered = publisher.delivered.max(batch.numbers().end);
                 self.advance_frontier(batch);
             }
@@ -401,7 +405,7 @@ impl Log {
         self.entries.push_back(entry);
         self.is_restored = true;
         let end = self.first + self.entries.len() as u64;
-        self.disk.given = end;
+        self.disk.submitted = end;
         self.disk.has = end;
         self.disk.removed = self.first;
         Ok(())
@@ -449,11 +453,11 @@ impl Log {
 
     /// Assigns generations to entries in the first format. `at` returns the generation that was
     /// running at a given time.
-    pub(in crate::layers::topics) fn name_generations(&mut self, at: impl Fn(u64) -> u32) {
+    pub(in crate::layers::topics) fn assign_generations(&mut self, at: impl Fn(u64) -> u32) {
         for entry in self
             .entries
             .iter_mut()
-            .filter(|entry| entry.generation == UNNAMED)
+            .filter(|entry| entry.generation == UNKNOWN_GENERATION)
         {
             entry.generation = at(entry.at);
         }

@@ -291,7 +291,7 @@ impl Log {
             .chain(&retained)
             .cloned()
             .collect();
-        self.leaves_era();
+        self.prepare_era_change();
         self.eras.current = era;
         self.eras.began = now;
         for sender in &needed {
@@ -318,7 +318,7 @@ impl Log {
             .entries
             .iter()
             .filter(|entry| !entry.is_history)
-            .filter_map(|entry| match &entry.what {
+            .filter_map(|entry| match &entry.kind {
                 EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch.id.sender.clone()),
                 EntryKind::Gap { .. } => None,
             });
@@ -341,11 +341,12 @@ impl Log {
     // ---- forgetting ----
 
     /// Ends the era if it is due, and returns whether it did. Unless the log is crowded, that
-    /// requires `is_unanimous`: there are other members, and all of them forget in the same way.
+    /// requires `all_peers_forget`: there are other members, and all of them forget in the same
+    /// way.
     pub(crate) fn advance_era(
         &mut self,
         now: Time,
-        is_unanimous: bool,
+        all_peers_forget: bool,
         is_live: impl Fn(&str) -> bool,
     ) -> bool {
         let age = now.since(self.eras.began);
@@ -364,7 +365,7 @@ impl Log {
                 .len();
         let length = match ended {
             SENDERS_MAX.. => ERA_CROWDED,
-            ENDED_PUBLISHERS_MIN.. if is_unanimous => ERA,
+            ENDED_PUBLISHERS_MIN.. if all_peers_forget => ERA,
             _ => Duration::MAX,
         };
         let next = self.era().checked_add(1).filter(|_| age >= length);

@@ -89,7 +89,7 @@ impl Entry {
     /// Returns whether a message was written or arrived at or after this time. For history, only
     /// the write time counts.
     fn is_since(&self, time: u64) -> bool {
-        match &self.what {
+        match &self.kind {
             EntryKind::Batch(batch) if self.is_history => batch.time >= time,
             EntryKind::Batch(batch) => batch.time.max(self.at) >= time,
             EntryKind::Late(_) | EntryKind::Gap { .. } => false,
@@ -106,7 +106,7 @@ impl Log {
     /// The starting position for a subscriber from another member that has read up to this time and
     /// has no version vector.
     pub(crate) fn position_of_time(&self, time: u64) -> u64 {
-        let is_message = |entry: &&Entry| matches!(&entry.what, EntryKind::Batch(batch) if !batch.payloads.is_empty());
+        let is_message = |entry: &&Entry| matches!(&entry.kind, EntryKind::Batch(batch) if !batch.payloads.is_empty());
         let entry = self
             .entries
             .iter()
@@ -125,7 +125,7 @@ impl Log {
             .entries
             .range(start..)
             .take_while(|entry| entry.position < positions.end);
-        let times = entries.filter_map(|entry| match &entry.what {
+        let times = entries.filter_map(|entry| match &entry.kind {
             EntryKind::Batch(batch) => Some(batch.time.min(entry.at)),
             EntryKind::Late(_) | EntryKind::Gap { .. } => None,
         });
@@ -298,7 +298,7 @@ impl Log {
             .partition_point(|entry| entry.position + entry.length() <= at);
         let readable = self.readable();
         for entry in self.entries.range(start.min(readable)..readable) {
-            match &entry.what {
+            match &entry.kind {
                 EntryKind::Late(_) => {}
                 EntryKind::Gap {
                     sender,
@@ -386,7 +386,7 @@ impl Log {
             .entries
             .partition_point(|entry| entry.position + entry.length() <= position);
         for entry in self.entries.range(start..) {
-            if let EntryKind::Batch(batch) = &entry.what {
+            if let EntryKind::Batch(batch) = &entry.kind {
                 let first = batch.id.first + position.saturating_sub(entry.position);
                 unread
                     .entry(&batch.id.sender)
@@ -459,7 +459,7 @@ impl Log {
         let mut is_exact = true;
         let mut gaps_from = None;
         for entry in &self.entries {
-            let batch = match &entry.what {
+            let batch = match &entry.kind {
                 EntryKind::Batch(batch) => batch,
                 EntryKind::Late(_) => continue,
                 EntryKind::Gap { .. } => {

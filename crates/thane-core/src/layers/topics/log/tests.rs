@@ -356,7 +356,7 @@ fn a_subscriber_to_new_messages_learns_how_many_were_trimmed() {
     );
     let now = log.now();
     for number in 1..=9 {
-        log.takes_history(number < 4);
+        log.is_loading_history(number < 4);
         log.insert(&batch_of("a", number, &["x"], &[]), Time::ZERO);
     }
     log.trim(Time::ZERO + 2 * LINGER);
@@ -396,7 +396,7 @@ fn members_determine_which_messages_each_is_missing() {
     for batch in theirs.batches(&sender("a"), &(3..4)) {
         assert_eq!(ours.insert(&batch, Time::ZERO), Insertion::Delivered);
     }
-    for batch in ours.lacking(&theirs.known(Slice::WHOLE), Slice::WHOLE) {
+    for batch in ours.missing_from(&theirs.known(Slice::WHOLE), Slice::WHOLE) {
         theirs.insert(&batch, Time::ZERO);
     }
     assert_eq!(
@@ -438,7 +438,7 @@ fn trimmed_history_is_a_gap_for_a_returning_member_but_not_for_a_new_one() {
             log.compare(&old.known(Slice::WHOLE), Time::ZERO),
             [(sender("a"), 4..6)]
         );
-        for batch in old.lacking(&log.known(Slice::WHOLE), Slice::WHOLE) {
+        for batch in old.missing_from(&log.known(Slice::WHOLE), Slice::WHOLE) {
             log.insert(&batch, Time::ZERO);
         }
         assert_eq!(told(log), expected);
@@ -455,7 +455,7 @@ fn a_subscriber_to_new_messages_gets_no_history() {
     let now = log.now();
     let fresh = log.first_position() | WITHOUT_HISTORY;
     for (number, is_history) in [(1, true), (2, false), (3, false), (4, true), (5, false)] {
-        log.takes_history(is_history);
+        log.is_loading_history(is_history);
         log.insert(
             &batch_of("a", number, &[&number.to_string()], &[]),
             Time::ZERO,
@@ -584,6 +584,6 @@ fn entries_of_the_first_version_are_read() {
     let mut log = log(Order::Sender);
     log.restore(3, &row.into()).unwrap();
     assert_eq!(told(&log), ["x"]);
-    log.name_generations(|at| at as u32 - 3);
+    log.assign_generations(|at| at as u32 - 3);
     assert_eq!(log.times().collect::<Vec<_>>(), [(4, 7)]);
 }

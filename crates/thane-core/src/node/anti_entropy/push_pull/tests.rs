@@ -204,7 +204,7 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
                 .shared_message(Role::Acceptor, &bytes)
                 .expect("the list is known");
             let news = shares
-                .news_of(&message)
+                .changed_records(&message)
                 .expect("the list of targets is readable");
             let read = news.nodes().count();
             assert!(

@@ -172,7 +172,7 @@ impl Queries {
 
 /// Sends an encoded response to the requester, directly and through the requested number of relays.
 fn send_answer(cx: &mut Context, reply_to: &ReplyTo, to: SocketAddr, message: &[u8]) {
-    let way = cx.way_to(&reply_to.name, to);
+    let way = cx.address_of(&reply_to.name, to);
     cx.send_serf_directly(way, &reply_to.name, message);
     let copies = usize::from(reply_to.relay_factor);
     if copies == 0 || cx.table.with_status() < copies + 1 {

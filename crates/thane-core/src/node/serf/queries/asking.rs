@@ -143,7 +143,8 @@ impl Queries {
         if matches!(asker, Asker::Application(_)) {
             cx.may_send(Queue::Queries)?;
         }
-        let awaited = (params.end == QueryEnd::WhenAnswered).then(|| self.names_meant(cx, &query));
+        let awaited =
+            (params.end == QueryEnd::WhenAnswered).then(|| self.matching_names(cx, &query));
         let asked = OpenQuery {
             asker,
             wants_acks: params.request_ack,

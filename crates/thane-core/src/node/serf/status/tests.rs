@@ -601,12 +601,12 @@ fn a_malformed_query_goes_no_further() {
             1,
         ),
     ];
-    for (query, passed_on) in cases {
+    for (query, forwarded) in cases {
         let mut node = recorded_node();
         let mut message = Vec::new();
         SerfMessage::Query(query.clone()).encode(&mut message);
         node.serf_message(&message, Path::Local);
-        assert_eq!(node.cx.queries.len(), passed_on, "{query:?}");
+        assert_eq!(node.cx.queries.len(), forwarded, "{query:?}");
         assert_eq!(
             node.serf.queries.time(),
             2,

@@ -31,13 +31,13 @@ pub(crate) struct EventBuffer {
     /// Events before this time are not delivered.
     min_time: u64,
     /// Events before this time were evicted because of the byte limit.
-    given_up_before: u64,
+    evicted_before: u64,
     /// The Lamport time of the newest delivered event.
     newest: u64,
     /// Events that were delivered in a previous run and have not arrived again.
     before: BTreeSet<SeenEvent>,
     /// The number of Lamport times evicted because of the byte limit.
-    times_given_up: u64,
+    evicted_times: u64,
 }
 
 /// The result of adding an event.
@@ -111,7 +111,7 @@ impl EventBuffer {
 
     /// The time from which all events are remembered, given the current clock.
     pub(crate) fn first_remembered(&self, clock: u64) -> u64 {
-        self.given_up_before.max(clock.saturating_sub(self.size))
+        self.evicted_before.max(clock.saturating_sub(self.size))
     }
 
     /// An order-independent hash of the remembered events in a range of times.
@@ -129,8 +129,8 @@ impl EventBuffer {
     }
 
     /// The number of Lamport times evicted because of the byte limit.
-    pub(crate) fn times_given_up(&self) -> u64 {
-        self.times_given_up
+    pub(crate) fn evicted_times(&self) -> u64 {
+        self.evicted_times
     }
 
     /// The number of remembered Lamport times, and their size in bytes.
@@ -147,7 +147,7 @@ impl EventBuffer {
     pub(crate) fn admit(&mut self, ltime: u64, clock: u64, name: &str, payload: &[u8]) -> Verdict {
         let is_wanted = ltime >= self.min_time;
         let oldest = clock.saturating_sub(self.size);
-        if ltime < oldest.max(self.given_up_before) {
+        if ltime < oldest.max(self.evicted_before) {
             return if is_wanted {
                 Verdict::TooOld
             } else {
@@ -163,7 +163,7 @@ impl EventBuffer {
         }
         slot.push((name.into(), Bytes::copy_from_slice(payload)));
         self.bytes += EVENT_COST + name.len() + payload.len();
-        self.keep_to_the_limit();
+        self.enforce_limit();
         if !is_wanted {
             return Verdict::Unwanted;
         }
@@ -195,14 +195,14 @@ impl EventBuffer {
     /// Enforces the byte limit. An evicted event must not be delivered twice, so events that old
     /// are rejected from then on. Differs from Serf: it remembers any number of events per Lamport
     /// time, of any size.
-    fn keep_to_the_limit(&mut self) {
+    fn enforce_limit(&mut self) {
         while self.bytes > EVENT_BUFFER_BYTES_MAX
             && let Some((ltime, events)) = self.slots.pop_first()
         {
             self.bytes -= cost(&events);
-            self.given_up_before = ltime + 1;
-            self.min_time = self.min_time.max(self.given_up_before);
-            self.times_given_up += 1;
+            self.evicted_before = ltime + 1;
+            self.min_time = self.min_time.max(self.evicted_before);
+            self.evicted_times += 1;
         }
     }
 }

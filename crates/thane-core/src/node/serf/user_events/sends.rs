@@ -20,7 +20,7 @@ use crate::util::time::Time;
 /// Maximum number of event IDs remembered.
 const REMEMBERED_MAX: usize = 512;
 /// Maximum age of a returned event. Older events were sent before the machine was suspended.
-const COMES_BACK: Duration = Duration::from_secs(5);
+const RETURN_AGE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of bytes that the ID adds to an event.
 pub(super) const ID_BYTES: usize = 12;
 
@@ -158,7 +158,7 @@ impl Sends {
 
     /// Returns whether the sender has sent another event with the same time, name and payload,
     /// which only happens if its clock was rolled back.
-    pub(super) fn has_twin(&self, id: SendId, event: &UserEvent<'_>) -> bool {
+    pub(super) fn has_duplicate(&self, id: SendId, event: &UserEvent<'_>) -> bool {
         let hash = hash_of(event);
         let of_sender = SendId { number: 0, ..id }..=SendId {
             number: u32::MAX,
@@ -171,13 +171,13 @@ impl Sends {
 
     /// Returns whether this member sent the returned event recently. Returns true only once per
     /// event.
-    pub(super) fn came_back(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) -> bool {
+    pub(super) fn returned(&mut self, id: SendId, event: &UserEvent<'_>, now: Time) -> bool {
         let known = self
             .known
             .get_mut(&id)
             .filter(|known| known.event == hash_of(event));
         let sent = known.and_then(|known| known.sent.take());
-        sent.is_some_and(|sent| now.since(sent) <= COMES_BACK)
+        sent.is_some_and(|sent| now.since(sent) <= RETURN_AGE_MAX)
     }
 }
 
@@ -239,7 +239,9 @@ mod tests {
             sends.heard(id(number), &event, true);
         }
         assert!(
-            !sends.is_known(id(0)) && sends.is_delivered(id(1)) && sends.has_twin(id(1), &event)
+            !sends.is_known(id(0))
+                && sends.is_delivered(id(1))
+                && sends.has_duplicate(id(1), &event)
         );
         assert_eq!(
             (sends.known.len(), sends.order.len()),

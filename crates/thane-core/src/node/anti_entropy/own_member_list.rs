@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::api::member::State;
 use crate::membership::entry::Entry;
-use crate::membership::shared_state::{Listed, Roll, SharedMessage, SharedStates};
+use crate::membership::shared_state::{Listed, MemberList, SharedMessage, SharedStates};
 use crate::membership::table::Table;
 
 /// Minimum number of members for a list to be shared.
@@ -46,7 +46,7 @@ fn digest_of(table: &Table) -> u64 {
         .fold(0, |sum, (_, entry)| sum.wrapping_add(of_entry(entry)))
 }
 
-impl Roll {
+impl MemberList {
     /// Builds the member list of a table. Returns `None` if a member has no number in the interner.
     fn of(table: &Table, digest: u64) -> Option<Self> {
         let mut listed = Vec::with_capacity(table.len());
@@ -80,7 +80,7 @@ impl Roll {
 
     /// Returns the listed members that differ from the table, plus all suspects, because even a
     /// known accusation counts.
-    fn unlike(&self, table: &Table) -> Vec<&Listed> {
+    fn differing_members(&self, table: &Table) -> Vec<&Listed> {
         let mut alike = vec![0_u64; self.listed.len().div_ceil(64)];
         for (_, entry) in table.iter() {
             if let Some((number, listed)) = self.listed_of(entry)
@@ -91,48 +91,63 @@ impl Roll {
             }
         }
         let places = self.listed.iter().enumerate();
-        let unlike = places.filter(|(number, _)| alike[number / 64] & 1 << (number % 64) == 0);
-        unlike.filter_map(|(_, listed)| listed.as_ref()).collect()
+        let differing_members =
+            places.filter(|(number, _)| alike[number / 64] & 1 << (number % 64) == 0);
+        differing_members
+            .filter_map(|(_, listed)| listed.as_ref())
+            .collect()
     }
 }
 
 /// A reference to the shared list that matches this node's table.
 #[derive(Debug, Default)]
-pub(crate) struct OwnRoll {
+pub(crate) struct OwnMemberList {
     /// Weak, because the list is large and every node has a different list while the cluster is
     /// changing.
-    roll: std::sync::Weak<Roll>,
+    member_list: std::sync::Weak<MemberList>,
     /// The version of the table that the list was made from.
     version: Option<u64>,
 }
 
-impl OwnRoll {
+impl OwnMemberList {
     /// The list of this table's members.
-    pub(crate) fn update(&mut self, table: &Table, states: &mut SharedStates) -> Option<Arc<Roll>> {
+    pub(crate) fn update(
+        &mut self,
+        table: &Table,
+        states: &mut SharedStates,
+    ) -> Option<Arc<MemberList>> {
         let known = self
-            .roll
+            .member_list
             .upgrade()
             .filter(|_| self.version == Some(table.version()));
-        let roll = known.or_else(|| {
+        let member_list = known.or_else(|| {
             let digest = digest_of(table);
-            states.roll(digest, |roll| roll.is_of(table), || Roll::of(table, digest))
+            states.member_list(
+                digest,
+                |member_list| member_list.is_of(table),
+                || MemberList::of(table, digest),
+            )
         })?;
         *self = Self {
-            roll: Arc::downgrade(&roll),
+            member_list: Arc::downgrade(&member_list),
             version: Some(table.version()),
         };
-        Some(roll)
+        Some(member_list)
     }
 
     /// Returns the members in a message that differ from this table.
-    pub(crate) fn news_in<'a>(&self, table: &Table, message: &'a SharedMessage) -> Vec<&'a Listed> {
+    pub(crate) fn changed_members<'a>(
+        &self,
+        table: &Table,
+        message: &'a SharedMessage,
+    ) -> Vec<&'a Listed> {
         let is_own = self.version == Some(table.version())
-            && self.roll.strong_count() > 0
-            && std::ptr::eq(self.roll.as_ptr(), Arc::as_ptr(&message.roll));
+            && self.member_list.strong_count() > 0
+            && std::ptr::eq(self.member_list.as_ptr(), Arc::as_ptr(&message.member_list));
         if is_own && table.suspect() == 0 {
             Vec::new()
         } else {
-            message.roll.unlike(table)
+            message.member_list.differing_members(table)
         }
     }
 }

@@ -15,40 +15,40 @@ use crate::layer::LayerContext;
 use crate::util::time::Time;
 
 /// Minimum time between two verdicts that are sent to the same member.
-const GAP: Duration = Duration::from_secs(1);
+const VERDICT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of members remembered. An evicted member is notified again with its next message.
 const MEMBERS_MAX: usize = 256;
 /// Number of members queried for their initial verdict on a key.
-const JUDGES: usize = 8;
+const INITIAL_VERDICTS: usize = 8;
 /// How long a publisher waits for the initial verdicts. Older releases do not send any.
-const FIRST_VERDICTS: Duration = Duration::from_secs(1);
+const INITIAL_VERDICTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a member is queried again, in case a packet was lost.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(super) struct Doubts {
+pub(super) struct Verdicts {
     /// Members that do not trust this member's key.
     by: BTreeMap<Arc<str>, Time>,
     /// Members that have been notified that their key is not trusted here.
     notified: BTreeMap<Arc<str>, Time>,
     /// When the members in `by` were last queried for an updated verdict.
-    asked: Option<Time>,
+    queried: Option<Time>,
     /// `None` until the application first lists the members that distrust this key.
-    first_verdicts: Option<FirstVerdicts>,
+    initial: Option<InitialVerdicts>,
 }
 
 /// Other members' verdicts on a key that this member has just started to use. Without them, the
 /// first message after a restart with a new key would appear to reach every member.
 #[derive(Debug)]
-struct FirstVerdicts {
+struct InitialVerdicts {
     since: Time,
-    asked: Time,
+    queried: Time,
     /// Members that have not responded yet.
     awaited: BTreeSet<Arc<str>>,
 }
 
 /// Remembers a member, evicting the oldest if there are too many.
-fn note(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
+fn remember(members: &mut BTreeMap<Arc<str>, Time>, member: &Arc<str>, now: Time) {
     if members.len() >= MEMBERS_MAX && !members.contains_key(member) {
         let oldest = members
             .iter()
@@ -63,26 +63,26 @@ impl Topics {
     /// Notifies a member whether its latest key is trusted here, if that has changed.
     pub(super) fn send_key_verdict(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>) {
         if let Some(key) = self.members.latest(member) {
-            self.judge(cx, member, &key);
+            self.send_verdict(cx, member, &key);
         }
     }
 
-    fn judge(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>, key: &PublicKey) {
+    fn send_verdict(&mut self, cx: &mut LayerContext<'_>, member: &Arc<str>, key: &PublicKey) {
         let now = cx.now();
-        let notified = self.doubts.notified.get(member).copied();
+        let notified = self.verdicts.notified.get(member).copied();
         let is_trusted = self.members.trust_in(member, key) == Some(Trust::Trusted);
         if if is_trusted {
             notified.is_none()
         } else {
-            notified.is_some_and(|last| now.since(last) < GAP)
+            notified.is_some_and(|last| now.since(last) < VERDICT_INTERVAL_MIN)
         } {
             return;
         }
         let verdict = if is_trusted {
-            self.doubts.notified.remove(member);
+            self.verdicts.notified.remove(member);
             KeyVerdict::Trusted
         } else {
-            note(&mut self.doubts.notified, member, now);
+            remember(&mut self.verdicts.notified, member, now);
             KeyVerdict::Doubted
         };
         send_parts(cx, member, &[Part::Key { verdict, key: *key }]);
@@ -99,8 +99,8 @@ impl Topics {
         let by: Arc<str> = by.into();
         if verdict == KeyVerdict::Requested {
             if self.members.knows(&by) {
-                note(&mut self.doubts.notified, &by, Time::ZERO);
-                self.judge(cx, &by, key);
+                remember(&mut self.verdicts.notified, &by, Time::ZERO);
+                self.send_verdict(cx, &by, key);
             }
             return;
         }
@@ -112,14 +112,14 @@ impl Topics {
             // The verdict is about a key that this member no longer uses.
             return;
         }
-        if let Some(first) = &mut self.doubts.first_verdicts {
+        if let Some(first) = &mut self.verdicts.initial {
             first.awaited.remove(&by);
         }
         if verdict == KeyVerdict::Trusted {
-            self.doubts.by.remove(&by);
+            self.verdicts.by.remove(&by);
             return;
         }
-        if !self.doubts.by.contains_key(&by) {
+        if !self.verdicts.by.contains_key(&by) {
             cx.notice(Level::Warn, "topic_key_doubted_by", || {
                 format!(
                     "{by} does not trust this member's key, and drops its messages to topics \
@@ -128,7 +128,7 @@ impl Topics {
                 )
             });
         }
-        note(&mut self.doubts.by, &by, cx.now());
+        remember(&mut self.verdicts.by, &by, cx.now());
     }
 
     /// Queries a few members for their verdict on this member's key. Returns whether responses are
@@ -139,33 +139,36 @@ impl Topics {
         };
         let now = cx.now();
         let claim = self.claim_packet(cx, &own);
-        let question = Part::Key {
+        let request = Part::Key {
             verdict: KeyVerdict::Requested,
             key: own.key,
         };
-        if self.doubts.first_verdicts.is_none() {
-            let awaited = cx.choose(JUDGES).into_iter().collect::<BTreeSet<_>>();
+        if self.verdicts.initial.is_none() {
+            let awaited = cx
+                .choose(INITIAL_VERDICTS)
+                .into_iter()
+                .collect::<BTreeSet<_>>();
             if awaited.is_empty() {
                 return false;
             }
-            self.doubts.first_verdicts = Some(FirstVerdicts {
+            self.verdicts.initial = Some(InitialVerdicts {
                 since: now,
-                asked: Time::ZERO,
+                queried: Time::ZERO,
                 awaited,
             });
         }
-        let Some(first) = &mut self.doubts.first_verdicts else {
+        let Some(first) = &mut self.verdicts.initial else {
             return false;
         };
-        if now.since(first.since) >= FIRST_VERDICTS {
+        if now.since(first.since) >= INITIAL_VERDICTS_TIMEOUT {
             first.awaited.clear();
         }
-        if now.since(first.asked) >= ASK_AGAIN {
-            first.asked = now;
+        if now.since(first.queried) >= RETRY_INTERVAL {
+            first.queried = now;
             for member in &first.awaited {
                 // Send the claim first, since a member can only judge a key that it knows.
                 _ = cx.send(member, &claim);
-                send_parts(cx, member, std::slice::from_ref(&question));
+                send_parts(cx, member, std::slice::from_ref(&request));
             }
         }
         !first.awaited.is_empty()
@@ -192,25 +195,28 @@ impl Topics {
         let awaits_more = self.awaits_verdicts(cx);
         let present = cx.members();
         let now = cx.now();
-        self.doubts
+        self.verdicts
             .by
             .retain(|member, _| present.iter().any(|peer| peer.name == *member));
         let members = self
-            .doubts
+            .verdicts
             .by
             .keys()
             .map(ToString::to_string)
             .collect::<Vec<_>>();
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())
-            && self.doubts.asked.is_none_or(|last| now.since(last) >= GAP)
+            && self
+                .verdicts
+                .queried
+                .is_none_or(|last| now.since(last) >= VERDICT_INTERVAL_MIN)
         {
-            self.doubts.asked = Some(now);
-            let question = [Part::Key {
+            self.verdicts.queried = Some(now);
+            let request = [Part::Key {
                 verdict: KeyVerdict::Requested,
                 key: own_key.claim.key,
             }];
             for member in &members {
-                send_parts(cx, member, &question);
+                send_parts(cx, member, &request);
             }
         }
         // `present` includes this member.

@@ -6,7 +6,7 @@
 //! that receives an accusation checks the accused itself instead of waiting for its turn in the
 //! probe ring.
 //!
-//! A check, called a *look* in the code, pings the member over UDP and TCP concurrently. Any sign
+//! A check pings the member over UDP and TCP concurrently. Any sign
 //! of life ends it. The ping carries the accusation, so that the accused can refute within one
 //! round trip. If the connection is refused, relays are tried too, and the refusal counts unless
 //! one of them gets an ack shortly afterward. The first refusal that counts triggers an accusation,
@@ -39,41 +39,41 @@ use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
 /// Maximum number of concurrent checks.
-pub(in crate::node) const LOOKS_MAX: usize = 32;
+pub(in crate::node) const CHECKS_MAX: usize = 32;
 /// Maximum number of concurrent connections for checks. An open connection outlives its check, like
 /// any stream, so that a paused member can still respond. This limit is reached only if a member
 /// accuses other members repeatedly.
-pub(in crate::node) const LOOK_STREAMS_MAX: usize = 4 * LOOKS_MAX;
+pub(in crate::node) const CHECK_STREAMS_MAX: usize = 4 * CHECKS_MAX;
 /// Maximum number of attempts per check.
-const TRIES_MAX: u32 = 6;
+const ATTEMPTS_MAX: u32 = 6;
 /// Delay between a refusal and the next attempt, as a fraction of the probe interval. A process
 /// that restarts within this time is never declared failed.
-const SPACING: f64 = 0.275;
+const RETRY_DELAY_SHARE: f64 = 0.275;
 /// Number of members that are sent an accusation directly.
 const WITNESSES: usize = 6;
 /// Maximum number of members that may refuse connections at the same time, in a large cluster.
-pub(super) const REFUSING_MAX: usize = LOOKS_MAX / 2;
+pub(super) const REFUSING_MAX: usize = CHECKS_MAX / 2;
 /// Number of probe intervals without any response after which this node may be cut off.
 pub(super) const QUIET_INTERVALS: u32 = 3;
 /// Expected number of members across the cluster that check a member after learning of its
 /// accusation by gossip.
-const HEARSAY_LOOKERS: f64 = 3.0;
+const GOSSIP_CHECKERS: f64 = 3.0;
 
 /// The checks in progress, by sequence number.
-pub(in crate::node) type Looks = BTreeMap<u32, Look>;
+pub(in crate::node) type Checks = BTreeMap<u32, Check>;
 
 /// A check of one member, from the first attempt to the last.
 #[derive(Debug)]
-pub(in crate::node) struct Look {
+pub(in crate::node) struct Check {
     target: Arc<str>,
     addr: SocketAddr,
     begun: Time,
     /// When the last ping was sent.
-    asked: Time,
+    last_ping: Time,
     stage: Stage,
     /// The timer that ends the current stage.
     timer: TimerKey,
-    tries: u32,
+    attempts: u32,
     /// The number of refusals that no ack has contradicted.
     refusals: u32,
     /// When the first refusal occurred.
@@ -91,15 +91,15 @@ enum Stage {
     /// Waiting for the next attempt.
     Waiting,
     /// A ping and a connection attempt are in flight.
-    Asking,
+    InFlight,
     /// The connection was refused, but a direct or relayed ack may still arrive.
     Refused,
 }
 
-impl Look {
+impl Check {
     pub(in crate::node) fn check_invariants(&self) {
         assert!(
-            self.refusals <= self.tries && self.tries <= TRIES_MAX,
+            self.refusals <= self.attempts && self.attempts <= ATTEMPTS_MAX,
             "{self:?}"
         );
     }
@@ -108,7 +108,7 @@ impl Look {
 impl FailureDetector {
     /// Returns how long to wait for this member's ack before starting a check: a few of its usual
     /// round trips.
-    pub(in crate::node) fn look_after(cx: &Context, id: MemberId) -> Duration {
+    pub(in crate::node) fn check_delay(cx: &Context, id: MemberId) -> Duration {
         let longest = cx.config.probe_timeout;
         match cx.table[id].answered().and_then(Answered::usual_rtt) {
             Some(rtt) => (rtt * 4).max(longest / 20).min(longest),
@@ -117,7 +117,7 @@ impl FailureDetector {
     }
 
     /// Whether a refused connection to this member is evidence.
-    pub(in crate::node) fn answers_over_tcp(cx: &Context, id: MemberId) -> bool {
+    pub(in crate::node) fn supports_tcp_pings(cx: &Context, id: MemberId) -> bool {
         cx.config.tcp_pings && cx.table[id].protocol_max() >= TCP_PING_PROTOCOL_MIN
     }
 
@@ -126,7 +126,7 @@ impl FailureDetector {
     /// Decides whether to check a member that a peer has accused. Members that received the
     /// accusation directly from the accuser always check. Of the members that receive the
     /// accusation later, only a few check, so that a large cluster does not overwhelm one member.
-    pub(in crate::node) fn consider_looking(
+    pub(in crate::node) fn maybe_check_accused(
         &mut self,
         cx: &mut Context,
         id: MemberId,
@@ -136,30 +136,30 @@ impl FailureDetector {
         if !cx.config.detector.look_for_yourself {
             return;
         }
-        let first_hand = match via {
-            Path::Packet(from) => Self::speaks_from(cx, accuser, from),
+        let is_from_accuser = match via {
+            Path::Packet(from) => Self::is_address_of(cx, accuser, from),
             Path::PushPull(_) => true,
             Path::Local => return,
         };
         let others = cx.table.live().saturating_sub(2).max(1);
-        if first_hand || cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
+        if is_from_accuser || cx.rng.unit() < GOSSIP_CHECKERS / others as f64 {
             // Add jitter, so that members do not all check at the same instant.
             let delay = (cx.config.probe_timeout / 20).mul_f64(cx.rng.unit());
-            self.begin_look(cx, id, Stage::Waiting, delay);
+            self.begin_check(cx, id, Stage::Waiting, delay);
         }
     }
 
     /// Checks whether a member still responds after another node has claimed its name. In a large
     /// cluster, only a few nodes check.
-    pub(in crate::node) fn look_at_holder(&mut self, cx: &mut Context, id: MemberId) {
+    pub(in crate::node) fn maybe_check_name_holder(&mut self, cx: &mut Context, id: MemberId) {
         let others = cx.table.live().saturating_sub(2).max(1);
-        if cx.config.detector.look_for_yourself && cx.rng.unit() < HEARSAY_LOOKERS / others as f64 {
-            self.begin_look(cx, id, Stage::Waiting, cx.config.probe_timeout / 20);
+        if cx.config.detector.look_for_yourself && cx.rng.unit() < GOSSIP_CHECKERS / others as f64 {
+            self.begin_check(cx, id, Stage::Waiting, cx.config.probe_timeout / 20);
         }
     }
 
     /// Returns whether `from` is the address of the named member.
-    pub(super) fn speaks_from(cx: &Context, name: &str, from: SocketAddr) -> bool {
+    pub(super) fn is_address_of(cx: &Context, name: &str, from: SocketAddr) -> bool {
         cx.table
             .find(name)
             .is_some_and(|id| cx.table[id].reached_at() == from)
@@ -167,9 +167,14 @@ impl FailureDetector {
 
     /// Sends a death notice to a peer that accuses a member already known to be dead. The peer
     /// missed the original notice, which is gossiped only a limited number of times.
-    pub(in crate::node) fn tell_of_death(cx: &mut Context, id: MemberId, accuser: &str, via: Path) {
+    pub(in crate::node) fn send_death_notice(
+        cx: &mut Context,
+        id: MemberId,
+        accuser: &str,
+        via: Path,
+    ) {
         let Path::Packet(from) = via else { return };
-        if cx.config.detector.look_for_yourself && Self::speaks_from(cx, accuser, from) {
+        if cx.config.detector.look_for_yourself && Self::is_address_of(cx, accuser, from) {
             let name = cx.table[id].name.clone();
             let incarnation = cx.table[id].incarnation;
             let own = cx.own_name();
@@ -189,108 +194,108 @@ impl FailureDetector {
     /// Starts a check because a probe's connection was refused while its ping was outstanding.
     pub(in crate::node) fn probe_was_refused(&mut self, cx: &mut Context, id: MemberId) {
         if cx.config.detector.refusals
-            && let Some(seq) = self.begin_look(cx, id, Stage::Refused, Self::look_after(cx, id))
+            && let Some(seq) = self.begin_check(cx, id, Stage::Refused, Self::check_delay(cx, id))
         {
-            self.ask_relays(cx, seq, id);
+            self.send_indirect_pings(cx, seq, id);
         }
     }
 
-    fn begin_look(
+    fn begin_check(
         &mut self,
         cx: &mut Context,
         id: MemberId,
         stage: Stage,
-        lasts: Duration,
+        duration: Duration,
     ) -> Option<u32> {
         let entry = &cx.table[id];
         let target = entry.name.clone();
         let addr = entry.reached_at();
-        let fits = id != cx.own && entry.is_live() && Self::answers_over_tcp(cx, id);
+        let fits = id != cx.own && entry.is_live() && Self::supports_tcp_pings(cx, id);
         if !fits || cx.held.is_some() {
             return None;
         }
         // Replace a check that has not started, since the caller may already have a refusal.
-        let begun = |look: &Look| look.tries > 0 || look.stage != Stage::Waiting;
-        if let Some((seq, look)) = self.looks.iter().find(|(_, look)| look.target == target) {
-            if begun(look) {
+        let begun = |check: &Check| check.attempts > 0 || check.stage != Stage::Waiting;
+        if let Some((seq, check)) = self.checks.iter().find(|(_, check)| check.target == target) {
+            if begun(check) {
                 return None;
             }
             let seq = *seq;
-            let timer = look.timer;
+            let timer = check.timer;
             cx.timers.cancel(timer);
-            self.looks.remove(&seq);
+            self.checks.remove(&seq);
         }
-        if self.looks.len() >= LOOKS_MAX {
+        if self.checks.len() >= CHECKS_MAX {
             cx.counters.looks_over_limit += 1;
             return None;
         }
         // A waiting check may be canceled before it starts.
         cx.counters.looks += u64::from(stage != Stage::Waiting);
         let seq = cx.next_seq();
-        let timer = cx.timers.set(cx.now + lasts, Timer::LookStep { seq });
-        let look = Look {
+        let timer = cx.timers.set(cx.now + duration, Timer::CheckStep { seq });
+        let check = Check {
             target,
             addr,
             begun: cx.now,
-            asked: cx.now,
+            last_ping: cx.now,
             stage,
             timer,
-            tries: u32::from(stage == Stage::Refused),
+            attempts: u32::from(stage == Stage::Refused),
             refusals: 0,
             refused_since: cx.now,
             pings: 0,
             relays: Vec::new(),
             stream: None,
         };
-        self.looks.insert(seq, look);
+        self.checks.insert(seq, check);
         Some(seq)
     }
 
     // ---- running a check ----
 
     /// Advances a check at the end of a stage.
-    pub(in crate::node) fn look_step(&mut self, cx: &mut Context, seq: u32) {
-        let Some(look) = self.looks.get(&seq) else {
+    pub(in crate::node) fn check_step(&mut self, cx: &mut Context, seq: u32) {
+        let Some(check) = self.checks.get(&seq) else {
             return;
         };
         let Some(id) = cx
             .table
-            .find(&look.target)
+            .find(&check.target)
             .filter(|id| cx.table[*id].is_live())
         else {
-            self.end_look(cx, seq);
+            self.end_check(cx, seq);
             return;
         };
-        match look.stage {
-            Stage::Waiting if look.tries < TRIES_MAX => self.look_once(cx, seq, id),
+        match check.stage {
+            Stage::Waiting if check.attempts < ATTEMPTS_MAX => self.attempt_check(cx, seq, id),
             // There was neither an ack nor a refusal, so leave the decision to probes and the
             // suspicion timeout.
-            Stage::Waiting | Stage::Asking => {
-                self.end_look(cx, seq);
+            Stage::Waiting | Stage::InFlight => {
+                self.end_check(cx, seq);
             }
-            Stage::Refused => self.refusal_counts(cx, seq, id),
+            Stage::Refused => self.count_refusal(cx, seq, id),
         }
     }
 
-    fn enter(&mut self, cx: &mut Context, seq: u32, stage: Stage, lasts: Duration) {
-        if let Some(look) = self.looks.get_mut(&seq) {
-            look.stage = stage;
-            cx.timers.cancel(look.timer);
-            look.timer = cx.timers.set(cx.now + lasts, Timer::LookStep { seq });
+    fn enter_stage(&mut self, cx: &mut Context, seq: u32, stage: Stage, duration: Duration) {
+        if let Some(check) = self.checks.get_mut(&seq) {
+            check.stage = stage;
+            cx.timers.cancel(check.timer);
+            check.timer = cx.timers.set(cx.now + duration, Timer::CheckStep { seq });
         }
     }
 
-    fn look_once(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        self.enter(cx, seq, Stage::Asking, cx.config.probe_timeout);
-        let Some(look) = self.looks.get_mut(&seq) else {
+    fn attempt_check(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
+        self.enter_stage(cx, seq, Stage::InFlight, cx.config.probe_timeout);
+        let Some(check) = self.checks.get_mut(&seq) else {
             return;
         };
-        cx.counters.looks += u64::from(look.tries == 0 && look.pings == 0);
-        look.tries += 1;
-        look.pings += 1;
-        look.asked = cx.now;
-        let addr = look.addr;
-        let target = look.target.clone();
+        cx.counters.looks += u64::from(check.attempts == 0 && check.pings == 0);
+        check.attempts += 1;
+        check.pings += 1;
+        check.last_ping = cx.now;
+        let addr = check.addr;
+        let target = check.target.clone();
         let ping = Bytes::from(cx.encode_ping(seq, &target));
         let entry = &cx.table[id];
         if let Some(suspicion) = entry.suspicion() {
@@ -309,41 +314,41 @@ impl FailureDetector {
         } else {
             cx.send_to_member(id, addr, &[ping]);
         }
-        self.ask_elsewhere(cx, id);
-        let stream = if cx.look_streams() < LOOK_STREAMS_MAX {
-            Some(cx.dial(addr, Receiver::Member(id), Purpose::Look { seq, target }))
+        self.ping_alternate_address(cx, id);
+        let stream = if cx.check_streams() < CHECK_STREAMS_MAX {
+            Some(cx.dial(addr, Receiver::Member(id), Purpose::Check { seq, target }))
         } else {
             cx.counters.looks_over_limit += 1;
             None
         };
-        if let Some(look) = self.looks.get_mut(&seq) {
-            look.stream = stream;
+        if let Some(check) = self.checks.get_mut(&seq) {
+            check.stream = stream;
         }
     }
 
     /// Handles a refused connection. The host is responding, so an ack has had time to arrive too,
     /// but it gets a short grace period anyway.
-    pub(in crate::node) fn look_refused(&mut self, cx: &mut Context, seq: u32) {
-        let Some(look) = self
-            .looks
+    pub(in crate::node) fn check_refused(&mut self, cx: &mut Context, seq: u32) {
+        let Some(check) = self
+            .checks
             .get(&seq)
-            .filter(|look| look.stage == Stage::Asking)
+            .filter(|check| check.stage == Stage::InFlight)
         else {
             return;
         };
         if !cx.config.detector.refusals {
-            self.end_look(cx, seq);
+            self.end_check(cx, seq);
             return;
         }
-        let Some(id) = cx.table.find(&look.target) else {
+        let Some(id) = cx.table.find(&check.target) else {
             return;
         };
-        self.enter(cx, seq, Stage::Refused, Self::look_after(cx, id));
-        self.ask_relays(cx, seq, id);
+        self.enter_stage(cx, seq, Stage::Refused, Self::check_delay(cx, id));
+        self.send_indirect_pings(cx, seq, id);
     }
 
     /// Sends indirect pings, in case other members can reach the target.
-    fn ask_relays(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
+    fn send_indirect_pings(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
         let own = cx.own;
         let relays = cx.choose_with_keys(cx.config.indirect_checks, |other, entry| {
             other != own && other != id && entry.state == State::Alive
@@ -361,42 +366,42 @@ impl FailureDetector {
                 nacked: false,
             });
         }
-        if let Some(look) = self.looks.get_mut(&seq) {
-            look.relays = named;
+        if let Some(check) = self.checks.get_mut(&seq) {
+            check.relays = named;
         }
     }
 
     /// Counts a refusal that no member has contradicted.
-    fn refusal_counts(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        self.enter(
+    fn count_refusal(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
+        self.enter_stage(
             cx,
             seq,
             Stage::Waiting,
-            cx.config.probe_interval.mul_f64(SPACING),
+            cx.config.probe_interval.mul_f64(RETRY_DELAY_SHARE),
         );
-        let Some(look) = self.looks.get_mut(&seq) else {
+        let Some(check) = self.checks.get_mut(&seq) else {
             return;
         };
-        look.refusals += 1;
-        if look.refusals == 1 {
-            look.refused_since = cx.now;
-            self.accuse_by_look(cx, seq, id);
+        check.refusals += 1;
+        if check.refusals == 1 {
+            check.refused_since = cx.now;
+            self.accuse_after_refusal(cx, seq, id);
         }
-        self.judge(cx, id);
+        self.judge_refusals(cx, id);
     }
 
-    fn accuse_by_look(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
-        let Some(look) = self.looks.get(&seq) else {
+    fn accuse_after_refusal(&mut self, cx: &mut Context, seq: u32, id: MemberId) {
+        let Some(check) = self.checks.get(&seq) else {
             return;
         };
         let failure = ProbeFailure {
-            sent: look.begun,
+            sent: check.begun,
             nacks: 0,
-            relays: look.relays.clone(),
+            relays: check.relays.clone(),
             tcp: TcpProbe::Refused,
             health: cx.awareness.score(),
         };
-        let target = look.target.clone();
+        let target = check.target.clone();
         cx.notice(
             Level::Info,
             Subsystem::Memberlist,
@@ -405,7 +410,7 @@ impl FailureDetector {
             || {
                 format!(
                     "suspecting {target}: {} refuses connections and does not respond to pings",
-                    look.addr
+                    check.addr
                 )
             },
         );
@@ -416,12 +421,12 @@ impl FailureDetector {
             from: &own,
         };
         self.suspect(cx, &accusation, Cause::ProbeFailed(failure), Path::Local);
-        Self::tell_witnesses(cx, id, &accusation);
+        Self::notify_witnesses(cx, id, &accusation);
     }
 
     /// Sends the accusation to the member's observers, its other accusers and some more members, so
     /// that they check too.
-    fn tell_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
+    fn notify_witnesses(cx: &mut Context, id: MemberId, accusation: &Suspect<'_>) {
         let own = cx.own;
         let Some(suspicion) = cx.table[id].suspicion() else {
             return;
@@ -455,75 +460,75 @@ impl FailureDetector {
     // ---- finishing a check ----
 
     /// Handles an ack over UDP or TCP. Returns whether it belongs to a check.
-    pub(in crate::node) fn look_answered(
+    pub(in crate::node) fn check_acked(
         &mut self,
         cx: &mut Context,
         seq: u32,
         way: AnswerWay,
     ) -> bool {
-        let Some(look) = self.end_look(cx, seq) else {
+        let Some(check) = self.end_check(cx, seq) else {
             return false;
         };
         cx.counters.looks_answered += 1;
         // After relays or a second ping, an ack does not show whether it came directly or which
         // ping it belongs to.
-        let is_direct = look.pings == 1 && look.relays.is_empty();
+        let is_direct = check.pings == 1 && check.relays.is_empty();
         let way = if way == AnswerWay::Direct && !is_direct {
             AnswerWay::Relayed
         } else {
             way
         };
-        cx.note_answer(&look.target, look.asked, way);
+        cx.note_answer(&check.target, check.last_ping, way);
         true
     }
 
     /// Ends any check of a member that is gone or has shown a sign of life.
-    pub(in crate::node) fn look_over(&mut self, cx: &mut Context, name: &str) {
-        self.end_looks(cx, |look| *look.target == *name);
+    pub(in crate::node) fn end_check_of(&mut self, cx: &mut Context, name: &str) {
+        self.end_checks_where(cx, |check| *check.target == *name);
     }
 
     /// Ends any check of the member at this address, since a packet from it proves that it is
     /// alive.
-    pub(in crate::node) fn heard_from(&mut self, cx: &mut Context, from: SocketAddr) {
-        self.end_looks(cx, |look| look.addr == from);
+    pub(in crate::node) fn packet_received_from(&mut self, cx: &mut Context, from: SocketAddr) {
+        self.end_checks_where(cx, |check| check.addr == from);
         self.subject_sent_packet(cx, from);
     }
 
     /// Ends all checks, since observations from before a pause prove nothing after it.
-    pub(in crate::node) fn abandon_looks(&mut self, cx: &mut Context) {
-        self.end_looks(cx, |_look| true);
+    pub(in crate::node) fn abandon_checks(&mut self, cx: &mut Context) {
+        self.end_checks_where(cx, |_look| true);
         while let Some(&id) = self.verifications.keys().next() {
             self.end_verification(cx, id);
         }
     }
 
-    fn end_looks(&mut self, cx: &mut Context, is_over: impl Fn(&Look) -> bool) {
-        if !self.looks.is_empty() {
-            let over = self.looks.iter().filter(|(_, look)| is_over(look));
+    fn end_checks_where(&mut self, cx: &mut Context, should_end: impl Fn(&Check) -> bool) {
+        if !self.checks.is_empty() {
+            let over = self.checks.iter().filter(|(_, check)| should_end(check));
             let over: Vec<u32> = over.map(|(seq, _)| *seq).collect();
             for seq in over {
-                self.end_look(cx, seq);
+                self.end_check(cx, seq);
             }
         }
     }
 
     /// Ends a check, and abandons its connection if that is not yet established.
-    fn end_look(&mut self, cx: &mut Context, seq: u32) -> Option<Look> {
-        let look = self.looks.remove(&seq)?;
-        cx.timers.cancel(look.timer);
-        if let Some(stream) = look.stream {
+    fn end_check(&mut self, cx: &mut Context, seq: u32) -> Option<Check> {
+        let check = self.checks.remove(&seq)?;
+        cx.timers.cancel(check.timer);
+        if let Some(stream) = check.stream {
             cx.give_up_dialing(stream);
         }
-        Some(look)
+        Some(check)
     }
 
     /// Declares a member failed if it has refused enough connections, given the number of other
     /// accusers.
-    pub(in crate::node) fn judge(&mut self, cx: &mut Context, id: MemberId) {
+    pub(in crate::node) fn judge_refusals(&mut self, cx: &mut Context, id: MemberId) {
         let entry = &cx.table[id];
         let name = entry.name.clone();
         let incarnation = entry.incarnation;
-        let Some(look) = self.looks.values().find(|look| look.target == name) else {
+        let Some(check) = self.checks.values().find(|check| check.target == name) else {
             return;
         };
         let Some(suspicion) = entry.suspicion() else {
@@ -535,8 +540,8 @@ impl FailureDetector {
             .iter()
             .filter(|accuser| **accuser != own)
             .count();
-        let refusals = look.refusals;
-        let since = look.refused_since;
+        let refusals = check.refusals;
+        let since = check.refused_since;
         if refusals < Self::refusals_needed(cx, id, others)
             || self.too_many_refuse(cx)
             || others == 0 && Self::may_be_cut_off(cx, since)
@@ -588,22 +593,22 @@ impl FailureDetector {
     }
 
     /// The number of members that could confirm a refusal, up to `most`.
-    fn able_witnesses(cx: &Context, id: MemberId, most: usize) -> usize {
+    fn possible_witnesses(cx: &Context, id: MemberId, limit: usize) -> usize {
         let able = |other: &&MemberId| {
             **other != cx.own && **other != id && cx.table[**other].state == State::Alive
         };
-        cx.table.ring().iter().filter(able).take(most).count()
+        cx.table.ring().iter().filter(able).take(limit).count()
     }
 
     /// Returns the number of refused connections needed for a verdict. Fewer accusers mean more
     /// refusals, and three are needed if there are no possible witnesses.
     fn refusals_needed(cx: &Context, id: MemberId, others: usize) -> u32 {
-        let possible = Self::able_witnesses(cx, id, 2);
+        let possible = Self::possible_witnesses(cx, id, 2);
         let needed = match others {
             _ if possible == 0 => 3,
             _ if others >= possible => 2,
             1.. => 4,
-            0 => TRIES_MAX,
+            0 => ATTEMPTS_MAX,
         };
         // A node in poor health needs more proof.
         if cx.awareness.score() > 0 {
@@ -616,7 +621,11 @@ impl FailureDetector {
     /// Returns whether so many members refuse connections that a network problem is more likely
     /// than dead processes.
     pub(super) fn too_many_refuse(&self, cx: &Context) -> bool {
-        let refusing = self.looks.values().filter(|look| look.refusals > 0).count();
+        let refusing = self
+            .checks
+            .values()
+            .filter(|check| check.refusals > 0)
+            .count();
         refusing > Self::refusing_max(cx)
     }
 
