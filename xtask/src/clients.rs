@@ -171,11 +171,6 @@ const MORE: [Client; 9] = [
         tests: &["resolvers::systemd_resolved_forwards_the_domain"],
     },
     Client {
-        name: "systemd-analyze",
-        source: Source::InDebian("systemd"),
-        tests: &["systemd::systemd_accepts_the_unit_of_a_subscriber"],
-    },
-    Client {
         name: "caddy",
         source: Source::Conda("caddy=2.11.2"),
         tests: &[THROUGH_COREDNS],

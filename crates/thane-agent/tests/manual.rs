@@ -8,7 +8,7 @@ mod support;
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -18,28 +18,12 @@ use support::manual::{blocks, own_host, with_transcripts};
 use support::{thane, wait_for};
 
 /// Text that marks an example as impossible to run here. Any block that contains it is skipped.
-const ELSEWHERE: [&str; 16] = [
+const ELSEWHERE: [&str; 6] = [
     "cargo ",
-    "docker ",
     "systemctl ",
     "ssh ",
-    // Names that this machine cannot resolve, and interfaces and networks that it does not have.
-    "_serf._tcp",
-    "-advertise=eth1",
-    "-advertise-network",
-    // Scripts that the page provides for other software to run.
-    "#!/bin/sh",
-    // Members that are down.
-    "thane keys -install \"$OLD\"",
-    // The two ends of a pipeline that never exits.
-    "while sleep",
-    // Third-party tools, and the demo, which has its own test.
     "dig @",
-    "traefik --",
-    "nginx ",
     "thane demo",
-    // Web pages that are served until the user stops them.
-    "thane sim -ui",
     "-node=\"$NAME\"",
 ];
 
@@ -54,7 +38,7 @@ thane() {
     case $1 in
         # The addresses of -dev are not in the example, so they have not been rewritten.
         agent) shift; [ "$1" != -dev ] || set -- "$@" -bind="$HOST" -http-addr="$HOST:8500" -dns-addr="$HOST:8600"
-            exec thane agent -profile=local -rpc-addr="$SERF_RPC_ADDR" "$@" ;;
+            exec thane agent -profile=local -rpc-addr="$THANE_RPC_ADDR" "$@" ;;
         # Findings do not mean that the example failed.
         doctor) command thane "$@" || [ $? = 1 ] ;;
         *) command thane "$@" ;;
@@ -80,6 +64,14 @@ curl() {
         *) command curl --noproxy '*' -fsS "$@" ;;
     esac
 }
+"#;
+
+/// A cluster from `thane init` with one voter, and the administrator's shell.
+const INIT: &str = r#"
+thane init -voters=a -seeds="$HOST" prod
+. prod/env
+thane agent -config-file=prod/a.toml -data-dir=data -bind="$HOST" -http-addr="$HOST:8500" -dns-addr="$HOST:8600" > a.log &
+thane ready -wait=1m
 "#;
 
 /// A shell with its agents and its directory, all of which are cleaned up on drop.
@@ -129,8 +121,9 @@ impl Session {
             .env("HOME", &self.folder);
         command
             .env("HOST", &self.host)
-            .env("SERF_RPC_ADDR", format!("{}:7373", self.host));
+            .env("THANE_RPC_ADDR", format!("{}:7373", self.host));
         command
+            .env_remove("SERF_RPC_ADDR")
             .env_remove("SERF_RPC_AUTH")
             .env_remove("THANE_TOKEN")
             .stdin(Stdio::null());
@@ -199,7 +192,7 @@ fn as_script(blocks: &[String]) -> String {
                 let given = command
                     .split_whitespace()
                     .find_map(|word| word.strip_prefix("-rpc-addr="));
-                agents.push(given.unwrap_or("$SERF_RPC_ADDR").to_owned());
+                agents.push(given.unwrap_or("$THANE_RPC_ADDR").to_owned());
             }
             match command.strip_prefix("sleep ") {
                 Some(rest) => {
@@ -225,6 +218,25 @@ fn page_with_transcripts(name: &str) -> String {
     with_transcripts(page(name).lines())
 }
 
+/// The text from a heading to the next heading of any level.
+fn section<'a>(page: &'a str, heading: &str) -> &'a str {
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).unwrap();
+    rest.split("\n##").next().unwrap()
+}
+
+/// The shell blocks of these sections of the security guide.
+fn security_steps(headings: &[&str]) -> Vec<String> {
+    let page = page("docs/operations/security.md");
+    let sections = headings.iter().map(|heading| section(&page, heading));
+    sections.flat_map(|text| blocks(text, "sh")).collect()
+}
+
+/// Runs examples on a cluster from `thane init`, and returns their output.
+fn on_a_secured_cluster(session: &mut Session, examples: &[String]) -> String {
+    session.run(&format!("{SHELL}{INIT}{}", examples.concat()));
+    session.log()
+}
+
 /// The shell examples of a page that can be run here.
 fn examples(session: &Session, page: &str) -> Vec<String> {
     let all = blocks(page, "sh").into_iter();
@@ -236,8 +248,10 @@ fn examples(session: &Session, page: &str) -> Vec<String> {
 fn the_readme_starts_a_cluster() {
     let mut session = Session::new(1);
     let examples = examples(&session, &page_with_transcripts("README.md"));
-    assert_eq!(examples.len(), 2, "{examples:?}");
-    session.run(&as_script(&examples));
+    assert_eq!(examples.len(), 3, "{examples:?}");
+    // The tutorials that follow need the default ports, so the first agent must be gone.
+    let script = as_script(&examples).replace("> a.log &", "> a.log & a=$!") + "wait $a\n";
+    session.run(&script);
     let log = session.log();
     assert!(log.contains("I hold the lock"), "{log}");
     let is_listed = |name| {
@@ -253,11 +267,10 @@ fn the_guide_works_as_printed() {
     let pages = [
         page_with_transcripts("docs/tutorials/getting-started.md"),
         page_with_transcripts("docs/how-to/events-and-handlers.md"),
-        page("docs/operations/security.md"),
         page("docs/operations/install.md"),
     ];
     let examples = examples(&session, &pages.concat());
-    assert!(examples.len() >= 10, "{examples:?}");
+    assert_eq!(examples.len(), 9, "{examples:?}");
     session.run(&as_script(&examples));
 }
 
@@ -317,7 +330,7 @@ start() {
 systemctl() {
     case $1 in
         restart) kill $agent; wait $agent || true; start ;;
-        reload) curl -X PUT -H "X-Consul-Token: $SERF_RPC_AUTH" "$HOST:8500/v1/agent/reload" ;;
+        reload) curl -X PUT -H "X-Consul-Token: $THANE_TOKEN" "$HOST:8500/v1/agent/reload" ;;
     esac
 }
 anonymous() { command curl --noproxy '*' -s -o /dev/null -w 'anonymous %{http_code}\n' "$HOST:8500/v1/kv/web/color"; }
@@ -329,10 +342,10 @@ thane kv put web/color blue
 #[test]
 fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() {
     let mut session = Session::new(35);
-    let steps = blocks(
-        &page_with_transcripts("docs/operations/access-control.md"),
-        "sh",
-    );
+    let mut steps = security_steps(&["Secure an existing cluster", "Enforce ACLs"]);
+    let last = steps.pop().unwrap();
+    steps.extend(security_steps(&["Give each client a token"]));
+    steps.push(last);
     let steps: Vec<_> = steps
         .iter()
         .map(|step| session.here(step) + "anonymous\n")
@@ -346,11 +359,11 @@ fn acls_are_turned_on_as_printed_and_refuse_anonymous_clients_only_at_the_end() 
         .collect();
     assert_eq!(
         statuses,
-        ["200", "200", "200", "200", "200", "200", "403", "403"],
+        ["200", "200", "200", "200", "200", "403"],
         "{log}"
     );
     for shown in [
-        r#""Description":"web-1""#,
+        "Registered service 'web'.",
         r#""action":"key read","resource":"web/color","allowed":true}"#,
     ] {
         assert!(log.contains(shown), "{shown} is missing from {log}");
@@ -366,7 +379,7 @@ start() {
     thane agent -node=web-2 -bind="$HOST:7947" -rpc-addr="$HOST:7374" -data-dir=data-2 -config-dir=etc/thane.d \
         -retry-join="$HOST:7946" -retry-interval=1s &
     second=$!
-    members "$SERF_RPC_ADDR" 2
+    members "$THANE_RPC_ADDR" 2
 }
 systemctl() {
     case $1 in
@@ -385,83 +398,104 @@ start
 #[test]
 fn identities_are_required_and_revoked_as_printed() {
     let mut session = Session::new(41);
-    let steps = blocks(
-        &page_with_transcripts("docs/operations/identities.md"),
-        "sh",
-    );
+    let steps = security_steps(&[
+        "Secure an existing cluster",
+        "Require identities",
+        "Revoke a member",
+        "Close a join token",
+    ]);
     session.run(&format!(
         "{SHELL}{TWO_SERVICES}{}",
         session.here(&steps.concat())
     ));
     let log = session.log();
-    for shown in [
-        "\nweb-2   alive   valid     member  ",
-        "These members stay: web-1\n",
-        "None of its members stay.",
-    ] {
-        assert!(log.contains(shown), "{shown} is missing from {log}");
-    }
+    assert!(log.contains("These members stay: web-1\n"), "{log}");
 }
 
 #[test]
-fn the_live_page_is_found_as_printed() {
+fn tokens_are_created_and_revoked_as_printed() {
     let mut session = Session::new(14);
-    let examples = examples(&session, &page_with_transcripts("docs/how-to/web-ui.md"));
-    session.run(&as_script(&examples));
+    let mut steps = security_steps(&["Give each client a token", "Revoke a token"]);
+    steps.extend(blocks(&page("docs/how-to/web-ui.md"), "sh"));
+    steps.push("THANE_TOKEN=$TOKEN thane services || true\n".to_owned());
+    let log = on_a_secured_cluster(&mut session, &steps);
     assert!(
-        session
-            .log()
-            .contains(&format!("http://{}:8500/ui/", session.host)),
-        "{}",
-        session.log()
+        log.contains("Registered service 'web'.") && log.contains("ACL not found"),
+        "{log}"
     );
+}
+
+#[test]
+fn local_settings_are_valid_next_to_a_file_from_init() {
+    let mut session = Session::new(9);
+    let tls = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-http/tests/tls");
+    let mut script = "set -e\nthane init -voters=a prod\n".to_owned();
+    for name in [
+        "how-to/cells",
+        "how-to/events-and-handlers",
+        "operations/init",
+        "operations/security",
+    ] {
+        let [settings] = blocks(&page(&format!("docs/{name}.md")), "toml")
+            .try_into()
+            .unwrap();
+        let settings = settings
+            .replace("/etc/thane.d/cert.pem", &format!("{tls}/certificate.pem"))
+            .replace("/etc/thane.d", tls);
+        writeln!(script, "cat > zz-local.toml <<'EOF'\n{settings}EOF").unwrap();
+        script.push_str("thane validate prod/member.toml zz-local.toml\n");
+    }
+    session.run(&script);
+}
+
+#[test]
+fn keys_topics_and_external_services_are_used_as_printed() {
+    let mut session = Session::new(10);
+    let [store, external, locks, total] = [
+        "key-value-store",
+        "external-services",
+        "locks",
+        "total-order",
+    ]
+    .map(|name| page_with_transcripts(&format!("docs/how-to/{name}.md")));
+    let text = [
+        &store,
+        &external,
+        &total,
+        section(&locks, "Consistent keys"),
+    ]
+    .concat();
+    // The last example ends with a write that is rejected.
+    let text = text
+        .replace("localhost", "127.0.0.1")
+        .replace("limit 200", "limit 200 || true");
+    let examples = examples(&session, &text);
+    let log = on_a_secured_cluster(&mut session, &examples);
+    for shown in [
+        "\nblue\n",
+        "\nada gives ben 5\n",
+        "\n100\n",
+        "the key has changed",
+    ] {
+        assert!(log.contains(shown), "{shown}: {log}");
+    }
 }
 
 #[test]
 fn http_is_used_as_printed() {
     let mut session = Session::new(7);
-    let text = page("docs/reference/http-api.md");
-    let all = examples(&session, &text);
-    session.run(&as_script(&all));
-    let log = session.log();
+    let examples = examples(&session, &page("docs/reference/http-api.md"));
+    let log = on_a_secured_cluster(&mut session, &examples);
     for shown in [
         r#""name":"a""#,
         r#""payload":{"text":"v2 is out""#,
         r#""value":"blue""#,
         "\nblue",
         r#"{"complete":true}"#,
-        r#""event":"user""#,
+        r#""event":"deploy""#,
         r#""Acks":["a"]"#,
-        r#""status": "alive""#,
-        r#""healthy":"#,
     ] {
         assert!(log.contains(shown), "{shown}: {log}");
-    }
-    // The first example defines what the others use.
-    let programs = blocks(&text, "python");
-    let (first, others) = programs.split_first().unwrap();
-    let wanted = [
-        "3",
-        "a v2 is out",
-        "red",
-        "config/color is red",
-        "['a'] {}",
-        "alive",
-    ];
-    assert_eq!(others.len(), wanted.len(), "{others:?}");
-    for (program, wanted) in others.iter().zip(wanted) {
-        let mut python = session.command("python3");
-        python
-            .args(["-B", "-c", &session.here(&format!("{first}{program}"))])
-            .env("no_proxy", "*");
-        let mut python = support::Reaped(python.stdout(Stdio::piped()).spawn().unwrap());
-        let mut lines = BufReader::new(python.0.stdout.take().unwrap())
-            .lines()
-            .map_while(Result::ok);
-        assert!(
-            lines.any(|line| line == wanted),
-            "{wanted:?} is not printed by {program}"
-        );
     }
 }
 
@@ -469,21 +503,9 @@ fn http_is_used_as_printed() {
 fn a_lock_is_held_over_http_as_printed() {
     let mut session = Session::new(25);
     let page = page_with_transcripts("docs/how-to/locks.md");
-    let section = page
-        .split("\n## ")
-        .find(|section| section.starts_with("Use locks over HTTP"))
-        .unwrap();
-    let voter = "thane agent -node=a -bind=127.0.0.1 -order-voters=a -data-dir=data \
-                 -http-addr=127.0.0.1:8500 &\n\
-                 until curl 127.0.0.1:8500/v1/thane/locks; do command sleep 0.1; done";
-    session.run(&as_script(
-        &[vec![session.here(voter)], examples(&session, section)].concat(),
-    ));
-    assert!(
-        session.log().contains(r#"{"name":"backup","session":""#),
-        "{}",
-        session.log()
-    );
+    let examples = examples(&session, section(&page, "Use locks over HTTP"));
+    let log = on_a_secured_cluster(&mut session, &examples);
+    assert!(log.contains(r#"{"name":"backup","session":""#), "{log}");
 }
 
 #[test]
@@ -510,11 +532,11 @@ fn an_agent_starts_with_the_files_of_the_manual() {
 #[test]
 fn the_key_of_a_cluster_is_changed_as_printed() {
     let mut session = Session::new(3);
-    let security = examples(&session, &page("docs/operations/security.md"));
-    let first_ring = security
-        .iter()
-        .find(|block| block.contains("keygen"))
-        .unwrap();
+    let [first_ring, rotation] =
+        security_steps(&["Clusters without identities", "Rotate the gossip key"])
+            .try_into()
+            .unwrap();
+    let first_ring = session.here(&first_ring);
     let agent = first_ring
         .lines()
         .find(|line| line.starts_with("thane agent"))
@@ -523,41 +545,24 @@ fn the_key_of_a_cluster_is_changed_as_printed() {
         agent,
         &format!("{agent} -node=a -bind={} &\nsleep 1", session.host),
     );
-    let mut blocks = vec![started];
-    blocks.extend(examples(&session, &page("docs/operations/key-rotation.md")));
-    assert!(
-        blocks.iter().any(|block| block.contains("-remove")),
-        "{blocks:?}"
-    );
-    session.run(&as_script(&blocks));
+    session.run(&as_script(&[started, rotation]));
 }
 
-/// Starts an agent for the how-to guides, with the scripts from their pages.
+/// Starts an agent for the how-to guides, with the subscriber and the handler from their pages.
 fn with_scripts(session: &mut Session, flags: &str) {
-    let recipes = blocks(
-        &(page("docs/how-to/topics.md") + &page("docs/how-to/load-balancers.md")),
-        "sh",
-    );
-    let scripts = recipes
-        .iter()
-        .filter(|block| block.starts_with("#!/bin/sh"));
-    for (name, script) in ["follow", "backends"].iter().zip(scripts) {
-        let path = session.folder.join("bin").join(name);
-        let upstreams = session.folder.display().to_string();
-        fs::write(
-            &path,
-            session
-                .here(script)
-                .replace("/etc/nginx/upstreams", &upstreams),
-        )
-        .unwrap();
-        fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
-    }
-    let stand_ins = [
-        ("handle.sh", "#!/bin/sh\ncat >> handled; echo >> handled\n"),
+    let find = |name, text| {
+        let mut all = blocks(&page(name), "sh").into_iter();
+        all.find(|block| block.contains(text)).unwrap()
+    };
+    let upstreams = session.folder.display().to_string();
+    let backends = find("docs/how-to/load-balancers.md", "#!/bin/sh")
+        .replace("/etc/nginx/upstreams", &upstreams);
+    let follow = find("docs/how-to/topics.md", "-reconnect");
+    for (name, script) in [
+        ("bin/backends", backends.as_str()),
+        ("handle.sh", "#!/bin/sh\ncat >> handled\n"),
         ("bin/nginx", "#!/bin/sh\n"),
-    ];
-    for (name, script) in stand_ins {
+    ] {
         let path = session.folder.join(name);
         fs::write(&path, script).unwrap();
         fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
@@ -567,9 +572,8 @@ fn with_scripts(session: &mut Session, flags: &str) {
         session.host
     );
     let mut ready = as_script(&[agent]);
-    ready
-        .push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\nfollow &\n");
-    ready.push_str("thane subscribe deploys -reconnect -from=oldest > printed &\nwait\n");
+    ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\n");
+    ready.push_str(&follow);
     session.start(&ready);
     let ready = session.folder.join("ready");
     wait_for("an agent with a topic", || {
@@ -624,14 +628,6 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     });
     publish("three");
     handled("one\ntwo\nthree\n");
-    wait_for("the subscriber that reconnects", || {
-        let found = fs::read_to_string(session.folder.join("printed")).unwrap_or_default();
-        if found == "one\ntwo\nthree\n" {
-            Ok(())
-        } else {
-            Err(format!("{found:?}: {}", session.log()))
-        }
-    });
 }
 
 #[test]
@@ -649,28 +645,32 @@ fn a_balancer_has_the_live_members() {
     );
 }
 
-/// Three voters. The page's commands run on the host of `a`, where `systemctl` controls that agent.
+/// Three voters from `thane init`. `systemctl` controls the agent `a`.
 const THREE_VOTERS: &str = r#"
 start() {
     mkdir -p /var/lib/$3
-    thane agent -node=$1 -bind=127.0.0.1:80$2 -rpc-addr=127.0.0.1:73$2 -order-voters=a,b,c -data-dir=/var/lib/$3/data \
-        -retry-join=127.0.0.1:8073 -retry-join=127.0.0.1:8074 -retry-interval=1s &
+    thane agent -config-file=prod/$1.toml -data-dir=/var/lib/$3/data -bind=127.0.0.1:80$2 -rpc-addr=127.0.0.1:73$2 \
+        -http-addr=127.0.0.1:85$2 -dns-addr=127.0.0.1:86$2 -retry-interval=1s &
     eval "pid_$1=$!"
-    until command thane info -rpc-addr=127.0.0.1:73$2 > /dev/null; do kill -0 $!; command sleep 0.1; done
+    until curl 127.0.0.1:85$2/v1/status/leader > /dev/null; do kill -0 $!; command sleep 0.1; done
 }
 stop() { for name; do eval "kill -9 \$pid_$name; wait \$pid_$name || true"; done; }
-settled() { until [ "$(command thane order status | grep -c 'has all')" -ge $1 ]; do command sleep 0.1; done; }
+settled() {
+    until [ "$(command thane voters | grep -cE '^. +(leader|follower) +[0-9]+ +0 ')" -ge $1 ]; do command sleep 0.1; done
+}
 systemctl() { if [ $1 = stop ]; then stop a; else start a 73 thane; fi; }
 sudo() { shift 2; "$@"; }
-start_others() { start b 74 b; start c 75 c; members $SERF_RPC_ADDR 3; }
-new_cluster() { start a 73 thane; start_others; settled 3; }
+start_others() { start b 74 b; start c 75 c; members $THANE_RPC_ADDR 3; }
+new_cluster() { start a 73 thane; start_others; settled 3; thane ready -wait=1m; }
 intact() {
-    [ "$(thane kv -consistent export)" = '{"key":"vault/core/keyring","value":"precious","flags":"42"}' ]
-    until [ "$(thane kv export)" = '{"key":"config/color","value":"blue"}' ]; do command sleep 0.1; done
+    [ "$(thane kv export)" = '{"key":"vault/core/keyring","value":"precious","flags":"42"}' ]
+    until [ "$(thane kv -store export)" = '{"key":"config/color","value":"blue"}' ]; do command sleep 0.1; done
 }
+thane init -voters=a,b,c -seeds=127.0.0.1:8073,127.0.0.1:8074 prod
+. prod/env
 new_cluster
-echo '{"key":"vault/core/keyring","value":"precious","flags":42}' | thane kv -consistent import
-thane kv put config/color blue
+echo '{"key":"vault/core/keyring","value":"precious","flags":42}' | thane kv import
+thane kv -store put config/color blue
 thane topics create deploys
 thane publish deploys "v2 is out"
 "#;
@@ -681,14 +681,14 @@ fn backups_and_recoveries_work_as_printed() {
     let mut session = Session::new(31);
     // The commands of numbered steps are indented.
     let page = with_transcripts(
-        page("docs/operations/backup-and-restore.md")
+        page("docs/operations/recovery.md")
             .lines()
             .map(str::trim_start),
     );
     // The failure to set up before each section.
     let mishap = |heading: &str| match heading {
         "Restore a backup" => {
-            "thane kv -consistent delete vault/core/keyring; thane kv put config/color red"
+            "thane kv delete vault/core/keyring; thane kv -store put config/color red"
         }
         "Recover from a lost majority" => "stop b c; rm -r /var/lib/b /var/lib/c",
         "Restore the whole cluster" => "stop a b c; rm -r /var/lib/*; new_cluster",
@@ -701,10 +701,10 @@ fn backups_and_recoveries_work_as_printed() {
             .next()
             .unwrap()
             .trim_start_matches(['#', ' ']);
-        // The tests of third-party clients run `consul snapshot`.
+        // Starting over needs a surviving member that is not a voter, and a number from the log.
         let commands: String = blocks(section, "sh")
             .into_iter()
-            .filter(|block| !block.starts_with("consul "))
+            .filter(|block| !block.contains("-above=NUMBER"))
             .collect();
         if !commands.is_empty() {
             let commands = commands.replace(

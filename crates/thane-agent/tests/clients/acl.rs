@@ -1,14 +1,30 @@
 //! An agent that enforces ACLs, for clients that run with the policies in the manual.
 
+use std::path::Path;
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use crate::served::{Agent, Folder, block, get};
+use crate::support::manual::own_host;
 use crate::support::{thane, wait_for};
 
-const PAGE: &str = include_str!("../../../../docs/operations/access-control.md");
 const ROOT: &str = "the-root-token";
 
-/// A single voter with ACLs and an audit log.
+/// Runs `thane init` in a directory, and returns the administrator's token.
+pub(crate) fn init(folder: &Folder, voters: &[&str], seeds: &[String]) -> String {
+    let voters = format!("-voters={}", voters.join(","));
+    let seeds = format!("-seeds={}", seeds.join(","));
+    let directory = folder.path().to_str().unwrap();
+    let answer = thane(&["init", &voters, &seeds, directory], &[].into());
+    assert_eq!(answer.exit_code, Some(0), "{answer:?}");
+    let env = std::fs::read_to_string(folder.path().join("env")).unwrap();
+    let mut lines = env.lines();
+    let token = lines.find_map(|line| line.strip_prefix("export THANE_TOKEN="));
+    token.unwrap().to_owned()
+}
+
+/// A voter with ACLs and an audit log.
 pub(crate) struct Enforcing<'a> {
     pub(crate) agent: Agent,
     folder: &'a Folder,
@@ -34,20 +50,61 @@ impl<'a> Enforcing<'a> {
         );
         let mut agent = Agent::start_with_token(last, &[&flag], ROOT);
         ROOT.clone_into(&mut agent.token);
-        let this = Self { agent, folder };
-        wait_for("a leader", || {
-            if this.status(ROOT, "kv/none") == 404 {
-                Ok(())
-            } else {
-                Err(String::new())
-            }
-        });
-        this
+        Self { agent, folder }.when_ready()
     }
 
-    /// Creates a token with the manual's policy that contains `text`, and these additional rules.
-    pub(crate) fn token_from_manual(&self, text: &str, more_rules: &str) -> String {
-        self.token(&(block(PAGE, "hcl", text) + more_rules), "")
+    /// Starts the only voter of a cluster from `thane init`.
+    pub(crate) fn from_init(last: u8, folder: &'a Folder) -> Self {
+        let token = init(folder, &["a"], &[own_host(last)]);
+        Self::voter("a", last, folder, &token).when_ready()
+    }
+
+    /// Starts a voter with its file from [`init`].
+    pub(crate) fn voter(name: &str, last: u8, folder: &'a Folder, token: &str) -> Self {
+        let directory = folder.path().display();
+        let flags = [
+            format!("-config-file={directory}/{name}.toml"),
+            format!("-data-dir={directory}/{name}"),
+            format!("-audit-log={directory}/audit.log"),
+        ];
+        let mut agent = Agent::start_with_token(last, &flags.each_ref().map(String::as_str), token);
+        token.clone_into(&mut agent.token);
+        Self { agent, folder }
+    }
+
+    /// Waits until the voters have a leader.
+    pub(crate) fn when_ready(self) -> Self {
+        wait_for("a leader", || {
+            match self.status(&self.agent.token, "kv/none") {
+                404 => Ok(()),
+                status => Err(status.to_string()),
+            }
+        });
+        self
+    }
+
+    /// Runs the commands with which a page creates its token, and returns the token.
+    ///
+    /// If the commands read a policy file, it gets the page's first policy.
+    pub(crate) fn token_as_printed(&self, page: &str) -> String {
+        let commands = block(page, "sh", "thane acl token create");
+        if let Some(file) = commands
+            .split_whitespace()
+            .find(|word| word.contains(".hcl"))
+        {
+            self.folder.write(file, &block(page, "hcl", "policy = "));
+        }
+        let programs = Path::new(env!("CARGO_BIN_EXE_thane")).parent().unwrap();
+        let output = Command::new("/bin/sh")
+            .args(["-ec", &format!(". ./env\n{commands}")])
+            .current_dir(self.folder.path())
+            .env("PATH", programs)
+            .envs(self.agent.env())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        printed.lines().last().unwrap().to_owned()
     }
 
     /// Creates a token with these rules, and optionally a built-in policy.

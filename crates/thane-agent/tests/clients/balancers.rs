@@ -14,7 +14,7 @@ fn traefik_routes_to_healthy_instances() {
         return;
     };
     let files = Folder::new("traefik");
-    let acl = Enforcing::start(11, &files);
+    let acl = Enforcing::from_init(11, &files);
     let agent = &acl.agent;
     let token = acl.token(r#"service "hidden" { policy = "deny" }"#, "discovery");
     let hidden = Site::start(15, "hidden");
@@ -29,13 +29,15 @@ fn traefik_routes_to_healthy_instances() {
     let one = Site::start(12, "one");
     let two = Site::start(13, "two");
     agent.register_web("web-1", &one);
-    let line = block(PAGE, "sh", "traefik ").replace("127.0.0.1:8500", &agent.http());
+    let line = block(PAGE, "sh", "traefik ")
+        .replace("127.0.0.1:8500", &agent.http())
+        .replace("TOKEN", &token);
     let balancer = format!("{}:8000", own_host(14));
     let mut traefik = Command::new(folder.join("bin/traefik"));
     traefik
         .args(line.split_whitespace().skip(1))
         .arg(format!("--entrypoints.web.address={balancer}"));
-    traefik.arg(format!("--providers.consulcatalog.endpoint.token={token}"));
+
     // Changes are let through once in 2 s otherwise.
     traefik.args([
         "--providers.providersthrottleduration=100ms",
@@ -62,7 +64,9 @@ fn haproxy_keeps_serving_when_an_instance_dies() {
     let Some(programs) = installed("haproxy") else {
         return;
     };
-    let agent = Agent::start(21, &["-node=a"]);
+    let files = Folder::new("haproxy-cluster");
+    let acl = Enforcing::from_init(21, &files);
+    let agent = &acl.agent;
     let one = Site::start(22, "one");
     let two = Site::start(23, "two");
     agent.register_web("web-1", &one);
@@ -153,7 +157,9 @@ fn envoy_reaches_only_healthy_instances() {
     let Some(package) = installed("envoy") else {
         return;
     };
-    let agent = Agent::start(151, &["-node=a"]);
+    let files = Folder::new("envoy-cluster");
+    let acl = Enforcing::from_init(151, &files);
+    let agent = &acl.agent;
     let one = Site::start(152, "one");
     let two = Site::start(153, "two");
     // These accept requests, but their checks have never passed. They are the majority, and one
@@ -177,7 +183,8 @@ fn envoy_reaches_only_healthy_instances() {
         "envoy.yaml",
         &block(PAGE, "yaml", "static_resources")
             .replace("127.0.0.1", &agent.host)
-            .replace("0.0.0.0", &host),
+            .replace("0.0.0.0", &host)
+            .replace("TOKEN", &acl.token_as_printed(PAGE)),
     );
     let mut envoy = Command::new(package.join("envoy/_bin/envoy"));
     envoy

@@ -22,7 +22,6 @@ mod patroni;
 mod prometheus;
 mod resolvers;
 mod served;
-mod systemd;
 mod vault;
 
 use std::collections::BTreeMap;

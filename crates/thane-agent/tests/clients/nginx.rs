@@ -6,6 +6,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::acl::Enforcing;
 use crate::installed;
 use crate::served::{Agent, Folder, PAGE, Site, block, wait_for_answers};
 use crate::support::manual::own_host;
@@ -66,7 +67,9 @@ fn nginx_follows_a_service() {
     let Some(programs) = installed("nginx") else {
         return;
     };
-    let agent = Agent::start(31, &["-node=a"]);
+    let files = Folder::new("nginx-cluster");
+    let acl = Enforcing::from_init(31, &files);
+    let agent = &acl.agent;
     let one = Site::start(32, "one");
     let two = Site::start(33, "two");
     agent.register_web("web-1", &one);
@@ -87,12 +90,15 @@ fn nginx_follows_a_service() {
     ]);
     let _nginx = Nginx(Reaped(Command::new("/bin/sh").arg(&nginx).spawn().unwrap()));
     wait_for_answers(&balancer, &[(200, "one")]);
-    let line = block(PAGE, "sh", "conf.d/web.conf").replace("/etc/nginx", &root.to_string());
+    let line = block(PAGE, "sh", "conf.d/web.conf")
+        .replace("/etc/nginx", &root.to_string())
+        .replace("=TOKEN", &format!("={}", acl.token_as_printed(PAGE)));
     let mut follow = Command::new("/bin/sh");
     follow
-        .args(["-c", &format!("exec {line}")])
+        .args(["-c", &format!("exec env {line}")])
         .current_dir(folder.path())
-        .envs(agent.env());
+        .envs(agent.env())
+        .env_remove("SERF_RPC_AUTH");
     follow.env("PATH", format!("{root}:/usr/bin:/bin"));
     let log = fs::File::create(folder.path().join("log")).unwrap();
     let _follow = Reaped(follow.stdout(log).stderr(Stdio::null()).spawn().unwrap());

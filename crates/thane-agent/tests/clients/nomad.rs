@@ -1,12 +1,16 @@
-//! Nomad registers the services of its jobs, and removes them.
+//! Nomad registers the services of its jobs and renders their templates, configured as
+//! `docs/how-to/nomad.md` describes.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
+use crate::acl::Enforcing;
 use crate::installed;
-use crate::served::{Agent, Folder, get};
+use crate::served::{Folder, block, get};
 use crate::support::manual::own_host;
-use crate::support::wait_for;
+use crate::support::{thane, wait_for};
+
+const PAGE: &str = include_str!("../../../../docs/how-to/nomad.md");
 
 /// A web server for each job, on a port that Nomad chooses.
 const JOB: &str = r#"
@@ -29,6 +33,11 @@ job "web" {
     }
     task "t" {
       driver = "raw_exec"
+      TEMPLATE
+      template {
+        destination = "local/color"
+        data        = "{{ key \"config/color\" }}"
+      }
       config {
         command = "python3"
         args    = ["-m", "http.server", "--directory", "${NOMAD_TASK_DIR}", "--bind", "127.0.0.1", "${NOMAD_PORT_http}"]
@@ -80,7 +89,11 @@ fn nomad_registers_the_services_of_its_jobs() {
     let Some(programs) = installed("nomad") else {
         return;
     };
-    let agent = Agent::start(51, &["-node=a"]);
+    let files = Folder::new("nomad-cluster");
+    let acl = Enforcing::from_init(51, &files);
+    let agent = &acl.agent;
+    let written = thane(&["kv", "put", "config/color", "blue"], &agent.env());
+    assert_eq!(written.exit_code, Some(0), "{written:?}");
     let folder = Folder::new("nomad");
     let host = own_host(52);
     let addresses = format!("{{ http = \"{host}\" rpc = \"{host}\" serf = \"{host}\" }}")
@@ -94,12 +107,15 @@ fn nomad_registers_the_services_of_its_jobs() {
          \"env_aws,env_gce,env_azure,env_digitalocean\"\n    \"driver.allowlist\" = \
          \"raw_exec\"\n  }}\n\
          }}\n\
-         consul {{ address = \"{}\" }}\n",
+         {}",
         folder.path().join("data").display(),
-        agent.http()
+        block(PAGE, "hcl", "consul {").replace("127.0.0.1", &agent.host)
     );
     let settings = folder.write("nomad.hcl", &settings);
-    let job = folder.write("job.hcl", JOB);
+    let job = JOB.replace("TEMPLATE", &block(PAGE, "hcl", "template {"));
+    let job = folder.write("job.hcl", &job);
+    let line = block(PAGE, "sh", "nomad agent");
+    let (variable, _) = line.split_once("=TOKEN ").unwrap();
     let program = programs.join("bin/nomad");
     let mut command = Command::new(&program);
     command
@@ -109,6 +125,7 @@ fn nomad_registers_the_services_of_its_jobs() {
             "-log-level=ERROR",
             &format!("-config={settings}"),
         ])
+        .env(variable, acl.token_as_printed(PAGE))
         .stdout(Stdio::null());
     let nomad = Nomad {
         program,
@@ -125,21 +142,31 @@ fn nomad_registers_the_services_of_its_jobs() {
     });
     nomad.run(&["job", "run", "-detach", &job]).unwrap();
     let health = |query: &str| {
-        get(&agent.http(), "", &format!("/v1/health/service/web{query}"))
-            .unwrap_or_default()
-            .1
+        let path = format!("/v1/health/service/web?token={}{query}", agent.token);
+        get(&agent.http(), "", &path).unwrap_or_default().1
     };
     wait_for("its service", || {
-        let answer = health("?passing&tag=v1");
+        let answer = health("&passing&tag=v1");
         if answer.contains("_nomad-task-") {
             Ok(())
         } else {
             Err(answer)
         }
     });
+    for (file, wanted) in [("backends", "127.0.0.1:"), ("color", "blue")] {
+        wait_for("a rendered template", || {
+            let text = nomad.run(&["alloc", "fs", "-job", "web", &format!("t/local/{file}")])?;
+            if text.starts_with(wanted) {
+                Ok(())
+            } else {
+                Err(text)
+            }
+        });
+    }
     nomad.run(&["job", "stop", "-detach", "web"]).unwrap();
     wait_for("the job's service to be removed", || {
         let answer = health("");
         if answer == "[]" { Ok(()) } else { Err(answer) }
     });
+    assert_eq!(acl.refusals(), [""; 0]);
 }

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::acl::Enforcing;
+use crate::acl::{Enforcing, init};
 use crate::firewall::{Network, is_root};
 use crate::installed;
 use crate::served::{Folder, block, get, wait_for_address};
 use crate::support::manual::own_host;
-use crate::support::{Reaped, program, wait_for};
+use crate::support::{Reaped, wait_for};
+
+const PAGE: &str = include_str!("../../../../docs/how-to/patroni.md");
 
 /// The lifetime of the primary's lock. It is the shortest that Patroni accepts.
 const TTL: Duration = Duration::from_secs(20);
@@ -338,8 +340,9 @@ fn no_committed_row_is_lost_with_the_machine_of_the_primary() {
         return;
     };
     let folder = Folder::new("patroni");
-    let acl = Enforcing::start(91, &folder);
-    let token = acl.token_from_manual("service/demo", "");
+    let files = Folder::new("patroni-cluster");
+    let acl = Enforcing::from_init(91, &files);
+    let token = acl.token_as_printed(PAGE);
     let settings = json!({"host": acl.agent.http(), "token": token, "register_service": true});
     let took = fail_over(&programs, &folder, ("consul", settings), [92, 93, 94]);
     assert_eq!(acl.refusals(), [""; 0]);
@@ -515,55 +518,42 @@ fn another_server_takes_over_when_the_voter_of_the_primary_is_cut_from_the_other
 #[test]
 #[ignore = "`cargo xtask clients --all` runs it"]
 fn the_setup_of_the_manual_elects_a_primary_that_dns_finds() {
-    const PAGE: &str = include_str!("../../../../docs/how-to/patroni.md");
-
     let Some(programs) = Programs::installed() else {
         return;
     };
     let names = ["pg1", "pg2", "pg3"];
     let hosts = [161, 162, 163].map(own_host);
     let folders = names.map(Folder::new);
+    let files = Folder::new("pg-cluster");
+    let administrator = init(&files, &names, &hosts);
+    let start = |name, last| {
+        // No agent accepts the token until it has met another member.
+        let files = &files;
+        let administrator = &administrator;
+        move || Enforcing::voter(name, last, files, administrator).when_ready()
+    };
+    let voters = std::thread::scope(|scope| {
+        [("pg1", 161), ("pg2", 162), ("pg3", 163)]
+            .map(|(name, last)| scope.spawn(start(name, last)))
+            .map(|voter| voter.join().unwrap())
+    });
+    let token = voters[0].token_as_printed(PAGE);
     // Adapts the text for `pg1` to one of the machines. Because they share a host, each needs its
     // own paths and PostgreSQL port.
     let adapt = |text: String, at: usize| {
-        let name = names[at];
         let host = &hosts[at];
-        let directory = folders[at].path().display();
-        let mut text = text
-            .replace("-node=pg1", &format!("-node={name}"))
-            .replace("name: pg1", &format!("name: {name}"))
+        text.replace("name: pg1", &format!("name: {}", names[at]))
+            .replace("TOKEN", &token)
             .replace("127.0.0.1", host)
             .replace("10.0.0.0/24", "127.0.0.0/8")
-            .replace("/var/lib", &directory.to_string())
+            .replace("10.0.0.1", host)
+            .replace("/var/lib", &folders[at].path().display().to_string())
             .replace(
                 "/usr/lib/postgresql/17/bin",
                 programs.postgresql.to_str().unwrap(),
             )
-            .replace(":5432", &format!(":{}", 15432 + at));
-        for (number, seed) in (1..).zip(&hosts) {
-            text = text.replace(
-                &format!("-retry-join=10.0.0.{number}"),
-                &format!("-retry-join={seed}"),
-            );
-        }
-        text.replace("10.0.0.1", host)
+            .replace(":5432", &format!(":{}", 15432 + at))
     };
-    let _agents = [0, 1, 2].map(|at| {
-        let line = adapt(block(PAGE, "sh", "thane agent"), at);
-        let mut agent = program();
-        agent.args(line.split_whitespace().skip(1).filter(|word| *word != "\\"));
-        agent.args([
-            format!("-rpc-addr={}:7373", hosts[at]),
-            format!("-dns-addr={}:8600", hosts[at]),
-        ]);
-        Reaped(agent.stdout(Stdio::null()).spawn().unwrap())
-    });
-    wait_for("a Raft leader", || {
-        match get(&format!("{}:8500", hosts[2]), "", "/v1/kv/none") {
-            Some((404, _)) => Ok(()),
-            response => Err(format!("{response:?}")),
-        }
-    });
     let _machines = [0, 1, 2].map(|at| {
         let file = folders[at].write(
             "patroni.yml",

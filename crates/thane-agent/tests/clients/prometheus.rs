@@ -177,7 +177,10 @@ fn prometheus_works_with_the_configurations_of_the_manual() {
     let Some(programs) = installed("prometheus") else {
         return;
     };
-    let agent = Agent::start(181, &["-node=a"]);
+    let folder = Folder::new("prometheus-cluster");
+    let acl = Enforcing::from_init(181, &folder);
+    let agent = &acl.agent;
+    let token = acl.token(&block(PAGE, "hcl", "agent_prefix"), "");
     let site = Site::start(182, "one");
     agent.register_web("web-1", &site);
     let by_consul =
@@ -186,8 +189,8 @@ fn prometheus_works_with_the_configurations_of_the_manual() {
     let by_http =
         block(reference, "yaml", "http_sd_configs").replace("localhost:8500", &agent.http());
     let discovering = [
-        start(&programs, 183, &by_consul),
-        start(&programs, 184, &by_http),
+        start(&programs, 183, &by_consul.replace("TOKEN", &token)),
+        start(&programs, 184, &by_http.replace("TOKEN", &token)),
     ];
 
     let hosts = [185, 186, 187];
@@ -232,10 +235,8 @@ fn prometheus_finds_only_the_targets_that_its_token_may_read() {
     let site = Site::start(212, "one");
     acl.agent.register_web("web-1", &site);
     // Without this rule, Prometheus would also find the agent's API.
-    let token = acl.token_from_manual(
-        "node_prefix \"\" { policy = \"read\" }\nagent_prefix",
-        r#"service "consul" { policy = "deny" }"#,
-    );
+    let denial = r#"service "consul" { policy = "deny" }"#;
+    let token = acl.token(&(block(PAGE, "hcl", "agent_prefix") + denial), "");
     let jobs = format!(
         "scrape_configs:\n  - job_name: services\n    consul_sd_configs: [{{server: '{}', token: \
          '{token}', refresh_interval: 1s}}]\n",

@@ -1,16 +1,20 @@
-//! Vault stores its secrets in the keys that Thane's voters decide. Of two Vaults one is active,
-//! and has a lock for it. They use a token with the policy that Vault's manual prescribes.
+//! Two Vault servers keep their secrets and their leader lock in a cluster from `thane init`,
+//! configured as `docs/how-to/vault.md` describes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::acl::Enforcing;
 use crate::installed;
-use crate::served::{Folder, get};
+use crate::served::{Folder, block, wait_for_address};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
+
+const PAGE: &str = include_str!("../../../../docs/how-to/vault.md");
+/// The directory of a self-signed certificate, which clients must not verify.
+const TLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-http/tests/tls");
 
 /// The status codes of `/v1/sys/health`.
 const ACTIVE: u16 = 200;
@@ -26,15 +30,12 @@ struct Vault {
 }
 
 impl Vault {
-    fn start(program: &Path, host: String, storage: &Value, folder: &Folder) -> Self {
-        let settings = json!({
-            "disable_mlock": true,
-            "api_addr": format!("http://{host}:8200"),
-            "cluster_addr": format!("http://{host}:8201"),
-            "listener": {"tcp": {"address": format!("{host}:8200"), "tls_disable": true}},
-            "storage": {"consul": storage},
-        });
-        let settings = folder.write(&format!("{host}.json"), &settings.to_string());
+    fn start(program: &Path, host: String, settings: &str, folder: &Folder) -> Self {
+        let settings = format!("{settings}disable_mlock = true\n")
+            .replace("10.0.0.1", &host)
+            .replace("/etc/vault.d/cert.pem", &format!("{TLS}/certificate.pem"))
+            .replace("/etc/vault.d", TLS);
+        let settings = folder.write(&format!("{host}.hcl"), &settings);
         let process = serve(program, &settings);
         Self {
             program: program.to_owned(),
@@ -50,10 +51,15 @@ impl Vault {
     }
 
     fn wait_until(&self, wanted: u16) {
+        let url = format!("https://{}:8200/v1/sys/health", self.host);
         wait_for("Vault's state", || {
-            match get(&format!("{}:8200", self.host), "", "/v1/sys/health") {
-                Some((status, _)) if status == wanted => Ok(()),
-                answer => Err(format!("{wanted} is wanted: {answer:?}")),
+            let mut curl = Command::new("curl");
+            curl.args(["-ks", "--noproxy", "*", "-w", "\n%{http_code}", &url]);
+            let response = String::from_utf8(curl.output().unwrap().stdout).unwrap();
+            if response.ends_with(&format!("\n{wanted}")) {
+                Ok(())
+            } else {
+                Err(format!("{wanted} is wanted: {response}"))
             }
         });
     }
@@ -63,7 +69,8 @@ impl Vault {
         let mut command = Command::new(&self.program);
         command
             .args(arguments)
-            .env("VAULT_ADDR", format!("http://{}:8200", self.host));
+            .env("VAULT_SKIP_VERIFY", "true")
+            .env("VAULT_ADDR", format!("https://{}:8200", self.host));
         let output = command.env("VAULT_TOKEN", token).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -86,10 +93,13 @@ fn check_takeover(last: u8, signal: &str) {
     };
     let program = programs.join("bin/vault");
     let folder = Folder::new(&format!("vault-{last}"));
-    let acl = Enforcing::start(last, &folder);
-    // The shortest that a session can have.
-    let mut storage = json!({"address": acl.agent.http(), "session_ttl": "10s", "token": acl.token_from_manual("vault/", "")});
-    let start = |last| Vault::start(&program, own_host(last), &storage, &folder);
+    let acl = Enforcing::from_init(last, &folder);
+    // 10 s is the shortest TTL that a session can have.
+    let settings = block(PAGE, "hcl", "storage ")
+        .replace("127.0.0.1", &acl.agent.host)
+        .replace("TOKEN", &acl.token_as_printed(PAGE))
+        .replace("  token ", "  session_ttl = \"10s\"\n  token ");
+    let start = |last| Vault::start(&program, own_host(last), &settings, &folder);
     let mut first = start(last + 1);
     let second = start(last + 2);
     first.wait_until(NOT_INITIALIZED);
@@ -124,6 +134,11 @@ fn check_takeover(last: u8, signal: &str) {
     );
     first.process.exit_code();
     second.wait_until(ACTIVE);
+    wait_for_address(
+        &acl.agent.dns(),
+        "active.vault.service.consul",
+        &second.host,
+    );
     let read = ["kv", "get", "-field=password", "secret/db"];
     assert_eq!(second.run(token, &read).trim(), "swordfish");
     second.run(token, &["kv", "put", "secret/db", "password=marlin"]);
@@ -135,8 +150,8 @@ fn check_takeover(last: u8, signal: &str) {
     assert_eq!(acl.refusals(), [""; 0]);
 
     drop(first);
-    storage["path"] = "other/".into();
-    let _elsewhere = Vault::start(&program, own_host(last + 1), &storage, &folder);
+    let settings = settings.replace("\"vault/\"", "\"other/\"");
+    let _elsewhere = Vault::start(&program, own_host(last + 1), &settings, &folder);
     wait_for("a refusal outside the policy", || {
         let refusals = acl.refusals();
         refusals

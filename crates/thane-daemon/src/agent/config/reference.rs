@@ -43,29 +43,26 @@ const SECTIONS: &[(Topic, &[&str])] = &[
 const NOTES: &[(&str, &str)] = &[
     (
         "rpc_addr",
-        "See [RPC](rpc.md) and [Unix sockets](../operations/security.md#unix-sockets).",
+        "See [RPC](rpc.md) and [Unix sockets](security.md#unix-sockets).",
     ),
     (
         "rpc_auth",
-        "Removing it requires a restart. See [Security](../operations/security.md#the-api-token).",
+        "Removing it requires a restart. See [Security](security.md#the-api-token).",
     ),
-    (
-        "acl",
-        "See [Access control](../operations/access-control.md).",
-    ),
+    ("acl", "See [Access control](../operations/security.md)."),
     (
         "audit_log",
-        "A reload reopens it. See [Audit log](access-rules.md#audit-log).",
+        "A reload reopens it. See [Audit log](security.md#audit-log).",
     ),
     (
         "operator_public_keys",
         "At most 16. Adding the first key or removing the last requires a restart. See \
-         [Policies](policies.md).",
+         [Policies](security.md#policies).",
     ),
     (
         "identity",
         "A reload switches between `optional` and `required`. See [Member \
-         identities](../operations/identities.md).",
+         identities](../operations/security.md).",
     ),
     (
         "mdns.interface",
@@ -119,7 +116,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "http_trusted_network",
-        "See [Trusted networks](../operations/security.md#trusted-networks).",
+        "See [Trusted networks](security.md#trusted-networks).",
     ),
     (
         "retry_join",
@@ -127,7 +124,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "http_hosts",
-        "See [The Host header](../operations/security.md#the-host-header).",
+        "See [The Host header](security.md#the-host-header).",
     ),
     ("dns_addr", "DNS is off without it."),
     (
