@@ -40,20 +40,23 @@ const WITHOUT_PEERS: &str = "THANE_WITHOUT_PEERS";
 const EXAMPLES_BUILT: &str = "THANE_EXAMPLES_BUILT";
 
 /// The Cargo commands that `--all` adds, by name.
-const CARGO_CHECKS: [(&str, &str); 4] = [
+const CARGO_CHECKS: [(&str, &str); 6] = [
     ("clippy", "clippy --workspace --all-targets -- -D warnings"),
     ("rustdoc", "doc --workspace --no-deps"),
-    // Without dev-dependencies, which could hide a feature that only `domain` enabled.
+    // Without dev-dependencies, which would enable every feature.
+    ("no features", "clippy --package=thane-node -- -D warnings"),
     (
-        "no-dns clippy",
-        "clippy --package=thane --no-default-features -- -D warnings",
+        "encryption only",
+        "clippy --package=thane-node --features=encryption -- -D warnings",
     ),
     (
-        "no-dns tests",
-        "test --package=thane --no-default-features --lib resolve::",
+        "no default features",
+        "clippy --package=thane --no-default-features --test=imports -- -D warnings",
     ),
+    (SMALL_LIBRARY, "run --package=xtask-embedder"),
 ];
 
+const SMALL_LIBRARY: &str = "small library with serf";
 const CONTAINERS: &str = "containers";
 const PACKAGES: &str = "packages";
 const CHAOS: &str = "chaos order";
@@ -330,9 +333,8 @@ fn run_cargo_commands(options: &Options, runner: &Runner) {
         if options.tier == Tier::All && options.selects(name) {
             let mut job = cargo_job(name, Kind::Check, arguments);
             job.command.env("RUSTDOCFLAGS", "-D warnings");
-            // The tests of `thane` reuse the libraries that are already built.
-            if arguments.starts_with("test ") {
-                job.command.args(options.tier.build_arguments());
+            if name == SMALL_LIBRARY && options.peers == Peers::Skip {
+                job.skip_reason = Some("needs `serf`".to_owned());
             }
             runner.run(job);
         }

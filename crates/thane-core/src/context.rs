@@ -7,6 +7,10 @@
 
 pub(crate) mod coordinates;
 mod evidence;
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(dead_code, reason = "only the cells layer makes these requests")
+)]
 pub(crate) mod fleet;
 pub(crate) mod held;
 pub(crate) mod identities;

@@ -5,6 +5,8 @@
 //! completely, and a replay makes the same decisions. ([`Node::take_measurements`] has no input,
 //! since measurements affect no decisions.)
 
+#[cfg(feature = "layers")]
+mod built_in;
 mod dispatch;
 
 use std::net::SocketAddr;
@@ -18,10 +20,13 @@ use crate::api::identity::{Mode, PacketFault};
 use crate::api::output::{CommandError, OpId, StreamId};
 use crate::api::query::{KeyCommand, QueryId, QueryParams, QueryToken, RespondError};
 use crate::gossip::nonces::Entropy;
-use crate::layers::kv::command::{KvAnswer, KvCommand};
-use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
-use crate::layers::topics::command::{TopicAnswer, TopicCommand};
-use crate::layers::{calls, kv, services, topics};
+#[cfg(feature = "layers")]
+use crate::layers::{
+    calls,
+    kv::command::{KvAnswer, KvCommand},
+    services::command::{ServicesAnswer, ServicesCommand},
+    topics::command::{TopicAnswer, TopicCommand},
+};
 use crate::node::{Prune, Replay, StreamFailure};
 use crate::snapshot::Restored;
 use crate::trust::credential::Identity;
@@ -178,12 +183,16 @@ pub enum Input {
         command: Bytes,
     },
     /// [`Node::command_topics`].
+    #[cfg(feature = "layers")]
     Topics(TopicCommand),
     /// [`Node::command_kv`].
+    #[cfg(feature = "layers")]
     Kv(KvCommand),
     /// [`Node::command_services`].
+    #[cfg(feature = "layers")]
     Services(ServicesCommand),
     /// [`Node::command_calls`].
+    #[cfg(feature = "layers")]
     Call(calls::Command),
     /// [`Node::handle_identity`].
     Identity(IdentityInput),
@@ -274,12 +283,16 @@ pub enum Answer {
     /// The result of [`Input::Layer`].
     Layer(Result<Bytes, CommandError>),
     /// The result of [`Input::Topics`].
+    #[cfg(feature = "layers")]
     Topics(Result<TopicAnswer, CommandError>),
     /// The result of [`Input::Kv`].
+    #[cfg(feature = "layers")]
     Kv(Result<KvAnswer, CommandError>),
     /// The result of [`Input::Services`].
+    #[cfg(feature = "layers")]
     Services(Result<ServicesAnswer, CommandError>),
     /// The result of [`Input::Call`].
+    #[cfg(feature = "layers")]
     Call(Result<(), CommandError>),
     /// The result of [`IdentityInput::Start`] and [`IdentityInput::SetMode`].
     Identity(Result<(), thane_wire::Error>),
@@ -291,10 +304,9 @@ impl Input {
     pub fn layer_command(&self) -> Option<(u8, Bytes)> {
         match self {
             Self::Layer { layer, command } => Some((*layer, command.clone())),
-            Self::Topics(command) => Some((topics::NUMBER, command.encode())),
-            Self::Kv(command) => Some((kv::NUMBER, command.encode())),
-            Self::Services(command) => Some((services::NUMBER, command.encode())),
-            Self::Call(command) => Some((calls::NUMBER, command.encode())),
+            #[cfg(feature = "layers")]
+            _ => self.built_in_command(),
+            #[cfg(not(feature = "layers"))]
             _ => None,
         }
     }

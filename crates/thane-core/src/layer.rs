@@ -37,9 +37,12 @@
 //! ```
 
 mod context;
+#[cfg(feature = "layers")]
 mod fleet;
+#[cfg(feature = "layers")]
 mod identities;
 pub mod limits;
+#[cfg(feature = "layers")]
 mod own;
 pub(crate) mod registry;
 pub mod rows;
@@ -216,6 +219,7 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
 
 /// Implements deprecated methods by calling their replacements. An application that wraps a
 /// built-in layer may still call them.
+#[cfg(feature = "layers")]
 macro_rules! forward_deprecated {
     (hear) => {
         fn hear(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
@@ -234,6 +238,7 @@ macro_rules! forward_deprecated {
     };
     ($($method:ident),+) => { $($crate::layer::forward_deprecated!($method);)+ };
 }
+#[cfg(feature = "layers")]
 pub(crate) use forward_deprecated;
 
 /// What tells one cluster's Raft log from another's.

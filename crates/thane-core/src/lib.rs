@@ -94,15 +94,18 @@ mod gossip;
 pub mod identity;
 mod input;
 pub mod layer;
+#[cfg(feature = "layers")]
 mod layers;
 mod membership;
 mod node;
 pub mod recording;
+#[cfg(feature = "layers")]
 pub mod relocation;
 pub mod snapshot;
 mod start;
 mod timers;
-mod trust;
+#[doc(hidden)]
+pub mod trust;
 mod util;
 pub mod vivaldi;
 
@@ -133,8 +136,11 @@ pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
 pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, Input};
+#[cfg(feature = "layers")]
 pub use layers::{calls, cells, consistent, kv, operator, services, stop, topics};
 pub use membership::capabilities::Capabilities;
+#[doc(hidden)]
+pub use membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};
 pub use membership::detector_rules::{Detector, UnknownDetector};
 pub use membership::interner::Interner;
 pub use membership::networks::{

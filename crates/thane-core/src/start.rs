@@ -2,14 +2,11 @@
 //!
 //! Nothing imports this module, so it can depend on every layer.
 
+#[cfg_attr(not(feature = "layers"), path = "start/without_layers.rs")]
+mod built_in;
+
 use crate::config::{Config, ConfigError};
 use crate::layer::{APPLICATIONS, Layer};
-use crate::layers::calls::{self, Calls};
-use crate::layers::cells::{self, Cells};
-use crate::layers::kv::{self, Kv};
-use crate::layers::operator::{self, Operator};
-use crate::layers::services::{self, Services};
-use crate::layers::topics::{self, Topics};
 use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
 use crate::util::rng::Seed;
@@ -50,18 +47,9 @@ fn complete(
     config: &mut Config,
 ) -> Result<Vec<Box<dyn Layer>>, Vec<ConfigError>> {
     let mut taken = Capabilities::NONE;
-    let system_store = Capabilities::layer(kv::SYSTEM_NUMBER);
-    let operator_records = Capabilities::layer(operator::NUMBER);
     for layer in &layers {
         let number = layer.number();
-        // A driver that reads the store or the service catalog passes in its own instance.
-        let is_known = APPLICATIONS.contains(&number)
-            || number == topics::NUMBER && config.topics
-            || number == kv::NUMBER && config.kv
-            || number == kv::SHARED_NUMBER && config.cell.is_some()
-            || number == kv::SYSTEM_NUMBER && config.abilities.has(system_store)
-            || number == operator::NUMBER && config.abilities.has(operator_records)
-            || number == services::NUMBER && config.services;
+        let is_known = APPLICATIONS.contains(&number) || built_in::is_enabled(number, config);
         if !is_known || taken.has(Capabilities::layer(number)) {
             let rule = "must be from 32 to 63, and unique among the layers";
             return Err(vec![ConfigError {
@@ -72,40 +60,7 @@ fn complete(
         }
         taken = taken | Capabilities::layer(number);
     }
-    if config.topics {
-        if !taken.has(Capabilities::layer(topics::NUMBER)) {
-            layers.push(Box::new(Topics::default()));
-        }
-        layers.push(Box::new(Calls::default()));
-        taken = taken | Capabilities::layer(topics::NUMBER) | Capabilities::layer(calls::NUMBER);
-        taken = taken | Capabilities::SIGNED_CALLS;
-    } else if config.abilities.has(Capabilities::layer(calls::NUMBER)) {
-        layers.push(Box::new(Calls::default()));
-    }
-    if config.kv && !taken.has(Capabilities::layer(kv::NUMBER)) {
-        layers.push(Box::new(Kv::default()));
-        taken = taken | Capabilities::layer(kv::NUMBER);
-    }
-    if config.services && !taken.has(Capabilities::layer(services::NUMBER)) {
-        layers.push(Box::new(Services::default()));
-        taken = taken | Capabilities::layer(services::NUMBER);
-    }
-    // `config.services` does not imply the system store, because recordings of nodes without that
-    // store must replay unchanged.
-    if config.abilities.has(system_store) && !taken.has(system_store) {
-        layers.push(Box::new(Kv::system()));
-    }
-    if config.abilities.has(operator_records) && !taken.has(operator_records) {
-        layers.push(Box::new(Operator::default()));
-    }
-    if let Some(cell) = &config.cell {
-        if !taken.has(Capabilities::layer(kv::SHARED_NUMBER)) {
-            layers.push(Box::new(Kv::shared()));
-        }
-        layers.push(Box::new(Cells::new(cell.clone())));
-        taken = taken | Capabilities::layer(kv::SHARED_NUMBER) | Capabilities::layer(cells::NUMBER);
-    }
-    config.abilities = config.abilities | taken;
+    config.abilities = config.abilities | built_in::add(&mut layers, config, taken)?;
     if !config.detector.refusals || !config.tcp_pings || config.probe_interval.is_zero() {
         config.abilities = config.abilities.without(Capabilities::OBSERVERS);
     }

@@ -15,3 +15,5 @@ pub(crate) mod record;
 pub(crate) mod signature;
 #[cfg(test)]
 pub(crate) mod tests;
+
+pub use record::{Record, SigningKey, is_login, kind};

@@ -1,8 +1,6 @@
 //! The encrypted envelope: version, nonce, AES-GCM ciphertext, tag. (Serf: memberlist's
 //! `security.go`.)
 
-use aws_lc_rs::aead::{Aad, Nonce};
-
 use crate::Keyring;
 use crate::packet::PacketError;
 
@@ -72,12 +70,11 @@ pub(crate) fn seal(
     let start = out.len();
     out.extend_from_slice(plaintext);
     out.resize(out.len() + padding, padding as u8);
-    let nonce = Nonce::assume_unique_for_key(nonce);
     let tag = key
         .cipher()
-        .seal_in_place_separate_tag(nonce, Aad::from(associated), &mut out[start..])
+        .seal(nonce, associated, &mut out[start..])
         .expect("AES-GCM fails only for plaintexts over 64 GiB");
-    out.extend_from_slice(tag.as_ref());
+    out.extend_from_slice(&tag);
 }
 
 /// Decrypts an envelope with the first key in the keyring that works. The plaintext may be empty.
@@ -96,26 +93,15 @@ pub(crate) fn open(
             ));
         }
     };
-    if envelope.len() < version.overhead() {
+    let parts = envelope[VERSION_BYTES..].split_first_chunk();
+    let Some((nonce, sealed)) = parts.filter(|_| envelope.len() >= version.overhead()) else {
         return Err(PacketError::Envelope("it is too short; is it encrypted?"));
-    }
-    let (nonce, sealed) = envelope[VERSION_BYTES..].split_at(NONCE_BYTES);
-    let (ciphertext, tag) = sealed.split_at(sealed.len() - TAG_BYTES);
-    let mut plaintext = vec![0; ciphertext.len()];
-    let opened = keyring.keys().iter().any(|key| {
-        let Ok(nonce) = Nonce::try_assume_unique_for_key(nonce) else {
-            return false;
-        };
-        let associated = Aad::from(associated);
-        key.cipher()
-            .open_separate_gather(nonce, associated, ciphertext, tag, &mut plaintext)
-            .is_ok()
-    });
-    if !opened {
-        return Err(PacketError::Decrypt {
-            keys: keyring.keys().len(),
-        });
-    }
+    };
+    let keys = keyring.keys();
+    let mut plaintext = keys
+        .iter()
+        .find_map(|key| key.cipher().open(*nonce, associated, sealed))
+        .ok_or(PacketError::Decrypt { keys: keys.len() })?;
     if version == Version::Padded {
         let length = unpadded_len(&plaintext)?;
         plaintext.truncate(length);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use aws_lc_rs::aead::{AES_128_GCM, AES_192_GCM, AES_256_GCM, LessSafeKey, UnboundKey};
 use base64::alphabet::STANDARD;
 use base64::engine::{Engine, GeneralPurpose, GeneralPurposeConfig};
 use thiserror::Error;
+
+use crate::crypto::Cipher;
 
 /// Go's `base64.StdEncoding`: padding is required, and trailing bits need not be zero.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -18,7 +19,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct Key {
     bytes: Vec<u8>,
     /// The key schedule, computed once and shared by all clones.
-    cipher: Arc<LessSafeKey>,
+    cipher: Arc<Cipher>,
 }
 
 impl PartialEq for Key {
@@ -46,6 +47,12 @@ pub enum KeyError {
     /// The key is not valid base64.
     #[error("the key is not standard base64: {0}")]
     Base64(String),
+    /// This build has no cryptography.
+    #[error(
+        "this program was built without encryption; enable the Cargo feature `encryption` of \
+         thane-node"
+    )]
+    Unsupported,
 }
 
 /// Prints the error message, because a failing `main` shows its error with `Debug`.
@@ -59,20 +66,11 @@ impl Key {
     /// Creates a key from raw bytes.
     ///
     /// # Errors
-    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes.
+    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes, or [`KeyError::Unsupported`].
     pub fn new(bytes: &[u8]) -> Result<Self, KeyError> {
-        let length = KeyError::Length(bytes.len());
-        let algorithm = match bytes.len() {
-            16 => &AES_128_GCM,
-            24 => &AES_192_GCM,
-            32 => &AES_256_GCM,
-            _ => return Err(length),
-        };
-        // The provider rejects a key only for its length, which was checked above.
-        let key = UnboundKey::new(algorithm, bytes).map_err(|_unspecified| length)?;
         Ok(Self {
             bytes: bytes.to_vec(),
-            cipher: Arc::new(LessSafeKey::new(key)),
+            cipher: Arc::new(Cipher::gcm(bytes)?),
         })
     }
 
@@ -102,7 +100,7 @@ impl Key {
         &self.bytes
     }
 
-    pub(crate) fn cipher(&self) -> &LessSafeKey {
+    pub(crate) fn cipher(&self) -> &Cipher {
         &self.cipher
     }
 }

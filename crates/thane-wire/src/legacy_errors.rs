@@ -5,6 +5,7 @@
 
 use self::Fragment::{End, Item, Start};
 use crate::rpc::error_text;
+pub use crate::stream::is_key_mismatch;
 use crate::wire::UNKNOWN;
 use crate::{Error, ErrorCode, ErrorKind};
 
@@ -134,15 +135,6 @@ pub fn voter_refusal(message: &str) -> Error {
         ErrorKind::Unavailable
     };
     Error::new(kind, message)
-}
-
-/// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one
-/// of them encrypts.
-///
-/// memberlist's error message has no field for a kind. It reads "No installed keys could decrypt
-/// the message" or "Remote state is encrypted and ...".
-pub fn is_key_mismatch(message: &str) -> bool {
-    message.contains("crypt") || message.contains("opens the envelope")
 }
 
 /// Whether a member's response to a key query means that it has encryption disabled.

@@ -24,9 +24,16 @@
 //! | [`text`] | text files in UTF-8 or UTF-16 |
 //! | [`mod@wire`] | one definition for each of Thane's own messages |
 //! | [`limits`] | all size limits |
+//!
+//! Two Cargo features are on by default. Without `encryption`, creating a [`Key`] is an error.
+//! `layers` adds [`rpc`] and [`legacy_errors`].
 
 mod compress;
 pub mod coordinate;
+#[doc(hidden)]
+#[allow(clippy::missing_errors_doc, reason = "internal to Thane")]
+#[cfg_attr(not(feature = "encryption"), path = "crypto/disabled.rs")]
+pub mod crypto;
 mod envelope;
 mod error;
 pub mod exchange;
@@ -36,11 +43,13 @@ pub mod gossip;
 pub mod keyring;
 pub mod keyring_file;
 mod label;
+#[cfg(feature = "layers")]
 pub mod legacy_errors;
 pub mod limits;
 pub mod msgpack;
 pub mod packet;
 mod request_error;
+#[cfg(feature = "layers")]
 pub mod rpc;
 pub mod secure;
 pub mod serf;

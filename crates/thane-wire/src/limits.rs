@@ -1,5 +1,9 @@
 //! Limits on the wire formats. Sizes are in bytes.
 
+/// Maximum number of entries in a list or map. An entry may take one byte on the wire but a hundred
+/// in memory.
+pub const LIST_ENTRIES_MAX: usize = 1 << 17;
+
 /// Maximum payload of a UDP datagram, and the size of the receive buffer.
 pub const PACKET_BYTES_MAX: usize = 65_536;
 /// Maximum number of messages in one compound that every version of memberlist reads correctly.

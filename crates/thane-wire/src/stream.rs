@@ -595,6 +595,15 @@ impl Codec {
     }
 }
 
+/// Whether a peer rejected a stream because the two sides have no gossip key in common, or only one
+/// of them encrypts.
+///
+/// memberlist's error message has no field for a kind. It reads "No installed keys could decrypt
+/// the message" or "Remote state is encrypted and ...".
+pub fn is_key_mismatch(message: &str) -> bool {
+    message.contains("crypt") || message.contains("opens the envelope")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

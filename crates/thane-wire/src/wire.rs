@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 pub use self::forms::{Byte, Flat, Form, Last, Maybe, Most, Nested, Plain, Unbounded};
 use crate::DecodeError;
+use crate::limits::LIST_ENTRIES_MAX;
 pub use crate::msgpack::{Reader, Writer};
-use crate::rpc::LIST_ENTRIES_MAX;
 use crate::serf::{check_count, list};
 
 /// A value inside a message.
@@ -272,6 +272,7 @@ pub const fn are_in_order(keys: &[&str]) -> bool {
 }
 
 /// Writes a map with one field.
+#[cfg(feature = "layers")]
 pub(crate) fn write_only<T: Wire>(w: &mut Writer<'_>, key: &str, value: &T) {
     value.write(w.map(1).str(key));
 }

@@ -95,132 +95,19 @@
 //! `rustls`. The API stays the same, and starting a node with an identity then returns an error.
 //!
 //! `testing` adds the `testing` module, an in-memory network. Enable it in `[dev-dependencies]`.
+//!
+//! An application that needs only membership, events and queries can depend on [`thane_node`]
+//! instead. It has the same API for those, and compiles less than half as many crates.
 
-pub mod access;
-mod addr;
-mod address_watch;
-pub mod addresses;
-mod advertise;
-mod backoff;
-mod builder;
-pub mod calls;
-pub mod cells;
-pub mod consistent;
-mod disk_writer;
-mod driver;
-mod error;
-#[doc(hidden)]
-pub mod files;
-mod host;
-pub mod identity;
-#[doc(hidden)]
-pub mod keepalive;
-mod keyring_file;
-mod keys;
-#[cfg(test)]
-#[cfg(unix)]
-mod killed;
-pub mod kv;
-pub mod layer;
-mod loading;
-mod log;
-mod member_filter;
-mod member_watch;
-mod node;
-#[doc(hidden)]
-pub mod notice_limit;
-mod recorded_node;
-mod recorder;
-mod resolve;
-mod secure;
-pub mod services;
-mod snapshot;
-mod sockets;
-pub mod storage;
-mod streams;
-#[doc(hidden)]
-pub mod suspension;
-#[doc(hidden)]
-pub mod sync;
-mod system;
-#[cfg(feature = "testing")]
-pub mod testing;
-pub mod topics;
-mod write_pacer;
-
-pub use addr::DEFAULT_PORT;
-pub use builder::{Builder, Profile};
-pub use bytes::Bytes;
-pub use driver::events::{EVENT_QUEUE_MAX, Event, Events, Missed};
-pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
-pub use driver::{IoCounters, Stopped};
-pub use error::{
-    ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError,
-    StartError,
-};
-#[doc(hidden)]
-pub use host::Host;
-pub use member_watch::MemberWatch;
-pub use node::{Coalesce, JoinReport, Node};
-pub use thane_core::{
-    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError,
-    Coordinate, Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness,
-    Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure,
-    Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path,
-    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags, TcpProbe, Time,
-    USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
-};
-
-// These items exist for the agent.
-#[doc(hidden)]
-pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
-#[doc(hidden)]
-pub use backoff::Backoff;
-#[doc(hidden)]
-pub use driver::events::{CoalescedEvent, Coalescer};
-#[doc(hidden)]
-pub use member_filter::MemberFilter;
-#[doc(hidden)]
-pub use resolve::{look_up, parse_ip};
-#[doc(hidden)]
-pub use secure::fuzz_datagram;
-#[doc(hidden)]
-#[allow(
-    deprecated,
-    reason = "code that uses the former names must still compile"
-)]
-pub use thane_core::{
-    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level,
-    MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
-    UnknownDetector, announced_tags, shared_network,
-};
-
-/// Human-readable descriptions of the causes of events.
-#[doc(hidden)]
-pub mod describe {
-    pub use thane_core::describe::{Telling, span};
-}
-
-/// The former name of [`describe`].
-#[doc(hidden)]
-#[deprecated(note = "renamed to `describe`")]
-pub mod words {
-    pub use crate::describe::*;
-}
-
-/// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.
-pub mod recording {
-    pub use thane_core::kv::command::KvCommand;
-    pub use thane_core::recording::*;
-    pub use thane_core::topics::command::TopicCommand;
-    pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
-}
+pub use thane_node::*;
 
 /// The code samples in the manual. Each is compiled, and run unless marked otherwise.
 #[cfg(doctest)]
 mod manual {
     #[doc = include_str!("../../../README.md")]
     struct Readme;
+    #[doc = include_str!("../../../docs/tutorials/embedding.md")]
+    struct Embedding;
     #[doc = include_str!("../../../docs/how-to/cells.md")]
     struct Cells;
     #[doc = include_str!("../../../docs/how-to/key-value-store.md")]

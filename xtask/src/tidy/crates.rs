@@ -12,7 +12,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("thane-wire", &[]),
     ("thane-config", &[]),
     ("thane-core", &["thane-wire"]),
-    ("thane", &["thane-core", "thane-wire"]),
+    // `thane` is for the examples in the documentation.
+    ("thane-node", &["thane", "thane-core", "thane-wire"]),
+    // `thane-core` only enables its default features, and `thane-wire` is for the tests.
+    ("thane", &["thane-core", "thane-node", "thane-wire"]),
     ("thane-storage", &["thane", "thane-wire"]),
     // `thane-wire` provides the shared msgpack encoding. The tests need members that persist their
     // topics.
@@ -119,6 +122,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     (TEST_SUPPORT, &[]),
     // It is compiled before the first check runs, so it must not wait for Thane to compile.
     ("xtask", &[]),
+    ("xtask-embedder", &["thane-node"]),
     (
         "xtask-lab",
         &[

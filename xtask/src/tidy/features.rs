@@ -21,7 +21,10 @@ const SHIPPED: [&str; 4] = [
 ];
 
 /// Features that change a dependency's behavior for the sake of tests.
-const TEST_ONLY: [(&str, &str); 2] = [("tokio", "test-util"), ("thane", "testing")];
+const TEST_ONLY: [(&str, &str); 2] = [("tokio", "test-util"), ("thane-node", "testing")];
+
+/// Maximum number of crates that an application compiles for membership alone.
+const SMALL_BUILD_CRATES_MAX: usize = 35;
 
 /// `cargo tree` flags for a build without and with dev-dependencies.
 const BUILD: &str = "--edges=normal,build";
@@ -43,10 +46,10 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
 
     complaints.extend(built_twice(&units(&[BUILD])?, &workspace));
     let packages: BTreeSet<_> = edges.iter().map(|edge| edge.from.as_str()).collect();
-    // The benchmarks have no tests.
+    // The benchmarks have no tests, and the embedder must not get other features.
     for package in packages
         .into_iter()
-        .filter(|name| ![FEATURES, "thane-bench"].contains(name))
+        .filter(|name| ![FEATURES, "thane-bench", "xtask-embedder"].contains(name))
     {
         if edges
             .iter()
@@ -96,6 +99,17 @@ pub(super) fn check(sources: &[Source]) -> Result<Vec<String>> {
                 "thane: must not depend on `{dependency}` without the `{feature}` feature"
             ));
         }
+    }
+    let crates: BTreeSet<_> = units(&["--package=thane-node", BUILD])?
+        .into_iter()
+        .map(|unit| (unit.name, unit.version))
+        .collect();
+    if crates.len() > SMALL_BUILD_CRATES_MAX {
+        complaints.insert(format!(
+            "thane-node: compiles {} crates without any feature, and the limit is \
+             {SMALL_BUILD_CRATES_MAX}",
+            crates.len()
+        ));
     }
     Ok(complaints.into_iter().collect())
 }
@@ -153,7 +167,7 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
     // `thane`.
     units
         .difference(workspace)
-        .filter(|unit| unit.name != "thane")
+        .filter(|unit| !["thane", "thane-node"].contains(&unit.name.as_str()))
         .map(complaint)
         .collect()
 }

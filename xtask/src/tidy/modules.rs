@@ -14,7 +14,7 @@ const LAYERED: &[&str] = &[
     "crates/thane-daemon/src",
     "crates/thane-term/src",
     "crates/thane-tools/src",
-    "crates/thane/src",
+    "crates/thane-node/src",
 ];
 
 /// Imports that are forbidden even if they would not create a cycle.

@@ -4,7 +4,12 @@
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let args: Vec<String> = std::env::args().collect();
-    let node = thane::Node::builder().name(&args[1]).bind(&args[1]).seeds(&args[2]).start().await?;
+    let node = thane::Node::builder()
+        .name(&args[1])
+        .bind(&args[1])
+        .seeds(&args[2])
+        .start()
+        .await?;
     let mut members = node.watch_members(&[]);
     loop {
         println!("{} members", members.changed().await?.len());

@@ -76,6 +76,10 @@ pub(crate) struct Identities {
     pub(crate) own: Identity,
     pub(crate) directory: Directory,
     /// The generation of the operator records with which the directory was last updated.
+    #[cfg_attr(
+        not(feature = "layers"),
+        expect(dead_code, reason = "the operator layer reads it")
+    )]
     pub(crate) records_generation: Option<u64>,
     /// Frames the messages inside TLS, without the label and the gossip key.
     pub(crate) codec: Codec,

@@ -2,17 +2,7 @@
 //!
 //! Nothing imports this module, so it can depend on every layer.
 
-use crate::api::output::CommandError;
 use crate::input::{Answer, IdentityInput, Input};
-use crate::layers::calls;
-use crate::layers::command::{execute, execute_bytes};
-use crate::layers::kv;
-use crate::layers::kv::command::{KvAnswer, KvCommand};
-use crate::layers::operator::{self, command::OperatorCommand};
-use crate::layers::services;
-use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
-use crate::layers::topics;
-use crate::layers::topics::command::{TopicAnswer, TopicCommand};
 use crate::node::Node;
 use crate::util::time::Time;
 
@@ -89,36 +79,25 @@ impl Node {
             } => {
                 return Answer::Op(self.keys(now, &command, relay_factor));
             }
-            // These stores have no dedicated input, and `Layer::command` would lose the kinds of
-            // their errors.
-            Input::Layer {
-                layer: layer @ (kv::SHARED_NUMBER | kv::SYSTEM_NUMBER),
-                command,
-            } if !kv::backup::is_command(&command) => {
-                let answer = self.ask_layer(now, layer, |target, cx| {
-                    execute_bytes::<KvCommand>(target, cx, &command)
-                });
-                return Answer::Layer(answer);
-            }
-            Input::Layer {
-                layer: layer @ operator::NUMBER,
-                command,
-            } => {
-                let answer = self.ask_layer(now, layer, |own, cx| {
-                    execute_bytes::<OperatorCommand>(own, cx, &command)
-                });
-                return Answer::Layer(answer);
-            }
+            Input::Identity(input) => return self.handle_identity(now, input),
+            #[cfg(not(feature = "layers"))]
             Input::Layer { layer, command } => {
                 return Answer::Layer(self.command_layer(now, layer, &command));
             }
+            #[cfg(feature = "layers")]
+            Input::Layer { layer, command } => {
+                return Answer::Layer(self.command_any_layer(now, layer, &command));
+            }
+            #[cfg(feature = "layers")]
             Input::Topics(command) => return Answer::Topics(self.command_topics(now, command)),
+            #[cfg(feature = "layers")]
             Input::Kv(command) => return Answer::Kv(self.command_kv(now, command)),
+            #[cfg(feature = "layers")]
             Input::Services(command) => {
                 return Answer::Services(self.command_services(now, command));
             }
+            #[cfg(feature = "layers")]
             Input::Call(command) => return Answer::Call(self.command_calls(now, command)),
-            Input::Identity(input) => return self.handle_identity(now, input),
         }
         Answer::Nothing
     }
@@ -158,77 +137,5 @@ impl Node {
                 input,
                 Input::Query { .. } | Input::Keys { .. } | Input::UserEvent { .. }
             )
-    }
-
-    /// Executes a command on the topics layer.
-    ///
-    /// # Errors
-    /// Fails if topics are disabled or the layer rejects the command.
-    pub fn command_topics(
-        &mut self,
-        now: Time,
-        command: TopicCommand,
-    ) -> Result<TopicAnswer, CommandError> {
-        self.ask_layer(now, topics::NUMBER, |target, cx| {
-            execute(target, cx, command)
-        })
-    }
-
-    /// Returns a handle to the freshness of the topic definitions. They are always current without
-    /// [`topics::TRACK_FRESHNESS`].
-    pub fn topics_view(&self) -> topics::View {
-        self.layer::<topics::Topics>()
-            .map(|topics| topics.view.clone())
-            .unwrap_or_default()
-    }
-
-    /// Returns whether a command has to wait while the topic definitions are loading.
-    pub fn needs_all_topics(&self, command: &TopicCommand) -> bool {
-        self.layer::<topics::Topics>()
-            .is_some_and(|topics| topics.needs_all_definitions(command))
-    }
-
-    /// Returns the identities that the retained messages of signed topics depend on, including
-    /// those of former members.
-    pub fn publisher_identities(&self) -> Vec<crate::trust::grant::Admitted> {
-        let both = self.layer::<topics::Topics>().zip(self.directory());
-        both.map(|(topics, directory)| topics.publisher_identities(directory))
-            .unwrap_or_default()
-    }
-
-    /// Executes a command on the key-value store.
-    ///
-    /// # Errors
-    /// Fails if the store is disabled or rejects the command.
-    pub fn command_kv(&mut self, now: Time, command: KvCommand) -> Result<KvAnswer, CommandError> {
-        self.ask_layer(now, kv::NUMBER, |target, cx| execute(target, cx, command))
-    }
-
-    /// Executes a command on the service catalog.
-    ///
-    /// # Errors
-    /// Fails if the catalog is disabled or rejects the command.
-    pub fn command_services(
-        &mut self,
-        now: Time,
-        command: ServicesCommand,
-    ) -> Result<ServicesAnswer, CommandError> {
-        self.ask_layer(now, services::NUMBER, |target, cx| {
-            execute(target, cx, command)
-        })
-    }
-
-    /// Calls another member, or responds to a call.
-    ///
-    /// # Errors
-    /// Fails if topics are disabled or the call cannot be sent.
-    pub fn command_calls(
-        &mut self,
-        now: Time,
-        command: calls::Command,
-    ) -> Result<(), CommandError> {
-        self.ask_layer(now, calls::NUMBER, |target, cx| {
-            execute(target, cx, command)
-        })
     }
 }

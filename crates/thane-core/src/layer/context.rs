@@ -61,6 +61,14 @@ pub enum Refused {
 }
 
 impl LayerContext<'_> {
+    /// Returns the member that sent the message being handled, if it has authenticated with its
+    /// [identity](crate::identity). If identities are required, the sender has always
+    /// authenticated. For gossip, the sender is the member that forwarded the message, and not
+    /// necessarily its author.
+    pub fn authenticated_sender(&self) -> Option<&str> {
+        self.cx.sender().map(|peer| &*peer.name)
+    }
+
     /// Returns the time of the current input.
     pub fn now(&self) -> Time {
         self.cx.now

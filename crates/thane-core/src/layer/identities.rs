@@ -10,14 +10,6 @@ use crate::trust::directory::Directory;
 use crate::trust::grant::Role;
 
 impl LayerContext<'_> {
-    /// Returns the member that sent the message being handled, if it has authenticated with its
-    /// [identity](crate::identity). If identities are required, the sender has always
-    /// authenticated. For gossip, the sender is the member that forwarded the message, and not
-    /// necessarily its author.
-    pub fn authenticated_sender(&self) -> Option<&str> {
-        self.cx.sender().map(|peer| &*peer.name)
-    }
-
     pub(crate) fn requires_identities(&self) -> bool {
         self.cx.requires_identities()
     }

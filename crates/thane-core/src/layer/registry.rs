@@ -87,6 +87,7 @@ impl Layers {
     }
 
     /// Returns the layer of this type, if it runs here.
+    #[cfg(feature = "layers")]
     pub(crate) fn find<L: Layer>(&self) -> Option<&L> {
         self.slots
             .iter()

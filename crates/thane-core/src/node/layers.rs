@@ -38,6 +38,7 @@ impl Node {
     }
 
     /// Returns the layer of this type, if it runs here.
+    #[cfg(feature = "layers")]
     pub(crate) fn layer<L: Layer>(&self) -> Option<&L> {
         self.layers.find()
     }

@@ -949,7 +949,7 @@ fn is_key_mismatch(error: &ExchangeError) -> bool {
     match error {
         ExchangeError::Stream(Layer(Decrypt { .. } | Envelope(_)) | Encryption(_)) => true,
         // If this node missed a key rotation, this is its only hint.
-        ExchangeError::Remote(text) => thane_wire::legacy_errors::is_key_mismatch(text),
+        ExchangeError::Remote(text) => stream::is_key_mismatch(text),
         _ => false,
     }
 }

@@ -1,12 +1,10 @@
 //! Encoding of inputs: a number for the kind, followed by its values.
 
 use bytes::Bytes;
-use thane_wire::wire;
 
 use super::values::{Reader, Taken, Value, fields, malformed, variants};
 use crate::api::query::{KeyCommand, QueryEnd, QueryParams};
 use crate::input::Input;
-use crate::layers::{calls, kv, services, topics};
 use crate::node::{Prune, Replay, StreamFailure};
 
 // Application commands start at 64, which leaves space for more kinds of external events.
@@ -41,8 +39,7 @@ variants! {
         70 CancelQuery(query),
         71 Respond { query, payload },
         72 Keys { command, relay_factor },
-        else Self::Layer { .. } | Self::Topics(_) | Self::Kv(_) | Self::Services(_) | Self::Call(_)
-            => put_layer_command, 73 => get_layer_command,
+        else _ => put_layer_command, 73 => get_layer_command,
     }
     StreamFailure, "unknown stream failure" { 1 Refused(text), 2 TimedOut(text), 3 Other(text) }
     KeyCommand, "unknown keyring command" { 1 Install(key), 2 Use(key), 3 Remove(key), 4 List }
@@ -66,12 +63,9 @@ fn put_layer_command(input: &Input, out: &mut Vec<u8>) {
 /// bytes are passed on for the layer to reject.
 fn get_layer_command(from: &mut Reader<'_>) -> Taken<Input> {
     let (layer, command): (u8, Bytes) = Value::get(from)?;
-    let own = match layer {
-        topics::NUMBER => wire::decode(&command).map(Input::Topics),
-        kv::NUMBER => wire::decode(&command).map(Input::Kv),
-        services::NUMBER => wire::decode(&command).map(Input::Services),
-        calls::NUMBER => wire::decode(&command).map(Input::Call),
-        _ => return Ok(Input::Layer { layer, command }),
-    };
-    Ok(own.unwrap_or(Input::Layer { layer, command }))
+    #[cfg(feature = "layers")]
+    if let Some(input) = Input::from_built_in_command(layer, &command) {
+        return Ok(input);
+    }
+    Ok(Input::Layer { layer, command })
 }

@@ -317,9 +317,13 @@ fn describe(input: &Input) -> String {
         Input::Respond { .. } => "a response to a query".to_owned(),
         Input::Keys { .. } => "a keyring command".to_owned(),
         Input::Layer { layer, .. } => format!("a command for layer {layer}"),
+        #[cfg(feature = "layers")]
         Input::Topics(_) => "a topic command".to_owned(),
+        #[cfg(feature = "layers")]
         Input::Kv(_) => "a store command".to_owned(),
+        #[cfg(feature = "layers")]
         Input::Services(_) => "a service command".to_owned(),
+        #[cfg(feature = "layers")]
         Input::Call(_) => "a call".to_owned(),
         Input::Identity(input) => input.describe(),
     }

@@ -18,14 +18,16 @@
 //! * Each checkpoint covers one *part* of the records, and does not depend on the checkpoints of
 //!   other parts.
 
+#[cfg(feature = "layers")]
 mod plan;
 
 use std::collections::BTreeSet;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use thane_wire::crypto::sha256;
 use thane_wire::wire::{self, Most, wire};
 
+#[cfg(feature = "layers")]
 pub use self::plan::{Plan, RETENTION, Scope, is_live};
 use super::bodies::last_expiry;
 use super::grant::{member_hash, publisher_hash};
@@ -204,9 +206,7 @@ fn subject(record: &Record) -> Hash {
 }
 
 fn hash(bytes: &[u8]) -> Hash {
-    let mut hash = Hash::default();
-    hash.copy_from_slice(&digest(&SHA256, bytes).as_ref()[..size_of::<Hash>()]);
-    hash
+    sha256(bytes)
 }
 
 fn split(entry: &Entry) -> (Hash, u64) {

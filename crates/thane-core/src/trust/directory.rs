@@ -6,11 +6,12 @@ use thane_wire::secure::Refusal;
 
 use super::checkpoint::Checkpoint;
 use super::credential::{Admission, TokenRecord};
-use super::grant::{Admitted, Role, member_hash, publisher_hash, spares};
+use super::grant::{Admitted, Role, member_hash, spares};
 use super::record::{Record, kind};
 use super::signature::PublicKey;
 
 /// The kinds of records that a [`Directory`] holds.
+#[cfg(feature = "layers")]
 pub(crate) const KINDS: [&str; 3] = [kind::REVOKED_MEMBER, kind::CLOSED_TOKEN, kind::JOIN_TOKEN];
 
 /// The join tokens and revocations that are in effect. Their signatures have been verified.
@@ -79,6 +80,7 @@ impl Directory {
     /// Returns whether the messages of a member whose admission has a valid signature still count.
     /// A closed token must list its former members, because a thief can still use it to create any
     /// number of new identities.
+    #[cfg(feature = "layers")]
     pub(crate) fn accepts_messages_of(&self, name: &str, admission: &Admission) -> bool {
         let Admission { key, token, .. } = admission;
         match self.role(name, admission) {
@@ -88,7 +90,7 @@ impl Directory {
                         .tokens
                         .get(token)
                         .is_some_and(|token| token.grant.covers(name))
-                    && self.is_spared(token, &publisher_hash(name, key))
+                    && self.is_spared(token, &super::grant::publisher_hash(name, key))
             }
             verdict => verdict.is_ok(),
         }
@@ -151,6 +153,7 @@ impl Directory {
     }
 
     /// Catches up with the replicated records, whose signatures have been verified.
+    #[cfg(feature = "layers")]
     pub(crate) fn update<'a>(
         &mut self,
         operators: &BTreeSet<PublicKey>,

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use aws_lc_rs::digest::{SHA256, digest};
+#[cfg(feature = "layers")]
 use bytes::Bytes;
+use thane_wire::crypto::sha256;
 use thane_wire::wire::{self, Form as _, Last, Plain, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error};
 
@@ -39,6 +40,7 @@ impl Role {
     }
 
     /// Decodes a layer's message to the application, and the role that may follow it.
+    #[cfg(feature = "layers")]
     pub(crate) fn after<T: Wire>(encoded: &Bytes) -> Result<(T, Option<Self>), DecodeError> {
         let reader = &mut Reader::of(encoded);
         Ok((
@@ -347,10 +349,4 @@ pub(super) fn member_hash(name: &str, key: &PublicKey) -> [u8; 32] {
 /// This never equals a [`member_hash`], so earlier releases ignore such an entry.
 pub(super) fn publisher_hash(name: &str, key: &PublicKey) -> [u8; 32] {
     sha256(&[&name_and_key(name, key)[..], b"publisher"].concat())
-}
-
-fn sha256(bytes: &[u8]) -> [u8; 32] {
-    let mut hash = [0; 32];
-    hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
-    hash
 }

@@ -7,8 +7,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use thane_wire::crypto::sha256;
 use thane_wire::wire::{self, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error};
 
@@ -108,9 +108,7 @@ impl Record {
             ));
         }
         let statement = Statement::read(reader, "record")?;
-        let mut fingerprint = Fingerprint::default();
-        fingerprint
-            .copy_from_slice(&digest(&SHA256, &encoded).as_ref()[..size_of::<Fingerprint>()]);
+        let fingerprint = sha256(&encoded);
         Ok(Self(Arc::new(Parsed {
             statement,
             encoded,
@@ -178,6 +176,7 @@ impl Record {
 
     /// Records with the same slot replace each other. A revocation has the slot of its token, so
     /// that a member that has the revocation can neither accept the token nor pass it on.
+    #[cfg(feature = "layers")]
     pub(crate) fn slot(&self) -> Bytes {
         let kind = if self.kind() == kind::REVOKED_TOKEN {
             kind::TOKEN

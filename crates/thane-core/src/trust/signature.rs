@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use thane_wire::Error;
+use thane_wire::crypto::{self, KeyPair};
 
 /// An Ed25519 public key.
 pub type PublicKey = [u8; 32];
@@ -17,6 +17,10 @@ pub(crate) enum Label {
     Record,
     Credential,
     Announcement,
+    #[cfg_attr(
+        not(feature = "layers"),
+        expect(dead_code, reason = "topics sign with it")
+    )]
     TopicKey,
     Login,
 }
@@ -37,9 +41,7 @@ impl Label {
 
 /// Returns whether `key` has signed the statement under this label.
 pub(crate) fn is_signed(key: &PublicKey, label: Label, statement: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key)
-        .verify(&label.before(statement), signature)
-        .is_ok()
+    crypto::is_signed(key, &label.before(statement), signature)
 }
 
 /// A private key. Clones are cheap.
@@ -47,18 +49,16 @@ pub(crate) fn is_signed(key: &PublicKey, label: Label, statement: &[u8], signatu
 pub(crate) struct PrivateKey {
     seed: [u8; 32],
     public: PublicKey,
-    pair: Arc<Ed25519KeyPair>,
+    pair: Arc<KeyPair>,
 }
 
 impl PrivateKey {
     pub(crate) fn from_seed(seed: &[u8; 32]) -> Result<Self, Error> {
-        let pair = Ed25519KeyPair::from_seed_unchecked(seed)
+        let pair = KeyPair::from_seed(seed)
             .map_err(|rejected| Error::invalid(format!("cannot derive the key: {rejected}")))?;
-        let mut public = PublicKey::default();
-        public.copy_from_slice(pair.public_key().as_ref());
         Ok(Self {
             seed: *seed,
-            public,
+            public: pair.public(),
             pair: Arc::new(pair),
         })
     }
@@ -72,9 +72,7 @@ impl PrivateKey {
     }
 
     pub(crate) fn sign(&self, label: Label, statement: &[u8]) -> Signature {
-        let mut signature = [0; size_of::<Signature>()];
-        signature.copy_from_slice(self.pair.sign(&label.before(statement)).as_ref());
-        signature
+        self.pair.sign(&label.before(statement))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand_chacha::ChaCha12Rng;
+use chacha20::ChaCha12Rng;
 use rand_core::{Rng as _, SeedableRng as _};
 
 /// The seed of a node's random number generator. A production driver fills it from the operating
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Seed {
 pub(crate) struct Drawn(pub(crate) [u8; 12]);
 
 /// A deterministic, cryptographically strong generator.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Rng(ChaCha12Rng);
 
 impl Rng {

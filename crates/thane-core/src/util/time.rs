@@ -62,6 +62,7 @@ impl fmt::Display for Time {
 }
 
 /// Converts a duration to whole milliseconds, saturating at the maximum.
+#[cfg(feature = "layers")]
 pub(crate) fn milliseconds(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,11 +9,13 @@ pub(crate) fn write(mut value: u64, out: &mut Vec<u8>) {
 }
 
 /// Like [`write()`], but keeps small negative values short too.
+#[cfg(feature = "layers")]
 pub(crate) fn write_signed(value: i64, out: &mut Vec<u8>) {
     write((value << 1 ^ value >> 63) as u64, out);
 }
 
 /// The inverse of [`write_signed`].
+#[cfg(feature = "layers")]
 pub(crate) fn read_signed(bytes: &mut &[u8]) -> Option<i64> {
     let value = read(bytes)?;
     Some((value >> 1) as i64 ^ -((value & 1) as i64))

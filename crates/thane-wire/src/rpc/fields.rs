@@ -7,12 +7,9 @@
 use std::collections::BTreeMap;
 
 use crate::DecodeError;
+pub use crate::limits::LIST_ENTRIES_MAX;
 use crate::msgpack::Reader;
 use crate::serf::check_count;
-
-/// Maximum number of entries in a list or map. An entry may take one byte on the wire but a hundred
-/// in memory.
-pub const LIST_ENTRIES_MAX: usize = 1 << 17;
 
 /// Reads a string from an agent, replacing invalid UTF-8.
 pub(super) fn lossy(reader: &mut Reader<'_>, field: &'static str) -> Result<String, DecodeError> {

@@ -513,12 +513,12 @@ impl Topics {
             _ = self.set_own_key(cx, seed, made, false);
         }
         let signed = |own: &OwnKey| {
-            Some((
-                own.sign(&caller_statement(&cx.own_name(), to))?,
+            (
+                own.sign(&caller_statement(&cx.own_name(), to)),
                 own.claim.clone(),
-            ))
+            )
         };
-        let Some((signature, claim)) = self.own_key.as_ref().and_then(signed) else {
+        let Some((signature, claim)) = self.own_key.as_ref().map(signed) else {
             return Bytes::new();
         };
         let mut out = Vec::new();

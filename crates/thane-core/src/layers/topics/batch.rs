@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use bytes::Bytes;
+use thane_wire::crypto::sha256;
 use thane_wire::gossip::short_name;
 use thane_wire::wire::{Form, Reader, Wire, Writer, wire};
 use thane_wire::{DecodeError, Key, Keyring};
@@ -21,6 +21,8 @@ use super::settings::Token;
 use crate::config;
 use crate::util::digest::mix;
 
+/// The length of a SHA-256 hash.
+const DIGEST_BYTES: usize = 32;
 /// The domain separation label for deriving token keys from a gossip key.
 const TOKEN_KEY: &[u8] = b"thane topic token 1";
 
@@ -207,11 +209,11 @@ impl MessageBatch {
         let body = Self::body(&id, time, &content);
         let proof = match token {
             Token::None => Vec::new(),
-            Token::Hash => digest(&SHA256, &body.bytes).as_ref().to_vec(),
+            Token::Hash => sha256::<DIGEST_BYTES>(&body.bytes).to_vec(),
             Token::Hmac => hmac::sign(&token_key(keyring.primary()?), &body.bytes)
                 .as_ref()
                 .to_vec(),
-            Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body.bytes))?.to_vec(),
+            Token::Ed25519 => own_key?.sign(&signed(&id.sender, &body.bytes)).to_vec(),
         };
         Some(Self::assemble(id, time, content, &body, &proof))
     }
@@ -328,7 +330,7 @@ impl MessageBatch {
             payloads.push(whole.slice_ref(payload));
         }
         let previous_digest = whole.slice_ref(r.bytes("batch before")?.unwrap_or_default());
-        if !previous_digest.is_empty() && previous_digest.len() != SHA256.output_len() {
+        if !previous_digest.is_empty() && previous_digest.len() != DIGEST_BYTES {
             return Err(DecodeError::Malformed(
                 "a batch is missing the digest of the previous batch",
             ));
@@ -417,7 +419,7 @@ impl MessageBatch {
         };
         let is_proven = match token {
             Token::None => true,
-            Token::Hash => digest(&SHA256, body).as_ref() == proof,
+            Token::Hash => sha256::<DIGEST_BYTES>(body) == proof,
             Token::Hmac => keyring.keys().iter().any(|key| self.has_key(key)),
             Token::Ed25519 => {
                 let sender = &self.id.sender;
@@ -442,7 +444,7 @@ impl MessageBatch {
     /// The digest by which the publisher's next batch refers to this batch.
     pub(crate) fn digest(&self) -> Bytes {
         let body = parts(&self.whole).map(|(body, _)| body).unwrap_or_default();
-        Bytes::copy_from_slice(digest(&SHA256, body).as_ref())
+        Bytes::copy_from_slice(&sha256::<DIGEST_BYTES>(body))
     }
 }
 
@@ -474,7 +476,7 @@ pub(crate) fn proofs(
 fn signed<'a>(sender: &Sender, body: &'a [u8]) -> Cow<'a, [u8]> {
     match sender.group() {
         None => Cow::Borrowed(body),
-        Some(_) => Cow::Owned(digest(&SHA256, body).as_ref().to_vec()),
+        Some(_) => Cow::Owned(sha256::<DIGEST_BYTES>(body).to_vec()),
     }
 }
 

@@ -11,9 +11,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use thane_wire::DecodeError;
 use thane_wire::Error;
+use thane_wire::crypto::KeyPair;
+pub(super) use thane_wire::crypto::is_signed;
 use thane_wire::wire::{self, Form, Last, Maybe, Most, Nested, Reader, Wire, Writer, wire};
 
 use super::authority::is_group_name;
@@ -91,16 +92,10 @@ wire! {
     struct MemberKey { member, key, made, trust }
 }
 
-pub(super) fn is_signed(key: &PublicKey, what: &[u8], signature: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key)
-        .verify(what, signature)
-        .is_ok()
-}
-
 /// This member's own key pair.
 pub(crate) struct OwnKey {
     seed: KeySeed,
-    pair: Ed25519KeyPair,
+    pair: KeyPair,
     pub(crate) claim: Claim,
 }
 
@@ -121,15 +116,12 @@ impl OwnKey {
         made: u64,
         before: Option<&Self>,
     ) -> Option<Self> {
-        let pair = Ed25519KeyPair::from_seed_unchecked(&seed).ok()?;
-        let key = public(&pair)?;
+        let pair = KeyPair::from_seed(&seed).ok()?;
+        let key = pair.public();
         let statement =
             Claim::statement(member, &key, made, before.map(|before| &before.claim.key));
-        let before = match before {
-            Some(before) => Some((before.claim.key, before.sign(&statement)?)),
-            None => None,
-        };
-        let signature = pair.sign(&statement).as_ref().try_into().ok()?;
+        let before = before.map(|before| (before.claim.key, before.sign(&statement)));
+        let signature = pair.sign(&statement);
         Some(Self {
             seed,
             pair,
@@ -143,8 +135,8 @@ impl OwnKey {
         })
     }
 
-    pub(crate) fn sign(&self, what: &[u8]) -> Option<Signature> {
-        self.pair.sign(what).as_ref().try_into().ok()
+    pub(crate) fn sign(&self, what: &[u8]) -> Signature {
+        self.pair.sign(what)
     }
 
     /// Encodes the key pair for storage.
@@ -171,10 +163,6 @@ impl OwnKey {
             own
         })
     }
-}
-
-fn public(pair: &Ed25519KeyPair) -> Option<PublicKey> {
-    pair.public_key().as_ref().try_into().ok()
 }
 
 /// The result of merging a claim.
@@ -647,7 +635,7 @@ mod tests {
     }
 
     fn signed(book: &KeyDirectory, key: &OwnKey) -> Signed {
-        book.is_signed("ada", b"hello", &key.sign(b"hello").unwrap())
+        book.is_signed("ada", b"hello", &key.sign(b"hello"))
     }
 
     #[test]
@@ -670,7 +658,7 @@ mod tests {
             [Signed::Yes, Signed::Yes, Signed::Doubted]
         );
         assert_eq!(
-            book.is_signed("ben", b"hello", &first.sign(b"hello").unwrap()),
+            book.is_signed("ben", b"hello", &first.sign(b"hello")),
             Signed::Unknown
         );
     }

@@ -13,6 +13,7 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::node::Node;
 use crate::trust::credential::{Admission, Credential};
+#[cfg(feature = "layers")]
 use crate::trust::directory::Directory;
 use crate::trust::grant::{Grant, Role};
 use crate::trust::signature::PublicKey;
@@ -143,6 +144,7 @@ impl Node {
             .exclusion(self.cx.now, self.cx.table.live().saturating_sub(1))
     }
 
+    #[cfg(feature = "layers")]
     pub(crate) fn directory(&self) -> Option<&Directory> {
         self.cx
             .identities

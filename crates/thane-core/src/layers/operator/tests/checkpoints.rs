@@ -84,7 +84,7 @@ fn checkpoint(view: &View, scope: Scope<'_>, cutoff: u64) -> Vec<Record> {
 /// Applies checkpoints about tokens and policies as Thane 0.1.1 signed them: only the listed
 /// records stay.
 fn checkpoint_by_list(view: &View, horizon: u64, staying: &[Record]) -> Vec<Record> {
-    let sha256 = |bytes: &[u8]| aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
+    let sha256 = thane_wire::crypto::sha256::<32>;
     let entries = staying
         .iter()
         .map(|it| [&sha256(it.id()).as_ref()[..16], &it.serial().to_be_bytes()].concat());

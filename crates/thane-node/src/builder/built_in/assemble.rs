@@ -1,0 +1,83 @@
+//! Registers the features, and starts the driver.
+
+use std::sync::Arc;
+
+use thane_core::Error;
+use thane_core::layer::rows::changes;
+
+use super::restore::Restored;
+use crate::disk_writer::Keep;
+use crate::driver::events::Events;
+use crate::driver::{self, Files, Registry, Transport};
+use crate::error::StartError;
+use crate::layer::Record;
+use crate::node::Node;
+use crate::storage::{Changes, Storage};
+use crate::write_pacer::{PACED_LAYER, WritePacer};
+use crate::{access, calls, cells, consistent, kv, services, topics};
+
+pub(in crate::builder) fn start(
+    restored: Restored,
+    transport: Transport,
+    files: Files,
+) -> Result<(Node, Events), StartError> {
+    let Restored {
+        core,
+        stores,
+        services,
+        operator,
+        storage,
+        identity,
+    } = restored;
+    let (admission, tls) = identity.unzip();
+    let mut registry = Registry::new(core.host.clone(), admission.unwrap_or_default());
+    calls::register(&mut registry);
+    cells::register(&mut registry);
+    consistent::register(&mut registry);
+    services::register(&mut registry, services, stores[2].clone());
+    kv::register(&mut registry, stores);
+    if let Some(view) = operator {
+        access::register(&mut registry, view);
+    }
+    topics::register(&mut registry, core.topics_view(), storage.is_some());
+    let pacer = (!core.host.is_simulated()).then(|| Arc::clone(&registry.pacer));
+    let storage = storage.map(|storage| write_behind(storage, pacer));
+
+    let has_services = core.config().services;
+    let (inner, events, driver) = driver::prepare(core, transport, tls, files, storage, registry)?;
+    let node = Node { inner };
+    if has_services {
+        let catalog = node.services().catalog().clone();
+        // A node without seeds counts as loaded from the start, so put the restored records in the
+        // catalog now.
+        catalog.refresh();
+        tokio::spawn(catalog.follow());
+    }
+    if let Some(access) = node.access() {
+        access.serve_fleet();
+    }
+    tokio::spawn(driver);
+    Ok((node, events))
+}
+
+/// Writes the records of Thane's own layers to the storage. A test network has no pacer, because it
+/// must not block.
+fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
+    Box::new(move |records: &[Record]| {
+        let mut write = || {
+            let decode = |record: &Record| {
+                changes(&record.bytes).map(|rows| Changes::new(record.layer, rows))
+            };
+            let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();
+            changes
+                .map_err(|error| error.to_string())
+                .and_then(|changes| storage.write(&changes))
+        };
+        let can_wait = records.iter().all(|record| record.layer == PACED_LAYER);
+        match &pacer {
+            Some(pacer) => pacer.pace(can_wait, write),
+            None => write(),
+        }
+        .map_err(Error::internal)
+    })
+}

@@ -1,0 +1,56 @@
+//! Replaces `built_in.rs` in a build without the `layers` feature.
+
+#![allow(
+    clippy::unused_self,
+    clippy::unnecessary_wraps,
+    reason = "the signatures are those of `built_in.rs`"
+)]
+
+use thane_core::{Config, Seed};
+
+use super::Builder;
+use crate::driver::events::Events;
+use crate::driver::{self, Admission, Files, Registry, Transport};
+use crate::error::StartError;
+use crate::node::Node;
+use crate::recorded_node::RecordedNode;
+use crate::recorder::Opened;
+
+#[derive(Debug, Default)]
+pub(super) struct BuiltIn;
+
+impl BuiltIn {
+    pub(super) fn uses_disk(&self) -> bool {
+        false
+    }
+
+    pub(super) fn configure(&self, _: &mut Config) -> Result<(), StartError> {
+        Ok(())
+    }
+}
+
+impl Builder {
+    pub(super) fn restore(
+        self,
+        config: Config,
+        seed: Seed,
+        recording: Option<Opened>,
+    ) -> Result<RecordedNode, StartError> {
+        let mut core = RecordedNode::new(self.host, config, seed, self.layers, recording)?;
+        if self.has_typed_errors {
+            core.use_typed_errors();
+        }
+        Ok(core)
+    }
+}
+
+pub(super) fn start(
+    core: RecordedNode,
+    transport: Transport,
+    files: Files,
+) -> Result<(Node, Events), StartError> {
+    let registry = Registry::new(core.host.clone(), Admission::default());
+    let (inner, events, driver) = driver::prepare(core, transport, None, files, None, registry)?;
+    tokio::spawn(driver);
+    Ok((Node { inner }, events))
+}

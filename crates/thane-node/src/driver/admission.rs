@@ -1,0 +1,81 @@
+//! The core's verdicts on this member, copied so that handles can read them without a command.
+//!
+//! A member that is revoked or refused is excluded: its writes fail, and its reads are stale. A
+//! partitioned member accepts writes, because they spread when the partition heals. An excluded
+//! member's never do.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thane_core::identity::{Credential, Exclusion, Mode};
+
+use crate::sync::lock;
+use crate::{Freshness, Time};
+
+/// The driver keeps this current. Reading it takes no lock while the node is admitted.
+#[derive(Debug, Default)]
+pub(crate) struct Admission {
+    /// `None` while identities are off.
+    pub(crate) credential: Option<Arc<Credential>>,
+    requires_identities: AtomicBool,
+    /// When the exclusion began, in microseconds on the node's clock. It is 0 while the node is
+    /// admitted.
+    since: AtomicU64,
+    latest: Mutex<Option<Exclusion>>,
+}
+
+impl Admission {
+    #[cfg(feature = "layers")]
+    pub(crate) fn new(credential: Credential, mode: Mode) -> Self {
+        let requires_identities = AtomicBool::new(mode == Mode::Required);
+        Self {
+            credential: Some(Arc::new(credential)),
+            requires_identities,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn set_mode(&self, mode: Mode) {
+        self.requires_identities
+            .store(mode == Mode::Required, Ordering::Release);
+    }
+
+    pub(crate) fn requires_identities(&self) -> bool {
+        self.requires_identities.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_exclusion(&self, exclusion: Option<Exclusion>, now: impl FnOnce() -> Time) {
+        if exclusion.is_none() {
+            return self.since.store(0, Ordering::Release);
+        }
+        *lock(&self.latest) = exclusion;
+        if self.since().is_none() {
+            self.since.store(
+                (now().since_start().as_micros() as u64).max(1),
+                Ordering::Release,
+            );
+        }
+    }
+
+    fn since(&self) -> Option<Time> {
+        let micros = self.since.load(Ordering::Acquire);
+        (micros > 0).then(|| Time::from_start(Duration::from_micros(micros)))
+    }
+
+    pub(crate) fn exclusion(&self) -> Option<Exclusion> {
+        self.since().and_then(|_| *lock(&self.latest))
+    }
+
+    /// Corrects the verdict of a replica, which notices only when its peers have failed, and never
+    /// if it has none.
+    #[cfg(feature = "layers")]
+    pub(crate) fn limit(&self, freshness: Freshness, now: Time) -> Freshness {
+        match (freshness, self.since()) {
+            (Freshness::Current, Some(since)) => Freshness::Stale {
+                age: now.since(since),
+            },
+            _ => freshness,
+        }
+    }
+}

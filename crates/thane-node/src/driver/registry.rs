@@ -1,0 +1,53 @@
+//! The state and the notification handlers that features register, so that the driver and the node
+//! know none of them.
+
+use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Admission, Inner};
+use crate::host::Host;
+
+/// Receives the notifications of one built-in layer. Its methods run on the driver's task, so they
+/// must not block.
+pub(crate) trait LayerHandle: Send + Sync + 'static {
+    /// Handles a notification in the layer's own encoding.
+    fn notify(&self, notification: &Bytes, node: &Weak<Inner>);
+
+    /// Releases all callers that are waiting for the layer, because the node has stopped.
+    fn close(&self) {}
+}
+
+/// The state of a node's features, with one value for each type.
+pub(crate) type Features = BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>;
+
+/// Collects the features of a node that is about to start.
+pub(crate) struct Registry {
+    /// Zero on the node's clock.
+    pub(crate) start: Instant,
+    pub(crate) host: Host,
+    pub(crate) admission: Arc<Admission>,
+    #[cfg(feature = "layers")]
+    pub(crate) pacer: Arc<crate::write_pacer::WritePacer>,
+    pub(super) features: Features,
+    /// The handles of the built-in layers, by layer number.
+    pub(super) layers: BTreeMap<u8, Arc<dyn LayerHandle>>,
+}
+
+impl Registry {
+    pub(crate) fn new(host: Host, admission: Admission) -> Self {
+        let admission = Arc::new(admission);
+        Self {
+            start: Instant::now(),
+            host,
+            admission,
+            #[cfg(feature = "layers")]
+            pacer: Arc::default(),
+            features: Features::new(),
+            layers: BTreeMap::new(),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The state that the driver shares with the node's handles.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use thane_core::{Cell, Member, Network, Node as Core};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::Instant;
+
+use super::events::Hub;
+use super::registry::Features;
+use super::{Admission, Command, IoCounters};
+use crate::address_watch::Addresses;
+use crate::host::Host;
+use crate::resolve::Resolver;
+
+/// The state shared by all handles of one node. Dropping it with the last handle closes the
+/// driver's channels, which stops the driver.
+#[cfg_attr(
+    not(feature = "layers"),
+    expect(dead_code, reason = "only the handles of the layers read some fields")
+)]
+pub(crate) struct Inner {
+    pub(crate) name: String,
+    pub(crate) cell: Option<Cell>,
+    pub(crate) addresses: watch::Receiver<Addresses>,
+    pub(crate) networks: Vec<Network>,
+    pub(crate) start: Instant,
+    /// The runtime on which the driver runs.
+    pub(crate) runtime: Handle,
+    pub(crate) host: Host,
+    /// The age of the keyring file at startup, or zero if there is no file.
+    pub(crate) keyring_age: Duration,
+    /// The node's own member entry at startup, used as a fallback if the node fails.
+    pub(crate) first_self: Member,
+    /// See [`Node::revision`](crate::Node::revision).
+    pub(crate) revision: Arc<AtomicU64>,
+    pub(crate) commands: mpsc::Sender<Command>,
+    pub(crate) stop: watch::Sender<bool>,
+    pub(crate) stopped: watch::Receiver<Option<Stopped>>,
+    /// The final state of the core, which remains readable after the node stops.
+    pub(crate) last: Arc<OnceLock<Last>>,
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) resolver: Resolver,
+    /// FIFO queues of callers that are waiting until the cluster can absorb more user events or
+    /// queries.
+    pub(crate) user_event_turn: Mutex<()>,
+    pub(crate) query_turn: Mutex<()>,
+    pub(crate) admission: Arc<Admission>,
+    /// Whether the latest disk write of any built-in layer has failed.
+    pub(crate) is_disk_behind: Arc<AtomicBool>,
+    pub(crate) disk_timer: Arc<crate::disk_writer::WriteTimer>,
+    /// See [`Builder::typed_errors`](crate::Builder::typed_errors).
+    pub(crate) has_typed_errors: bool,
+    pub(crate) features: Features,
+}
+
+/// The last state of a stopped node.
+pub(crate) struct Last {
+    pub(crate) core: Box<Core>,
+    pub(crate) io: IoCounters,
+}
+
+/// How and why a node stopped.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stopped {
+    /// [`Node::shutdown`](crate::Node::shutdown) was called.
+    Requested,
+    /// The last handle was dropped.
+    Dropped,
+    /// The cluster voted that the node's name belongs to another node. Contains the result of the
+    /// vote.
+    NameConflict(String),
+    /// The node failed, because of a bug in Thane or because the tokio runtime shut down. Contains
+    /// the reason. Other members will detect the failure.
+    Failed(String),
+}
+
+/// Completes the sentence `the node has stopped: ...`.
+impl fmt::Display for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Requested => f.write_str("shutdown was requested"),
+            Self::Dropped => f.write_str("its last handle was dropped"),
+            Self::NameConflict(vote) => write!(f, "its name belongs to another node: {vote}"),
+            Self::Failed(why) => f.write_str(why),
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Cluster membership, failure detection, events and queries, with few dependencies. A node joins
+//! [Serf](https://github.com/hashicorp/serf) and Thane clusters as a full member.
+//!
+//! ```no_run
+//! # async fn run() -> Result<(), thane_node::Error> {
+//! let builder = thane_node::Node::builder().name("web-1").seeds(["10.0.0.7"]);
+//! let node = builder.start().await?;
+//! let mut watch = node.watch_members(&[]);
+//! while let Ok(members) = watch.changed().await {
+//!     println!("{} members are alive", members.len());
+//! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`Builder`] configures and starts a node, and [`Node`] is the handle to it.
+//!
+//! The `thane` crate re-exports this one with the built-in layers enabled. Its front page explains
+//! the runtime model and how to leave a cluster. Most examples here use that crate's name; every
+//! path is the same in both crates.
+//!
+//! # Cargo features
+//!
+//! No feature is on by default.
+//!
+//! | Feature | Adds | Without it |
+//! | --- | --- | --- |
+//! | `encryption` | gossip keys, with AWS-LC | Creating a [`Key`] or reading a keyring file is an error, so a node never falls back to plaintext. |
+//! | `dns` | a DNS client for SRV records and [`Builder::dns_servers`] | The operating system resolves host names. |
+//! | `layers` | topics, calls, locks, the store, services, cells and access control | Enabling one of them in [`Config`] is an error. Your own [layers](layer) work. |
+//! | `identity` | TLS between members | Starting a node with an identity is an error. |
+//! | `testing` | an in-memory network | |
+
+#[cfg(feature = "layers")]
+pub mod access;
+mod addr;
+mod address_watch;
+pub mod addresses;
+mod advertise;
+mod backoff;
+mod builder;
+#[cfg(feature = "layers")]
+pub mod calls;
+#[cfg(feature = "layers")]
+pub mod cells;
+#[cfg(feature = "layers")]
+pub mod consistent;
+mod disk_writer;
+mod driver;
+mod error;
+#[doc(hidden)]
+pub mod files;
+mod host;
+#[cfg(feature = "layers")]
+pub mod identity;
+#[doc(hidden)]
+pub mod keepalive;
+mod keyring_file;
+mod keys;
+#[cfg(test)]
+#[cfg(unix)]
+mod killed;
+#[cfg(feature = "layers")]
+pub mod kv;
+pub mod layer;
+#[cfg(feature = "layers")]
+mod loading;
+mod log;
+mod member_filter;
+mod member_watch;
+mod node;
+#[doc(hidden)]
+pub mod notice_limit;
+mod recorded_node;
+mod recorder;
+mod resolve;
+mod secure;
+#[cfg(feature = "layers")]
+pub mod services;
+mod snapshot;
+mod sockets;
+pub mod storage;
+mod streams;
+#[doc(hidden)]
+pub mod suspension;
+#[doc(hidden)]
+pub mod sync;
+mod system;
+#[cfg(feature = "testing")]
+pub mod testing;
+#[cfg(feature = "layers")]
+pub mod topics;
+#[cfg(feature = "layers")]
+mod write_pacer;
+
+pub use addr::DEFAULT_PORT;
+pub use builder::{Builder, Profile};
+pub use bytes::Bytes;
+pub use driver::events::{EVENT_QUEUE_MAX, Event, Events, Missed};
+pub use driver::query::{IncomingQuery, Query, QueryReplies, REPLY_QUEUE_MAX, Reply};
+pub use driver::{IoCounters, Stopped};
+pub use error::{
+    ForceLeaveError, JoinError, KeysError, LeaveError, QueryError, RespondError, SetTagsError,
+    StartError,
+};
+#[doc(hidden)]
+pub use host::Host;
+pub use member_watch::MemberWatch;
+pub use node::{Coalesce, JoinReport, Node};
+pub use thane_core::{
+    AnswerWay, BroadcastTimeout, Candidate, Cause, Change, CommandError, Config, ConfigError,
+    Coordinate, Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness,
+    Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure,
+    Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path,
+    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags, TcpProbe, Time,
+    USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
+};
+
+// These items exist for the agent.
+#[doc(hidden)]
+pub use advertise::{machine_ip, machine_private_ip, machine_public_ip};
+#[doc(hidden)]
+pub use backoff::Backoff;
+#[doc(hidden)]
+pub use driver::events::{CoalescedEvent, Coalescer};
+#[doc(hidden)]
+pub use member_filter::MemberFilter;
+#[doc(hidden)]
+pub use resolve::{look_up, parse_ip};
+#[doc(hidden)]
+pub use secure::fuzz_datagram;
+#[doc(hidden)]
+#[allow(
+    deprecated,
+    reason = "code that uses the former names must still compile"
+)]
+pub use thane_core::{
+    CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level,
+    MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
+    UnknownDetector, announced_tags, shared_network,
+};
+
+/// Human-readable descriptions of the causes of events.
+#[doc(hidden)]
+pub mod describe {
+    pub use thane_core::describe::{Telling, span};
+}
+
+/// The former name of [`describe`].
+#[doc(hidden)]
+#[deprecated(note = "renamed to `describe`")]
+pub mod words {
+    pub use crate::describe::*;
+}
+
+/// Reading and replaying node recordings ([`Builder::record`]). Recordings use the core's types.
+pub mod recording {
+    #[cfg(feature = "layers")]
+    pub use thane_core::kv::command::KvCommand;
+    pub use thane_core::recording::*;
+    #[cfg(feature = "layers")]
+    pub use thane_core::topics::command::TopicCommand;
+    pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
+}

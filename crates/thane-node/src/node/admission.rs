@@ -1,0 +1,65 @@
+//! The checks of this member's admission, and of the members' roles.
+
+use thane_core::identity::{Exclusion, Role};
+use thane_core::{CommandError, Error, Node as Core};
+
+use super::Node;
+
+impl Node {
+    /// Checks that this member's changes can reach its cluster. Methods that publish, write or send
+    /// do this first.
+    ///
+    /// # Errors
+    /// An error of the kind `Denied` if this member is revoked, or other members refuse its
+    /// identity.
+    #[doc(hidden)]
+    pub fn ensure_admitted(&self) -> Result<(), CommandError> {
+        let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else {
+            return Ok(());
+        };
+        let source = by
+            .map(|peer| format!(", according to {peer}"))
+            .unwrap_or_default();
+        Err(CommandError::Typed(Error::denied(format!(
+            "{} is shut out of its cluster{source}, so the request would reach no other member: \
+             {reason}",
+            self.name()
+        ))))
+    }
+
+    /// This member's role, if it requires identities. Otherwise roles are not enforced.
+    pub(crate) fn enforced_role(&self) -> Option<Role> {
+        let admission = &self.inner.admission;
+        Some(
+            admission
+                .credential
+                .as_ref()
+                .filter(|_| admission.requires_identities())?
+                .grant()
+                .role(),
+        )
+    }
+
+    /// Checks that a member may act as a voter. Every member may, unless this node requires
+    /// identities.
+    ///
+    /// # Errors
+    /// `Denied` if the member has another role, and `Unreachable` if it is unknown or has no valid
+    /// identity.
+    #[doc(hidden)]
+    pub async fn ensure_may_vote(&self, member: &str) -> Result<(), Error> {
+        if self.enforced_role().is_none() {
+            return Ok(());
+        }
+        match self.read_member(member, Core::role_of).await {
+            Some(Role::Voter) => Ok(()),
+            Some(role) => Err(Error::denied(format!(
+                "{member} has the role {role}, but a voter requires a join token with the role \
+                 voter"
+            ))),
+            None => Err(Error::unreachable(format!(
+                "no member named {member} has a valid identity"
+            ))),
+        }
+    }
+}
