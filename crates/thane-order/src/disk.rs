@@ -1,7 +1,7 @@
 //! Stable storage: one database and one writer thread for all groups of a voter, with group commit.
 //! Writes that arrive while the disk is busy share the next flush.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -21,6 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::disk_error::DiskError;
+use crate::forms::decode;
+use crate::types::LogId;
 
 /// The name of the database file in the data directory.
 pub(crate) const FILE: &str = thane_storage::VOTER_FILE;
@@ -84,6 +86,21 @@ pub(crate) struct Content {
 }
 
 impl Content {
+    /// A named row of a group's state.
+    pub(crate) fn get(&self, group: u32, name: &str) -> Option<&Bytes> {
+        self.state.get(&(group, name.to_owned()))
+    }
+
+    /// A row that holds a log ID, or none.
+    pub(crate) fn log_id(&self, group: u32, name: &str) -> Result<Option<LogId>, DecodeError> {
+        self.get(group, name).map_or(Ok(None), decode)
+    }
+
+    /// A group's encoded log entries, by group and index.
+    pub(crate) fn entries(&self, group: u32) -> btree_map::Range<'_, (u32, u64), Bytes> {
+        self.log.range((group, 0)..(group + 1, 0))
+    }
+
     pub(crate) fn apply(&mut self, write: &Write) {
         match write {
             Write::Entry {
@@ -134,7 +151,7 @@ impl File {
         let gone: Arc<Mutex<BTreeMap<u32, u64>>> = Arc::default();
         let known = Arc::clone(&gone);
         let checkpoint: Checkpoint = Arc::new(move |transaction, records| {
-            let gone: BTreeMap<u32, u64> = lock(&known).clone();
+            let gone = lock(&known).clone();
             merge_journal(transaction, records, &gone)
         });
         let half = if host.is_simulated() {

@@ -77,17 +77,16 @@ impl Log {
         disk: Disk,
         content: &Content,
     ) -> Result<Self, DecodeError> {
-        let state = |name: &str| content.state.get(&(group, name.to_owned()));
-        let log_id = |name| state(name).map_or(Ok(None), decode);
         let mut cached = CachedLog {
-            vote: state(VOTE)
+            vote: content
+                .get(group, VOTE)
                 .map(decode)
                 .transpose()?
                 .map(|vote| stored(vote, own)),
-            purged: log_id(PURGED)?,
+            purged: content.log_id(group, PURGED)?,
             ..CachedLog::default()
         };
-        for ((_, index), bytes) in content.log.range((group, 0)..(group + 1, 0)) {
+        for ((_, index), bytes) in content.entries(group) {
             let entry = decode(bytes)?;
             cached.bytes += entry_size(&entry);
             cached.entries.insert(*index, entry);
@@ -97,7 +96,7 @@ impl Log {
             disk,
             cached: Arc::new(Mutex::new(cached)),
             unsynced: watch::Sender::new(0),
-            committed: watch::Sender::new(log_id(COMMITTED)?),
+            committed: watch::Sender::new(content.log_id(group, COMMITTED)?),
             own,
             reports_early: false,
         })

@@ -6,12 +6,11 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::Status;
 use thane::calls::{Call, CallError};
 use thane::consistent::Replica;
 use thane::identity::Role;
-use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus};
-use thane::{CommandError, Error, Host, Node};
+use thane::topics::authority::{Answer, Card, Question, Reply, Request, VoterStatus};
+use thane::{CommandError, Error, Host, Node, Status};
 use tokio::sync::mpsc;
 
 use crate::roles;
@@ -108,6 +107,14 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Whether a simulation has planted this bug. Real members have none.
     fn has_bug(&self, _bug: PlantedBug) -> bool {
         false
+    }
+}
+
+/// The voters' latest announcement that a member knows.
+pub(crate) async fn known_card(member: &impl Member) -> Option<Card> {
+    match member.tell_topics(Request::Routes(Vec::new())).await {
+        Ok(Reply::Routes { card, .. }) => card,
+        _ => None,
     }
 }
 

@@ -417,13 +417,7 @@ impl<M: Member> RaftGroup<M> {
                 }
                 VoterResponse::Yes
             }
-            VoterRequest::PreVote { last } => {
-                if self.would_vote(last).await? {
-                    VoterResponse::Yes
-                } else {
-                    VoterResponse::No
-                }
-            }
+            VoterRequest::PreVote { last } => VoterResponse::yes_if(self.would_vote(last).await?),
             VoterRequest::Hello { .. } => {
                 let has_members = self
                     .metrics()
@@ -445,8 +439,7 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::Progress => self.progress(),
             VoterRequest::Synced => self.synced_progress().await?,
             VoterRequest::Retire => self.retire(by).await?,
-            VoterRequest::IsSaving if self.shared.has_next_snapshot() => VoterResponse::Yes,
-            VoterRequest::IsSaving => VoterResponse::No,
+            VoterRequest::IsSaving => VoterResponse::yes_if(self.shared.has_next_snapshot()),
         })
     }
 

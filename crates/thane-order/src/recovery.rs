@@ -6,8 +6,7 @@ use std::path::Path;
 
 use openraft::BasicNode;
 use openraft::entry::EntryPayload;
-use thane_wire::DecodeError;
-use thane_wire::wire;
+use thane_wire::{DecodeError, wire};
 
 use crate::disk::{Content, File, Store as _, Write};
 use crate::disk_error::DiskError;
@@ -94,7 +93,7 @@ pub fn voter_name(folder: &Path) -> Option<String> {
             });
     in_log.or_else(|| {
         // A snapshot starts with its metadata.
-        let meta: SnapshotMeta = decode(content.state.get(&(0, SNAPSHOT.to_owned()))?).ok()?;
+        let meta: SnapshotMeta = decode(content.get(0, SNAPSHOT)?).ok()?;
         name_in(meta.last_membership.membership())
     })
 }
@@ -103,14 +102,9 @@ pub fn voter_name(folder: &Path) -> Option<String> {
 /// crash of an earlier release, which did not purge and save the snapshot in one transaction.
 fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
     for group in 0..groups {
-        let log_id = |name: &str| {
-            content
-                .state
-                .get(&(group, name.to_owned()))
-                .map_or(Ok(None), decode::<Option<LogId>>)
-        };
+        let index = |name| content.log_id(group, name).map(|id| id.map(|id| id.index));
         // A snapshot starts with the ID of its last entry.
-        if log_id(PURGED)?.map(|it| it.index) > log_id(SNAPSHOT)?.map(|it| it.index) {
+        if index(PURGED)? > index(SNAPSHOT)? {
             return Ok(true);
         }
     }
@@ -120,7 +114,7 @@ fn lacks_snapshot(content: &Content, groups: u32) -> Result<bool, DecodeError> {
 /// Returns the ID that this disk had when it turned out to be an older copy, if that has ever
 /// happened.
 pub(crate) fn reverted_id(content: &Content) -> Option<DiskId> {
-    wire::decode(content.state.get(&(0, REVERTED.to_owned()))?).ok()
+    wire::decode(content.get(0, REVERTED)?).ok()
 }
 
 /// Clears a disk that is [missing a snapshot](lacks_snapshot) or [was reverted](reverted_id), and
@@ -180,16 +174,16 @@ fn sole_voter(
     own: DiskId,
     name: &str,
 ) -> Result<Option<(u64, Vec<Write>)>, DecodeError> {
-    let state = |name: &str| content.state.get(&(group, name.to_owned()));
-    let purged = state(PURGED).map_or(Ok(None), decode::<Option<LogId>>)?;
-    let last = content.log.range((group, 0)..(group + 1, 0)).next_back();
+    let purged = content.log_id(group, PURGED)?;
+    let last = content.entries(group).next_back();
     let last = match last {
         // An entry starts with its ID.
         Some((_, entry)) => decode(entry)?,
         None => purged,
     };
     let Some(last) = last else { return Ok(None) };
-    let vote = state(VOTE)
+    let vote = content
+        .get(group, VOTE)
         .map(decode::<Vote>)
         .transpose()?
         .map_or(0, |vote| vote.leader_id.term);

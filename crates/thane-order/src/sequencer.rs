@@ -18,10 +18,10 @@ use crate::forms::Unchecked;
 use crate::types::{KeySeed, LogCommand, Proposal};
 
 /// Maximum number of sessions tracked. Beyond that, the least recently used session is evicted.
-pub(crate) const SESSIONS_MAX: usize = 2048;
+const SESSIONS_MAX: usize = 2048;
 /// Maximum number of topics whose next number is tracked. A cluster has at most 1,024 topics at a
 /// time, so most of the rest have been deleted.
-pub(crate) const TOPICS_MAX: usize = 8192;
+const TOPICS_MAX: usize = 8192;
 /// Maximum revision to which a leader may jump based on its clock. JavaScript loses precision above
 /// twice this value.
 pub(crate) const REVISION_JUMP_MAX: u64 = 1 << 52;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write};
 use crate::disk_error::DiskError;
 use crate::last_contact::LastContact;
-use crate::member::{IncomingCall, Member};
+use crate::member::{IncomingCall, Member, known_card};
 use crate::network::{VoterNetwork, service};
 use crate::predecessor;
 use crate::raft_group::{RaftGroup, is_voter_elsewhere};
@@ -44,7 +44,7 @@ pub(crate) struct OpenDisk {
 
 /// Reads the disk's ID and the number of groups.
 pub(crate) fn identity(content: &Content) -> Result<Option<(DiskId, u32)>, DiskError> {
-    let Some(bytes) = content.state.get(&(0, SETUP.to_owned())) else {
+    let Some(bytes) = content.get(0, SETUP) else {
         return Ok(None);
     };
     let (version, (own, groups)): (u32, (DiskId, u32)) = wire::decode(bytes)?;
@@ -66,12 +66,7 @@ pub(crate) fn has_members(content: &Content) -> bool {
 
 /// Whether this group has been initialized on a disk.
 fn has_begun(content: &Content, group: u32) -> bool {
-    content
-        .log
-        .range((group, 0)..(group + 1, 0))
-        .next()
-        .is_some()
-        || content.state.contains_key(&(group, SNAPSHOT.to_owned()))
+    content.entries(group).next().is_some() || content.get(group, SNAPSHOT).is_some()
 }
 
 pub(crate) fn random_disk_id(host: &Host) -> Result<DiskId, DiskError> {
@@ -317,12 +312,7 @@ fn recovery_advice(name: &str, highest: u64) -> String {
 /// Returns the current voters if an operator has replaced all of the configured ones. In that case,
 /// their empty disks do not indicate a disaster.
 async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
-    let Ok(Reply::Routes {
-        card: Some(card), ..
-    }) = member.tell_topics(Request::Routes(Vec::new())).await
-    else {
-        return None;
-    };
+    let card = known_card(member).await?;
     card.voters
         .iter()
         .all(|voter| !setup.voters.contains(voter))
@@ -339,10 +329,7 @@ async fn bootstrap<M: Member>(
     setup: Setup,
     raft_groups: Vec<Arc<RaftGroup<M>>>,
 ) {
-    let hello = VoterRequest::Hello {
-        joins: false,
-        groups: setup.groups,
-    };
+    let hello = setup.hello(false);
     let mut logged = String::new();
     let mut was_held = None;
     // One round is not enough, because the order that other members remember may be the one that

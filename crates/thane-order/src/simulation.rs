@@ -33,6 +33,7 @@ use self::publishers::{Publisher, publish};
 use self::views::NON_VOTERS;
 use crate::member::PlantedBug;
 use crate::types::{VoterRequest, VoterResponse};
+use tokio::time::{Instant, sleep};
 
 /// The initial voters.
 const VOTERS: [&str; 3] = ["a", "b", "c"];
@@ -55,6 +56,17 @@ struct Run {
     wrong: Vec<String>,
 }
 
+impl Run {
+    #[track_caller]
+    fn assert_correct(&self, seed: u64) {
+        assert!(
+            self.wrong.is_empty(),
+            "THANE_SEEDS=1@{seed}: {}",
+            self.wrong.join("\n")
+        );
+    }
+}
+
 /// Injects a random fault for a while, or an operator's command.
 async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool) {
     let name = world.members[rng.below(world.members.len())];
@@ -64,38 +76,38 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
     match what {
         0..=2 => {
             world.crash(name);
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.start(name);
         }
         3 => {
             for it in world.members {
                 world.crash(it);
             }
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             for it in world.members {
                 world.start(it);
             }
         }
         4 | 5 => {
             world.cut_off(Some(name));
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.cut_off(None);
         }
         6 => {
             world
                 .disk(name)
                 .slow(Duration::from_millis(rng.between(100, 1500) as u64));
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.disk(name).slow(Duration::ZERO);
         }
         7 => {
             world.disk(name).full(true);
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.disk(name).full(false);
         }
         8 => change(world, Change::Add(name.to_owned())).await,
         9 => change(world, Change::Remove(name.to_owned())).await,
-        10 => change(world, Change::Lead(name.to_owned())).await,
+        10 => lead(world, name).await,
         11 if *may_lose_a_disk && is_whole(world).await => {
             *may_lose_a_disk = false;
             world.crash(name);
@@ -112,7 +124,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
             };
             let leader = leader(world).await.map_or(name.to_owned(), |it| it.0);
             let fails = async {
-                tokio::time::sleep(Duration::from_millis(rng.between(0, 120) as u64)).await;
+                sleep(Duration::from_millis(rng.between(0, 120) as u64)).await;
                 world.crash(&leader);
             };
             tokio::join!(change(world, wanted), fails);
@@ -124,12 +136,12 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
                 world.cut(&[name], world.members);
             }
             world.cut(world.members, &[name]);
-            tokio::time::sleep(while_it_lasts * 2).await;
+            sleep(while_it_lasts * 2).await;
             world.heal();
         }
         18 => {
             world.cut(&NON_VOTERS, &[name]);
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.heal();
         }
         19 | 20 => {
@@ -139,7 +151,7 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
                 world.start(member);
             } else {
                 world.cut_off(Some(member));
-                tokio::time::sleep(while_it_lasts * 2).await;
+                sleep(while_it_lasts * 2).await;
                 world.cut_off(None);
             }
         }
@@ -153,11 +165,11 @@ async fn fault(world: &Arc<World>, rng: &mut SimRng, may_lose_a_disk: &mut bool)
         25 => world.suspend(name, while_it_lasts * 2).await,
         _ => {
             world.lose(rng.unit() * 0.3);
-            tokio::time::sleep(while_it_lasts).await;
+            sleep(while_it_lasts).await;
             world.lose(0.0);
         }
     }
-    tokio::time::sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
+    sleep(Duration::from_millis(rng.between(0, 1500) as u64)).await;
 }
 
 /// The leader's entries reach only one follower, so its successor may either commit or overwrite
@@ -172,7 +184,7 @@ async fn reach_one_follower(world: &Arc<World>, name: &str, duration: Duration) 
         .collect();
     world.cut(&[&leader], &others);
     world.cut(world.members, &[&leader]);
-    tokio::time::sleep(duration).await;
+    sleep(duration).await;
     world.heal();
 }
 
@@ -180,7 +192,7 @@ async fn reach_one_follower(world: &Arc<World>, name: &str, duration: Duration) 
 async fn firewall_leader(world: &Arc<World>, duration: Duration) {
     if let Some((leader, _)) = leader(world).await {
         world.firewall(world.members, &leader);
-        tokio::time::sleep(duration).await;
+        sleep(duration).await;
         world.heal();
     }
 }
@@ -194,14 +206,14 @@ async fn fail_during_snapshot(
     downtime: Duration,
 ) {
     world.crash(name);
-    tokio::time::sleep(downtime).await;
+    sleep(downtime).await;
     world.disk(name).fail_after(rng.below(10));
     world.start(name);
     for _ in 0..20 {
         if world.disk(name).has_failed() {
             break;
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
     world.crash(name);
     world.start(name);
@@ -266,9 +278,8 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
                 "{name} still knows of a change of voters that is half done"
             ));
         }
-        let until = tokio::time::Instant::now() + LEADS_WITHIN;
-        while leader(world).await.is_none_or(|current| current.0 != name)
-            && tokio::time::Instant::now() < until
+        let until = Instant::now() + LEADS_WITHIN;
+        while leader(world).await.is_none_or(|current| current.0 != name) && Instant::now() < until
         {
             change(world, Change::Lead(name.clone())).await;
         }
@@ -280,7 +291,7 @@ async fn recovers(world: &Arc<World>) -> (Vec<Wanted>, Vec<String>) {
         }
         wanted.append(&mut publisher.wanted);
     }
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(2)).await;
     (wanted, wrong)
 }
 
@@ -305,12 +316,23 @@ async fn change(world: &Arc<World>, change: Change) {
     }
 }
 
+async fn lead(world: &Arc<World>, name: &str) {
+    change(world, Change::Lead(name.to_owned())).await;
+}
+
+async fn assert_leader(world: &Arc<World>, expected: &str) {
+    assert_eq!(
+        leader(world).await.map(|it| it.0).as_deref(),
+        Some(expected)
+    );
+}
+
 /// Injects faults in sequence. Returns whether the voters must recover from them.
 async fn any_faults(world: &Arc<World>) -> bool {
     let mut rng = SimRng::new(world.seed, "faults", 0);
     let mut may_lose_a_disk = true;
-    let until = tokio::time::Instant::now() + FAULTS;
-    while tokio::time::Instant::now() < until {
+    let until = Instant::now() + FAULTS;
+    while Instant::now() < until {
         fault(world, &mut rng, &mut may_lose_a_disk).await;
     }
     true
@@ -318,10 +340,10 @@ async fn any_faults(world: &Arc<World>) -> bool {
 
 /// All voters lose their disks simultaneously. The members' topics still have the messages.
 async fn all_disks_lost(world: &Arc<World>) -> bool {
-    tokio::time::sleep(FAULTS / 3).await;
+    sleep(FAULTS / 3).await;
     // The last committed messages reach the topics.
     world.lose(1.0);
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     for it in world.members {
         world.crash(it);
         world.disk(it).replace();
@@ -330,7 +352,7 @@ async fn all_disks_lost(world: &Arc<World>) -> bool {
     for it in world.members {
         world.start(it);
     }
-    tokio::time::sleep(FAULTS / 3).await;
+    sleep(FAULTS / 3).await;
     // Only an operator may start a new log.
     false
 }
@@ -345,13 +367,13 @@ async fn leaders_cut_off(world: &Arc<World>) -> bool {
             .for_each(|name| world.disk(name).slow(extra));
     };
     for _ in 0..3 {
-        tokio::time::sleep(FAULTS / 15).await;
+        sleep(FAULTS / 15).await;
         slow(Duration::from_millis(300));
-        tokio::time::sleep(Duration::from_millis(250)).await;
+        sleep(Duration::from_millis(250)).await;
         let leader = leader(world).await;
         world.cut_off(leader.as_ref().map(|it| &*it.0));
         slow(Duration::ZERO);
-        tokio::time::sleep(FAULTS / 3).await;
+        sleep(FAULTS / 3).await;
         world.cut_off(None);
     }
     true
@@ -377,7 +399,7 @@ async fn run(
         .collect();
     let is_to_recover = faults(&world).await;
     world.stop_publishing();
-    tokio::time::sleep(PEACE).await;
+    sleep(PEACE).await;
     let (mut wanted, mut wrong) = if is_to_recover {
         recovers(&world).await
     } else {
@@ -484,11 +506,7 @@ fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
     let mut restores = 0;
     let seeds = seeds(200);
     for (seed, run) in simulate_all(seeds.clone(), Bug::None) {
-        assert!(
-            run.wrong.is_empty(),
-            "THANE_SEEDS=1@{seed}: {}",
-            run.wrong.join("\n")
-        );
+        run.assert_correct(seed);
         acknowledged += run.acknowledged;
         operations += run.operations;
         restores += run.restores;
@@ -514,11 +532,7 @@ fn total_order_holds_and_no_acknowledged_message_is_lost_under_any_fault() {
 fn total_order_holds_for_a_few_fresh_seeds() {
     for seed in seeds(4).take(4) {
         let run = simulate(seed, Bug::None);
-        assert!(
-            run.wrong.is_empty(),
-            "THANE_SEEDS=1@{seed}: {}",
-            run.wrong.join("\n")
-        );
+        run.assert_correct(seed);
     }
 }
 
@@ -528,11 +542,7 @@ fn voters_that_all_lost_their_disks_do_not_start_a_new_log() {
     let lose_all = |seed, bug| simulate_with(seed, bug, all_disks_lost);
     for seed in seeds(5) {
         let run = lose_all(seed, Bug::None);
-        assert!(
-            run.wrong.is_empty(),
-            "THANE_SEEDS=1@{seed}: {}",
-            run.wrong.join("\n")
-        );
+        run.assert_correct(seed);
         assert!(
             run.acknowledged > 0,
             "nothing was published before the disks were lost"
@@ -549,11 +559,7 @@ fn voters_that_all_lost_their_disks_do_not_start_a_new_log() {
 fn a_leader_that_was_cut_off_under_load_leads_again() {
     for seed in seeds(3) {
         let run = simulate_with(seed, Bug::None, leaders_cut_off);
-        assert!(
-            run.wrong.is_empty(),
-            "THANE_SEEDS=1@{seed}: {}",
-            run.wrong.join("\n")
-        );
+        run.assert_correct(seed);
     }
 }
 
@@ -612,7 +618,7 @@ fn snapshots_keep_the_log_short_under_load() {
         let publishers =
             (0..PUBLISHERS).map(|index| tokio::spawn(publish(Arc::clone(&world), index)));
         let publishers: Vec<_> = publishers.collect();
-        tokio::time::sleep(FAULTS).await;
+        sleep(FAULTS).await;
         let entries = VOTERS.map(|name| world.disk(name).entries());
         world.stop_publishing();
         let mut published = 0;
@@ -634,7 +640,7 @@ fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
         world.crash("b");
         world.disk("b").lose_state();
         world.start("b");
-        tokio::time::sleep(PEACE).await;
+        sleep(PEACE).await;
         let (_, voters) = leader(&world).await.expect("there is a leader");
         let has_all = |voter: &Voter| {
             voter.has_vote && voter.is_reached && voter.behind.is_some_and(|lag| lag < 3)
@@ -648,8 +654,13 @@ fn a_voter_recovers_from_a_crash_between_two_writes_of_an_earlier_version() {
 /// Starts three voters and commits a message. The other members are not running yet.
 async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
     let world = World::new(1, bug, &VOTERS, &FIVE_VOTERS);
-    for it in VOTERS.into_iter().chain(NON_VOTERS) {
-        world.start(it);
+    start(world, &[&VOTERS[..], &NON_VOTERS].concat()).await
+}
+
+/// Starts these members, and waits until a first message is committed.
+async fn start(world: Arc<World>, members: &[&str]) -> (Arc<World>, Publisher) {
+    for name in members {
+        world.start(name);
     }
     let mut publisher = Publisher::new(&world, "publisher");
     assert!(publisher.commits("first").await);
@@ -660,7 +671,7 @@ async fn three_voters(bug: Bug) -> (Arc<World>, Publisher) {
 fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
     let goes_on = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
-        change(&world, Change::Lead("b".to_owned())).await;
+        lead(&world, "b").await;
         change(&world, Change::Remove("c".to_owned())).await;
         let removal = tokio::spawn({
             let world = Arc::clone(&world);
@@ -668,11 +679,11 @@ fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
         });
         world.disk("a").slow(Duration::from_secs(1));
         while world.disk("b").voter_sets() != [1] {
-            tokio::time::sleep(Duration::from_micros(100)).await;
+            sleep(Duration::from_micros(100)).await;
         }
         world.crash("a");
         world.disk("a").slow(Duration::ZERO);
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
         world.crash("b");
         assert_eq!(
             ["a", "b"].map(|name| world.disk(name).voter_sets()),
@@ -692,7 +703,7 @@ fn a_leader_that_removed_itself_and_failed_does_not_block_the_others() {
 fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
     let voter_sets = async |bug| {
         let (world, _) = three_voters(bug).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         // The change cannot proceed until `b` has synced its first entry.
         world.disk("b").slow(Duration::from_millis(300));
         // Replacing a disk takes joint consensus.
@@ -700,17 +711,17 @@ fn a_new_leader_completes_a_change_that_its_predecessor_left_half_done() {
         world.disk("c").replace();
         world.start("c");
         while world.disk("a").voter_sets().len() != 2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            sleep(Duration::from_millis(1)).await;
         }
         // Long enough for the entry to reach the followers, but shorter than `b`'s sync.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
         world.crash("a");
         // Otherwise the new leader would simply replace the disk again.
         world.crash("c");
         world.disk("b").slow(Duration::ZERO);
         world.start("a");
         // The same time to recover as after random faults.
-        tokio::time::sleep(PEACE).await;
+        sleep(PEACE).await;
         world.disk("a").voter_sets()
     };
     assert_eq!(in_virtual_time(voter_sets(Bug::None)), [3]);
@@ -784,7 +795,7 @@ fn a_returning_voter_follows_voters_that_it_does_not_know() {
                 world.start(it);
                 change(&world, Change::Add((*it).to_owned())).await;
             }
-            change(&world, Change::Lead("d".to_owned())).await;
+            lead(&world, "d").await;
             world.crash("a");
             if are_replaced {
                 change(&world, Change::Remove("a".to_owned())).await;
@@ -796,7 +807,7 @@ fn a_returning_voter_follows_voters_that_it_does_not_know() {
                 publisher.commits("second").await,
                 "all replaced: {are_replaced}"
             );
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            sleep(Duration::from_secs(2)).await;
             let (leader, voters) = leader(&world).await.expect("there is a leader");
             let c = voters
                 .iter()

@@ -148,7 +148,7 @@ impl SharedState {
 
     /// Topics with messages that may not be persisted yet.
     pub(crate) fn unpersisted_topics(&self) -> Vec<u64> {
-        let mut topics: Vec<u64> = lock(&self.unpersisted)
+        let mut topics: Vec<_> = lock(&self.unpersisted)
             .iter()
             .flat_map(|(_, ends)| ends.iter().map(|(topic, _)| *topic))
             .collect();
@@ -234,7 +234,7 @@ impl<M: Member> StateMachine<M> {
     ) -> Result<Self, DecodeError> {
         let mut shared = SharedState::default();
         let mut snapshot = None;
-        if let Some(bytes) = content.state.get(&(group, SNAPSHOT.to_owned())) {
+        if let Some(bytes) = content.get(group, SNAPSHOT) {
             let StoredSnapshot { meta, state } = wire::decode(bytes)?;
             shared.install(GroupState::decode(&state)?);
             *shared.saved_bytes.get_mut() = state.len();

@@ -310,6 +310,16 @@ pub(crate) struct Setup {
     pub(crate) groups: u32,
 }
 
+impl Setup {
+    /// The request that asks another voter for its disk and setup.
+    pub(crate) const fn hello(&self, joins: bool) -> VoterRequest {
+        VoterRequest::Hello {
+            joins,
+            groups: self.groups,
+        }
+    }
+}
+
 /// The version of the log entries that this release can apply. All voters must know the entries
 /// that are used.
 pub(crate) const LOG_VERSION: u32 = 4;
@@ -404,6 +414,10 @@ impl VoterRequest {
 }
 
 impl VoterResponse {
+    pub(crate) const fn yes_if(condition: bool) -> Self {
+        if condition { Self::Yes } else { Self::No }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         wire::encode(self).into()
     }

@@ -294,7 +294,7 @@ impl Aging {
             return Ok(());
         };
         self.world
-            .set_wall_clock(guest, CLOCK_ERRORS[self.rng.below(CLOCK_ERRORS.len())]);
+            .set_wall_clock(guest, self.rng.one_of(&CLOCK_ERRORS));
         self.ledger.expect_return(self.world.name(guest));
         self.restart(guest)?;
         self.dismiss_guest(guest)?;

@@ -249,7 +249,7 @@ impl<O: Observer> World<O> {
     /// [`World::restart`] passes these files to the next process.
     pub fn add_disk(&mut self, host: HostId, rejoin_after_leave: bool) {
         let rng = SimRng::new(self.seed, "disk", u64::from(host.0));
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         it.disk = Some(Box::new(Disk::new(rejoin_after_leave, rng)));
         it.config.persist_keyring = true;
     }
@@ -261,7 +261,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a process is already running on the host.
     pub fn restart(&mut self, host: HostId) -> ProcessId {
-        let on_disk = self.hosts[host.index()].disk.as_ref();
+        let on_disk = self.hosts[host].disk.as_ref();
         if on_disk.is_some_and(|disk| !disk.snapshot.is_empty() || disk.keyring.is_some()) {
             self.tally.restores += 1;
         }
@@ -271,7 +271,7 @@ impl<O: Observer> World<O> {
     /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a
     /// host without a disk.
     pub fn break_disk(&mut self, host: HostId, fault: DiskFault, span: Duration) {
-        let Some(disk) = &mut self.hosts[host.index()].disk else {
+        let Some(disk) = &mut self.hosts[host].disk else {
             return;
         };
         disk.faults += 1;
@@ -279,19 +279,19 @@ impl<O: Observer> World<O> {
         disk.room = disk.rng.below(LAST_ROOM_BYTES);
         let number = disk.faults;
         self.tally.disk_faults += 1;
-        self.schedule(self.now + span, Happening::DiskRepaired { host, number });
+        self.schedule_in(span, Happening::DiskRepaired { host, number });
     }
 
     /// The current contents of the snapshot file on a host's disk.
     pub fn snapshot(&self, host: HostId) -> Option<&[u8]> {
-        self.hosts[host.index()]
+        self.hosts[host]
             .disk
             .as_ref()
             .map(|disk| disk.snapshot.as_slice())
     }
 
     pub(crate) fn disk_repaired(&mut self, host: HostId, number: u64) {
-        if let Some(disk) = self.hosts[host.index()]
+        if let Some(disk) = self.hosts[host]
             .disk
             .as_mut()
             .filter(|disk| disk.faults == number)
@@ -302,14 +302,14 @@ impl<O: Observer> World<O> {
 
     /// Erases a host's files, so that the next process starts without state.
     pub(crate) fn empty_disk(&mut self, host: HostId) {
-        if let Some(disk) = &mut self.hosts[host.index()].disk {
+        if let Some(disk) = &mut self.hosts[host].disk {
             disk.empty();
         }
     }
 
     /// The keys in the host's keyring file, if it has one.
     pub(crate) fn keys_on_disk(&self, host: HostId) -> Option<Keyring> {
-        self.hosts[host.index()]
+        self.hosts[host]
             .disk
             .as_ref()
             .and_then(|disk| disk.keyring())
@@ -317,7 +317,7 @@ impl<O: Observer> World<O> {
 
     /// Loads the snapshot into a new node, before its first input.
     pub(crate) fn read_disk(&mut self, host: HostId, node: &mut Node, now: Time) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if let Some(disk) = &mut it.disk {
             let restored = disk.open(&it.config.name);
             node.restore(now, restored);
@@ -326,7 +326,7 @@ impl<O: Observer> World<O> {
 
     /// Records the parts of an output that must be persisted.
     pub(crate) fn note_on_disk(&mut self, process: ProcessId, output: &Output) {
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+        let Some(disk) = &mut self.hosts[process.host].disk else {
             return;
         };
         match output {
@@ -342,8 +342,8 @@ impl<O: Observer> World<O> {
                     .rng
                     .span(Duration::from_micros(100), Duration::from_millis(20));
                 let token = *token;
-                self.schedule(
-                    self.now + took,
+                self.schedule_in(
+                    took,
                     Happening::KeyringWritten {
                         process,
                         token,
@@ -357,7 +357,7 @@ impl<O: Observer> World<O> {
 
     /// Records the node's progress marks after an input.
     pub(crate) fn catch_up_on_disk(&mut self, process: ProcessId, node: &Node) {
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+        let Some(disk) = &mut self.hosts[process.host].disk else {
             return;
         };
         let Some(writer) = &mut disk.writer else {
@@ -373,7 +373,7 @@ impl<O: Observer> World<O> {
 
     fn schedule_flush(&mut self, process: ProcessId) {
         let now = self.now;
-        let disk = self.hosts[process.host.index()].disk.as_mut();
+        let disk = self.hosts[process.host].disk.as_mut();
         let Some(writer) = disk.and_then(|disk| disk.writer.as_mut()) else {
             return;
         };
@@ -398,7 +398,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         let paused_until = it.paused_until;
         let Some(disk) = &mut it.disk else { return };
         let Some(writer) = disk
@@ -430,7 +430,7 @@ impl<O: Observer> World<O> {
     /// Records the start of a leave, and syncs it to disk immediately.
     pub(crate) fn leave_on_disk(&mut self, host: HostId) {
         let now = self.now;
-        let Some(disk) = &mut self.hosts[host.index()].disk else {
+        let Some(disk) = &mut self.hosts[host].disk else {
             return;
         };
         if let Some(writer) = &mut disk.writer {
@@ -444,7 +444,7 @@ impl<O: Observer> World<O> {
     /// Determines what remains on the disk after the process exits.
     pub(crate) fn close_disk(&mut self, host: HostId, ending: Ending) {
         let now = self.now;
-        let Some(disk) = &mut self.hosts[host.index()].disk else {
+        let Some(disk) = &mut self.hosts[host].disk else {
             return;
         };
         match ending {

@@ -77,7 +77,7 @@ impl<O: Observer> World<O> {
             Happening::DialDeadline { conn } => self.dial_deadline(conn),
             Happening::Reset { conn } => self.reset(conn),
             Happening::AddressGone { host } => {
-                let it = &mut self.hosts[host.index()];
+                let it = &mut self.hosts[host];
                 it.machine_down |= it.node.is_none();
             }
             Happening::Pipe { conn, from } => self.pipe_moves(conn, from),
@@ -136,7 +136,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         if it.wake != Some(deadline) {
             return;
         }
@@ -154,7 +154,7 @@ impl<O: Observer> World<O> {
     /// Fires the node's timers if they are due. The deadline may have moved since the wake-up was
     /// scheduled.
     pub(crate) fn due_timers(&mut self, host: HostId) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let now = it.clock.shows(self.now);
         let Some(node) = it.node.as_mut() else { return };
         if node.poll_timeout() <= now {
@@ -169,7 +169,7 @@ impl<O: Observer> World<O> {
     fn packet_arrives(&mut self, to: HostId, from: HostId, bytes: Bytes, number: u64) {
         let from_addr = self.addr(from);
         let watch = self.hosts.len() <= REORDER_WATCH_HOSTS_MAX;
-        let it = &mut self.hosts[to.index()];
+        let it = &mut self.hosts[to];
         if it.node.is_none() {
             self.tally.packets_unheard += 1;
             return;
@@ -201,7 +201,7 @@ impl<O: Observer> World<O> {
             return;
         }
         let host = process.host;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.paused_until != Some(until) {
             return;
         }
@@ -233,7 +233,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         let now = it.clock.shows(self.now);
         if let Some(node) = it.node.as_mut() {
             node.handle_timeout(now);
@@ -245,7 +245,7 @@ impl<O: Observer> World<O> {
     /// Delivers an input to the process on a host, or queues it if the process cannot handle it
     /// yet.
     pub(crate) fn give(&mut self, host: HostId, input: Input) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.paused_until.is_some() {
             it.deferred.push_back(input);
             return;
@@ -267,7 +267,7 @@ impl<O: Observer> World<O> {
 
     /// Passes an input that is not part of a handshake to the node.
     pub(crate) fn feed(&mut self, host: HostId, input: Input) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let now = it.clock.shows(self.now);
         let Some(node) = it.node.as_mut() else { return };
         self.tally.inputs += 1;
@@ -338,14 +338,11 @@ impl<O: Observer> World<O> {
 
     /// Drains and executes all outputs of a node, then schedules its next wake-up.
     pub(crate) fn drain(&mut self, host: HostId) {
-        let Some(mut node) = self.hosts[host.index()].node.take() else {
+        let Some(mut node) = self.hosts[host].node.take() else {
             return;
         };
-        let process = ProcessId {
-            host,
-            life: self.hosts[host.index()].life,
-        };
-        let mut saboteur = self.hosts[host.index()].saboteur.take();
+        let process = self.hosts[host].process(host);
+        let mut saboteur = self.hosts[host].saboteur.take();
         if let Some(saboteur) = saboteur.as_mut() {
             if !node.keyring().is_empty() {
                 node.handle_entropy(self.entropy.entropy());
@@ -363,9 +360,9 @@ impl<O: Observer> World<O> {
                     }
                 }
             }
-            if !held && self.hosts[host.index()].holds_outputs() {
+            if !held && self.hosts[host].holds_outputs() {
                 held = true;
-                node.handle_sends_held(self.hosts[host.index()].clock.shows(self.now));
+                node.handle_sends_held(self.hosts[host].clock.shows(self.now));
             }
         }
         if !node.keyring().is_empty() {
@@ -373,10 +370,10 @@ impl<O: Observer> World<O> {
             // in advance.
             node.handle_entropy(self.entropy.entropy());
         }
-        self.hosts[host.index()].saboteur = saboteur;
+        self.hosts[host].saboteur = saboteur;
         self.observer.settled(self.now, process, &node);
         self.catch_up_on_disk(process, &node);
-        self.hosts[host.index()].node = Some(node);
+        self.hosts[host].node = Some(node);
         match ending {
             Some(ending) => self.end(host, ending),
             None => self.schedule_wake(host),
@@ -397,11 +394,11 @@ impl<O: Observer> World<O> {
             | Output::Dial { .. }
             | Output::Write { .. }
             | Output::Close { .. } => {
-                if let Some(output) = self.hosts[host.index()].hold(self.now, output) {
+                if let Some(output) = self.hosts[host].hold(self.now, output) {
                     self.put_on_the_wire(process, output);
                 }
             }
-            Output::Done { op, .. } if self.hosts[host.index()].last_leave == Some(op) => {
+            Output::Done { op, .. } if self.hosts[host].last_leave == Some(op) => {
                 *ending = Some(Ending::Left);
             }
             Output::Stop(_) => *ending = Some(Ending::Stopped),
@@ -416,13 +413,13 @@ impl<O: Observer> World<O> {
                 layer: operator::NUMBER,
                 record,
                 bytes,
-            } if self.hosts[host.index()].disk.is_some() => {
+            } if self.hosts[host].disk.is_some() => {
                 self.keep_rows(process, operator::NUMBER, record, bytes);
             }
             Output::Told {
                 layer: topics::NUMBER,
                 ..
-            } if self.hosts[host.index()].reader.is_some() => {
+            } if self.hosts[host].reader.is_some() => {
                 self.schedule(self.now, Happening::TopicNews { process });
             }
             Output::Told { .. } | Output::Keep { .. } => self.serve_layer(process, output),
@@ -471,11 +468,11 @@ impl<O: Observer> World<O> {
             Fate::Arrives { after, again, .. } => {
                 let bytes = Bytes::from(packet);
                 let number = self.schedule.next_number();
-                if let Some(again) = again {
-                    self.tally.packets_duplicated += 1;
+                self.tally.packets_duplicated += u64::from(again.is_some());
+                for delay in again.into_iter().chain([after]) {
                     let bytes = bytes.clone();
-                    self.schedule(
-                        self.now + again,
+                    self.schedule_in(
+                        delay,
                         Happening::Packet {
                             to: target,
                             from: host,
@@ -484,15 +481,6 @@ impl<O: Observer> World<O> {
                         },
                     );
                 }
-                self.schedule(
-                    self.now + after,
-                    Happening::Packet {
-                        to: target,
-                        from: host,
-                        bytes,
-                        number,
-                    },
-                );
             }
         }
     }
@@ -502,7 +490,7 @@ impl<O: Observer> World<O> {
     /// queue never fills up with obsolete wake-ups.
     fn schedule_wake(&mut self, host: HostId) {
         let now = self.now;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let Some(node) = it.node.as_ref() else { return };
         let deadline = it.clock.when(node.poll_timeout());
         if deadline == Time::NEVER || it.paused_until.is_some() {
@@ -522,11 +510,8 @@ impl<O: Observer> World<O> {
             return;
         }
         it.wake = Some(deadline);
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
-        let slack = self.rng.span(Duration::ZERO, TIMER_SLACK);
+        let process = it.process(host);
+        let slack = self.rng.up_to(TIMER_SLACK);
         self.schedule(
             deadline.max(now) + slack,
             Happening::Wake { process, deadline },

@@ -12,15 +12,20 @@ pub struct Estimate {
 }
 
 impl Estimate {
+    /// Estimates the mean of one figure of the runs.
+    pub(crate) fn over<T>(runs: &[T], figure: impl Fn(&T) -> f64) -> Self {
+        Self::of(&runs.iter().map(figure).collect::<Vec<_>>())
+    }
+
     /// Computes the estimate from one value per run. It is 0 if there are no values.
     pub fn of(values: &[f64]) -> Self {
-        let count: f64 = values.len().max(1) as f64;
-        let mean: f64 = values.iter().sum::<f64>() / count;
+        let count = values.len().max(1) as f64;
+        let mean = values.iter().sum::<f64>() / count;
         let squares: f64 = values
             .iter()
-            .map(|value: &f64| (value - mean) * (value - mean))
+            .map(|value| (value - mean) * (value - mean))
             .sum();
-        let variance: f64 = squares / (count - 1.0).max(1.0);
+        let variance = squares / (count - 1.0).max(1.0);
         Self {
             mean,
             error: (variance / count).sqrt(),

@@ -120,7 +120,7 @@ impl Fleet {
     /// Builds a shared store that contains the summaries of all cells.
     fn directory_of_all(&self) -> Memory {
         let member = |host: HostId| {
-            let config = Config::clone(&self.world.hosts[host.index()].config);
+            let config = Config::clone(&self.world.hosts[host].config);
             config.cell.as_ref()?;
             Some(Node::new(config, 0.into(), Time::ZERO).ok()?.local())
         };
@@ -156,7 +156,7 @@ impl Fleet {
                 if is_seed {
                     now
                 } else {
-                    now + self.rng.span(Duration::ZERO, span)
+                    now + self.rng.up_to(span)
                 },
                 host,
             ));
@@ -214,12 +214,7 @@ impl Fleet {
 
     /// The directory of cells, as the host's last process saw it.
     pub fn directory(&self, host: HostId) -> Directory {
-        Directory::new(
-            self.world.hosts[host.index()]
-                .shared
-                .clone()
-                .unwrap_or_default(),
-        )
+        Directory::new(self.world.hosts[host].shared.clone().unwrap_or_default())
     }
 
     /// Runs for `span`, or until a guarantee is violated.
@@ -276,11 +271,7 @@ impl Fleet {
 
     fn flaw_of_lists(&self) -> Option<String> {
         (0..self.shape.cells).find_map(|cell| {
-            let nodes: Vec<_> = self
-                .hosts_of(cell)
-                .into_iter()
-                .filter_map(|host| self.world.node(host))
-                .collect();
+            let nodes: Vec<_> = self.world.nodes_on(self.hosts_of(cell)).collect();
             nodes.iter().find_map(|node| {
                 let is_listed = |it: &&Node| {
                     node.member(&it.config().name)
@@ -300,7 +291,7 @@ impl Fleet {
     }
 
     fn flaw_of_directories(&self) -> Option<String> {
-        let runs = |host: &HostId| self.world.node(*host).is_some();
+        let runs = |host: &HostId| self.world.is_running(*host);
         let cells: Vec<_> = (0..self.shape.cells)
             .filter(|cell| self.hosts_of(*cell).iter().any(runs))
             .collect();
@@ -328,12 +319,7 @@ impl Fleet {
 
     /// Edits a shared key on one member.
     pub fn edit_shared(&mut self, host: HostId, key: &str, action: Action) {
-        let edits = vec![Edit {
-            key: key.to_owned(),
-            action,
-            expects: None,
-            lasts: None,
-        }];
+        let edits = vec![crate::kv::edit(key, action)];
         let write = KvCommand::Write {
             now: self.world.wall_clock(host),
             edits,
@@ -352,7 +338,7 @@ impl Fleet {
     pub fn agree_on(&mut self, key: &str, value: Option<&str>) -> Result<Duration, Violation> {
         self.demand(Promise::SharesKeys, SHARED_WITHIN, |fleet| {
             let mut behind = fleet.living().filter_map(|(host, node)| {
-                let entry = fleet.world.hosts[host.index()].shared.as_ref()?.get(key);
+                let entry = fleet.world.hosts[host].shared.as_ref()?.get(key);
                 let has = entry.as_ref().and_then(|it| it.value.bytes());
                 let is_right = has.map(|it| &it[..]) == value.map(str::as_bytes);
                 (!is_right).then(|| (node, has.cloned()))

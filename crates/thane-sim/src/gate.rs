@@ -145,7 +145,7 @@ impl<O: Observer> World<O> {
     /// Does nothing if no process is running.
     pub fn block(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.node.is_none() {
             return;
         }
@@ -154,10 +154,7 @@ impl<O: Observer> World<O> {
             return;
         }
         gate.closed_until = Some(until);
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let process = it.process(host);
         self.tally.blocks += 1;
         self.schedule(until, Happening::Unblock { process, until });
     }
@@ -165,12 +162,12 @@ impl<O: Observer> World<O> {
     /// Sets how long a process on this host takes to handle each held input after a block. The
     /// default is zero.
     pub fn set_catch_up(&mut self, host: HostId, each: Duration) {
-        self.hosts[host.index()].catch_up_each = each;
+        self.hosts[host].catch_up_each = each;
     }
 
     /// Whether the process on a host is blocked.
     pub fn is_blocked(&self, host: HostId) -> bool {
-        self.hosts[host.index()]
+        self.hosts[host]
             .gate
             .as_ref()
             .is_some_and(|gate| gate.closed_until.is_some())
@@ -180,7 +177,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         let paused_until = it.paused_until;
         let Some(gate) = it
             .gate
@@ -210,7 +207,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         if let Some(node) = it.node.as_mut() {
             node.handle_sends_resumed(it.clock.shows(self.now));
             self.tally.inputs += 1;
@@ -227,7 +224,7 @@ impl<O: Observer> World<O> {
             if !self.is_current(process) {
                 return;
             }
-            let it = &mut self.hosts[process.host.index()];
+            let it = &mut self.hosts[process.host];
             let Some(gate) = &mut it.gate else { return };
             gate.catching_up = false;
             if let Some(until) = it.paused_until {
@@ -251,12 +248,12 @@ impl<O: Observer> World<O> {
                 break;
             }
         }
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         let each = it.catch_up_each;
         if let Some(gate) = &mut it.gate
             && !std::mem::replace(&mut gate.catching_up, true)
         {
-            self.schedule(self.now + each, Happening::CatchUp { process });
+            self.schedule_in(each, Happening::CatchUp { process });
         }
     }
 }

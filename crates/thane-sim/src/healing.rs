@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use thane_core::{Config, Node, Replay, State, Status, Time};
+use thane_core::{Config, Node, State, Status, Time};
 use thiserror::Error;
 
 use crate::bounds::{convergence_bound, healing_bound};
@@ -201,7 +201,7 @@ impl Division {
 
     /// Whether the running members list each other, and no one else, as alive.
     fn is_one(&self, world: &World, hosts: &[HostId]) -> bool {
-        let running: Vec<&Node> = hosts.iter().filter_map(|host| world.node(*host)).collect();
+        let running: Vec<_> = world.nodes_on(hosts).collect();
         // Check the counts first, because that is cheap.
         running
             .iter()
@@ -223,7 +223,7 @@ impl Division {
 
     /// A few pairs of members that do not list each other as alive.
     fn wrong(&self, world: &World, hosts: &[HostId]) -> String {
-        let running: Vec<&Node> = hosts.iter().filter_map(|host| world.node(*host)).collect();
+        let running: Vec<_> = world.nodes_on(hosts).collect();
         let pairs = running
             .iter()
             .flat_map(|a| running.iter().map(move |b| (*a, *b)));
@@ -267,7 +267,7 @@ impl Division {
         for host in hosts {
             world.start(*host);
             if *host != hosts[0] {
-                world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));
+                world.join_through(*host, &[seed]);
             }
             world.run_for(Duration::from_millis(50));
         }
@@ -279,9 +279,9 @@ impl Division {
                     .node(**host)
                     .is_some_and(|node| node.stats().members < 2)
             };
-            let alone: Vec<HostId> = hosts.iter().filter(alone).copied().collect();
+            let alone: Vec<_> = hosts.iter().filter(alone).copied().collect();
             for host in alone.iter().filter(|host| **host != hosts[0]) {
-                world.command(*host, |node, now| node.join(now, &[seed], Replay::Ignore));
+                world.join_through(*host, &[seed]);
             }
             if alone.is_empty() {
                 break;

@@ -157,7 +157,7 @@ impl<O: Observer> World<O> {
     /// Sets the identity for processes that start on this host from now on. `None` turns identities
     /// off.
     pub fn set_identity(&mut self, host: HostId, identity: Option<HostIdentity>) {
-        self.hosts[host.index()].identity = identity.map(Box::new);
+        self.hosts[host].identity = identity.map(Box::new);
     }
 
     /// Switches the running process and all later processes between the optional and the required
@@ -166,7 +166,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the host has no identity.
     pub fn set_identity_mode(&mut self, host: HostId, mode: Mode) {
-        let identity = self.hosts[host.index()].identity.as_mut();
+        let identity = self.hosts[host].identity.as_mut();
         identity
             .unwrap_or_else(|| panic!("{host:?} has no identity"))
             .mode = mode;
@@ -178,7 +178,7 @@ impl<O: Observer> World<O> {
     /// Sends a packet that the host's node did not write, as an intruder on that machine could. It
     /// uses the newest datagram keys that the host shares with the receiver, if there are any.
     pub fn forge_packet(&mut self, host: HostId, to: HostId, packet: &[u8]) {
-        let sealed = self.hosts[host.index()].secure.as_mut().and_then(|driver| {
+        let sealed = self.hosts[host].secure.as_mut().and_then(|driver| {
             let (keys, _) = driver.keys.iter().rfind(|(_, keys)| keys.peer == to)?;
             driver.seal(*keys, packet)
         });
@@ -194,7 +194,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the node rejects one of the commands.
     pub(crate) fn begin_identity(&mut self, host: HostId, node: &mut Node, now: Time) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         it.secure = None;
         let Some(HostIdentity {
             identity,
@@ -243,7 +243,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the node breaks its contract by naming keys that the driver does not have.
     pub(crate) fn secure_output(&mut self, host: HostId, output: Output) -> Option<Output> {
-        let Some(driver) = &mut self.hosts[host.index()].secure else {
+        let Some(driver) = &mut self.hosts[host].secure else {
             return Some(output);
         };
         match output {
@@ -306,7 +306,7 @@ impl<O: Observer> World<O> {
     /// Handles the inputs that belong to a handshake. Returns any other input, which is for the
     /// node.
     pub(crate) fn secure_input(&mut self, host: HostId, input: Input) -> Option<Input> {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let Some(driver) = it.secure.as_mut().filter(|_| it.node.is_some()) else {
             return Some(input);
         };
@@ -394,7 +394,7 @@ impl<O: Observer> World<O> {
         }: Handshake,
     ) -> Option<Bytes> {
         const KEY_BYTES: usize = size_of::<PublicKey>();
-        let own_key = self.hosts[host.index()].secure.as_ref()?.key;
+        let own_key = self.hosts[host].secure.as_ref()?.key;
         let stage = match stage {
             Stage::Peeking { from } if received.first() == Some(&TLS_FIRST_BYTE) => {
                 received.advance(1);
@@ -445,7 +445,7 @@ impl<O: Observer> World<O> {
                 stage
             }
         };
-        self.hosts[host.index()]
+        self.hosts[host]
             .secure
             .as_mut()?
             .handshakes
@@ -454,7 +454,7 @@ impl<O: Observer> World<O> {
     }
 
     fn report_hello(&mut self, host: HostId, (conn, side): (ConnId, Side), input: IdentityInput) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let (Some(driver), Some(node)) = (&mut it.secure, &mut it.node) else {
             return;
         };

@@ -30,7 +30,7 @@ pub struct Kernel {
 impl<O: Observer> World<O> {
     /// Mutable access to a host's kernel.
     pub fn kernel_mut(&mut self, host: HostId) -> &mut Kernel {
-        &mut self.hosts[host.index()].kernel
+        &mut self.hosts[host].kernel
     }
 
     /// Stops a process without a leave, as SIGTERM does.
@@ -42,7 +42,7 @@ impl<O: Observer> World<O> {
     /// Makes a host's address disappear after `delay`, unless a process is running by then. That
     /// happens when a container is removed.
     pub fn remove_address(&mut self, host: HostId, delay: Duration) {
-        self.schedule(self.now + delay, Happening::AddressGone { host });
+        self.schedule_in(delay, Happening::AddressGone { host });
     }
 
     /// Freezes a whole machine for `span`, like a suspended VM. Neither its process nor its kernel
@@ -70,8 +70,8 @@ impl<O: Observer> World<O> {
             }
         }
         for conn in expired {
-            let delay = self.rng.span(Duration::ZERO, KEEPALIVE);
-            self.schedule(self.now + delay, Happening::Reset { conn });
+            let delay = self.rng.up_to(KEEPALIVE);
+            self.schedule_in(delay, Happening::Reset { conn });
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::MutexGuard;
 
-use thane_core::kv::command::{Edit, KvAnswer, KvCommand};
+use thane_core::kv::command::{Action, Edit, KvAnswer, KvCommand};
 use thane_core::kv::{Kv, Memory, NUMBER, SHARED_NUMBER, View};
 use thane_core::layer::Layer;
 use thane_core::{Config, Node, Time};
@@ -17,10 +17,20 @@ pub(crate) fn milliseconds(time: Time) -> u64 {
     u64::try_from(time.since_start().as_millis()).unwrap_or(u64::MAX)
 }
 
+/// An edit without a condition or a lease.
+pub(crate) fn edit(key: &str, action: Action) -> Edit {
+    Edit {
+        key: key.to_owned(),
+        action,
+        expects: None,
+        lasts: None,
+    }
+}
+
 impl<O: Observer> World<O> {
     /// The store of the host's current or last process.
     pub fn store(&self, host: HostId) -> Option<&View> {
-        self.hosts[host.index()].store.as_ref()
+        self.hosts[host].store.as_ref()
     }
 
     /// Writes to the store on this host. Returns `None` if no process is running there.
@@ -40,18 +50,17 @@ impl<O: Observer> World<O> {
     /// Sets the offset of a host's wall clock, in milliseconds; a negative offset sets the clock
     /// back. This clock timestamps writes to the store.
     pub fn set_wall_clock(&mut self, host: HostId, ahead: i64) {
-        self.hosts[host.index()].wall_ahead = ahead;
+        self.hosts[host].wall_ahead = ahead;
     }
 
     /// The host's wall-clock time, in milliseconds since 1970.
     pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
-        (WORLD_BEGAN + milliseconds(self.now))
-            .saturating_add_signed(self.hosts[host.index()].wall_ahead)
+        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host].wall_ahead)
     }
 
     /// Plants a bug: every process on this host uses the same writer ID.
     pub fn reuse_store_writer(&mut self, host: HostId, writer: u64) {
-        self.hosts[host.index()].store_writer = Some(writer);
+        self.hosts[host].store_writer = Some(writer);
     }
 
     /// Creates the store for a new process, unless `layers` already contains one.
@@ -66,12 +75,12 @@ impl<O: Observer> World<O> {
             if let Some(memory) = &self.shared_at_start {
                 store.start_from(memory);
             }
-            self.hosts[host.index()].shared = Some(store.view());
+            self.hosts[host].shared = Some(store.view());
             layers.push(Box::new(store));
         }
         if config.kv && layers.iter().all(|layer| layer.number() != NUMBER) {
-            let it = &mut self.hosts[host.index()];
-            let store: Kv = it.store_writer.map_or_else(Kv::default, Kv::writing_as);
+            let it = &mut self.hosts[host];
+            let store = it.store_writer.map_or_else(Kv::default, Kv::writing_as);
             it.store = Some(store.view());
             let shared = SharedLayer::new(store);
             it.kv = Some(shared.clone());
@@ -113,7 +122,7 @@ impl<O: Observer> World<O> {
     }
 
     fn shared_store(&self, host: HostId) -> MutexGuard<'_, Kv> {
-        let store = self.hosts[host.index()].kv.as_ref();
+        let store = self.hosts[host].kv.as_ref();
         store
             .unwrap_or_else(|| panic!("{host:?} has no store"))
             .lock()
@@ -133,11 +142,11 @@ impl<O: Observer> World<O> {
     }
 
     fn begin_replica(&mut self, process: ProcessId, node: &mut Node, shown: Time, layer: u8) {
-        let epoch: u64 = self
+        let epoch = self
             .wall_clock(process.host)
             .saturating_sub(milliseconds(shown));
-        let it = &mut self.hosts[process.host.index()];
-        let mut commands: Vec<KvCommand> = vec![KvCommand::Begin { epoch }];
+        let it = &mut self.hosts[process.host];
+        let mut commands = vec![KvCommand::Begin { epoch }];
         if let Some(disk) = &it.disk {
             commands.extend([
                 KvCommand::Restore {

@@ -53,19 +53,19 @@ impl<O: Observer> World<O> {
             persisted: Vec::new(),
             notifications: Vec::new(),
         };
-        self.hosts[host.index()].layers = Some(Box::new(layers));
+        self.hosts[host].layers = Some(Box::new(layers));
     }
 
     /// The messages that this host's layers have delivered to the application since the last call.
     pub fn take_told(&mut self, host: HostId) -> Vec<Bytes> {
-        let layers = self.hosts[host.index()].layers.as_mut();
+        let layers = self.hosts[host].layers.as_mut();
         layers
             .map(|layers| std::mem::take(&mut layers.notifications))
             .unwrap_or_default()
     }
 
     pub(crate) fn make_layers(&self, host: HostId) -> Vec<Box<dyn Layer>> {
-        let layers = self.hosts[host.index()].layers.as_ref();
+        let layers = self.hosts[host].layers.as_ref();
         layers
             .map(|layers| (layers.make)(&layers.persisted))
             .unwrap_or_default()
@@ -73,7 +73,7 @@ impl<O: Observer> World<O> {
 
     /// Handles a layer's request to its application.
     pub(crate) fn serve_layer(&mut self, process: ProcessId, output: Output) {
-        let Some(layers) = self.hosts[process.host.index()].layers.as_mut() else {
+        let Some(layers) = self.hosts[process.host].layers.as_mut() else {
             return;
         };
         match output {
@@ -84,8 +84,8 @@ impl<O: Observer> World<O> {
                 bytes,
             } => {
                 let contents = Kept { layer, bytes };
-                self.schedule(
-                    self.now + WRITING,
+                self.schedule_in(
+                    WRITING,
                     Happening::Persisted {
                         process,
                         record,
@@ -99,10 +99,10 @@ impl<O: Observer> World<O> {
 
     /// Completes the write of a record. The record is lost if its process has exited.
     pub(crate) fn record_persisted(&mut self, process: ProcessId, record: u64, persisted: Kept) {
-        let it = &mut self.hosts[process.host.index()];
-        if it.life != process.life || it.node.is_none() {
+        if !self.is_current(process) {
             return;
         }
+        let it = &mut self.hosts[process.host];
         let layer = persisted.layer;
         if let Some(layers) = it.layers.as_mut() {
             layers.persisted.push(persisted);

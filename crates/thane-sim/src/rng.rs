@@ -91,6 +91,35 @@ impl SimRng {
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len()))
     }
+
+    /// Picks one of `items`, which must not be empty.
+    pub(crate) fn one_of<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.below(items.len())]
+    }
+
+    /// Returns `first` with the given probability, and otherwise `second`.
+    pub(crate) fn either<T>(&mut self, probability: f64, first: T, second: T) -> T {
+        if self.chance(probability) {
+            first
+        } else {
+            second
+        }
+    }
+
+    /// Draws a duration below `limit`.
+    pub(crate) fn up_to(&mut self, limit: Duration) -> Duration {
+        self.span(Duration::ZERO, limit)
+    }
+
+    /// Keeps `count` random items, in random order.
+    pub(crate) fn sample<T>(&mut self, mut items: Vec<T>, count: usize) -> Vec<T> {
+        for index in 0..count.min(items.len()) {
+            let other = index + self.below(items.len() - index);
+            items.swap(index, other);
+        }
+        items.truncate(count);
+        items
+    }
 }
 
 /// Derives a node's seed from its host and its process number.

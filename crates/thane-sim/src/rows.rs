@@ -86,15 +86,15 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the host has no disk.
     pub fn rows(&mut self, host: HostId) -> &mut Rows {
-        let disk = self.hosts[host.index()].disk.as_mut();
+        let disk = self.hosts[host].disk.as_mut();
         &mut disk.unwrap_or_else(|| panic!("{host:?} has no disk")).rows
     }
 
     /// Starts writing a layer's record.
     pub(crate) fn keep_rows(&mut self, process: ProcessId, layer: u8, record: u64, bytes: Bytes) {
-        let took: Duration = self.rng.span(WRITING.0, WRITING.1);
-        self.schedule(
-            self.now + took,
+        let took = self.rng.span(WRITING.0, WRITING.1);
+        self.schedule_in(
+            took,
             Happening::RowsPersisted {
                 process,
                 layer,
@@ -116,7 +116,7 @@ impl<O: Observer> World<O> {
         if !self.is_current(process) {
             return;
         }
-        let Some(disk) = &mut self.hosts[process.host.index()].disk else {
+        let Some(disk) = &mut self.hosts[process.host].disk else {
             return;
         };
         let result = disk.takes_whole(bytes.len());

@@ -75,8 +75,8 @@ impl Run {
     pub fn last_round(&self) -> usize {
         self.rounds
             .iter()
-            .rposition(|round: &Round| round.reached > 0)
-            .map_or(0, |at: usize| at + 1)
+            .rposition(|round| round.reached > 0)
+            .map_or(0, |at| at + 1)
     }
 
     /// Sums a per-round value over all rounds.
@@ -93,7 +93,7 @@ pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
         known: vec![None; cluster.members],
         news: Vec::new(),
     };
-    let mut run: Run = Run::default();
+    let mut run = Run::default();
     if let Some(first) = rumour.known.first_mut() {
         *first = Some(Progress::default());
         rumour.news.push(0);
@@ -105,8 +105,8 @@ pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
         if telling.is_empty() || cluster.members == 1 {
             break;
         }
-        let mut round: Round = Round::default();
-        telling.retain(|member: &usize| rumour.tells(rule, *member, &mut round));
+        let mut round = Round::default();
+        telling.retain(|member| rumour.tells(rule, *member, &mut round));
         run.rounds.push(round);
     }
     run.missed = rumour.lacking();
@@ -136,7 +136,7 @@ impl Rumour {
                 Turn::Offer(count) => (count, true),
                 Turn::End => return false,
             };
-        let others: Vec<usize> = self.others(member, count as usize);
+        let others = self.others(member, count as usize);
         if let Some(progress) = &mut self.known[member] {
             progress.rounds += 1;
             progress.sent += others.len() as u32;
@@ -185,10 +185,10 @@ impl Rumour {
 
     /// Picks `count` distinct peers, or all peers if there are fewer.
     fn others(&mut self, member: usize, count: usize) -> Vec<usize> {
-        let count: usize = count.min(self.cluster.members - 1);
-        let mut others: Vec<usize> = Vec::with_capacity(count);
+        let count = count.min(self.cluster.members - 1);
+        let mut others = Vec::with_capacity(count);
         while others.len() < count {
-            let other: usize = self.chance.other_than(member, self.cluster.members);
+            let other = self.chance.other_than(member, self.cluster.members);
             if !others.contains(&other) {
                 others.push(other);
             }
@@ -199,21 +199,21 @@ impl Rumour {
     fn lacking(&self) -> usize {
         self.known
             .iter()
-            .filter(|progress: &&Option<Progress>| progress.is_none())
+            .filter(|progress| progress.is_none())
             .count()
     }
 
     /// Runs anti-entropy until every member has the message. Returns the number of periods and of
     /// copies sent.
     fn compare(&mut self) -> (Option<u32>, u64) {
-        let mut lacking: usize = self.lacking();
+        let mut lacking = self.lacking();
         let mut sent: u64 = 0;
         for period in 0..PERIODS_MAX {
             if lacking == 0 {
                 return (Some(period), sent);
             }
             for member in 0..self.cluster.members {
-                let other: usize = self.chance.other_than(member, self.cluster.members);
+                let other = self.chance.other_than(member, self.cluster.members);
                 if self.known[member].is_some() != self.known[other].is_some()
                     && !self.is_lost()
                     && !self.is_lost()

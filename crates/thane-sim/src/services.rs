@@ -17,7 +17,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the host has no service catalog.
     pub fn services(&self, host: HostId) -> MutexGuard<'_, Services> {
-        let services = self.hosts[host.index()].services.as_ref();
+        let services = self.hosts[host].services.as_ref();
         services
             .unwrap_or_else(|| panic!("{host:?} has no services"))
             .lock()
@@ -36,7 +36,7 @@ impl<O: Observer> World<O> {
 
     /// Enables or disables services for the processes that start on this host from now on.
     pub fn set_services(&mut self, host: HostId, has_services: bool) {
-        self.hosts[host.index()].config.services = has_services;
+        self.hosts[host].config.services = has_services;
     }
 
     /// Creates the service catalog for a new process, unless `layers` already contains one.
@@ -48,7 +48,7 @@ impl<O: Observer> World<O> {
     ) {
         if config.services && layers.iter().all(|layer| layer.number() != NUMBER) {
             let services = SharedLayer::new(Services::default());
-            self.hosts[host.index()].services = Some(services.clone());
+            self.hosts[host].services = Some(services.clone());
             layers.push(Box::new(services));
         }
     }
@@ -58,13 +58,13 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the layer cannot read the rows that an earlier process persisted.
     pub(crate) fn begin_services(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        if !self.hosts[process.host.index()].config.services {
+        if !self.hosts[process.host].config.services {
             return;
         }
         let epoch = self
             .wall_clock(process.host)
             .saturating_sub(milliseconds(shown));
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         let mut commands = vec![ServicesCommand::Begin { epoch }];
         if let Some(disk) = &it.disk {
             commands.extend([

@@ -15,7 +15,7 @@ impl Host {
 impl<O: Observer> World<O> {
     /// Queues an input for a slow process.
     pub(crate) fn queue_for_slow(&mut self, host: HostId, input: Input) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         self.tally.inputs_queued += u64::from(it.working);
         it.deferred.push_back(input);
         self.begin_work(host);
@@ -23,17 +23,14 @@ impl<O: Observer> World<O> {
 
     /// Starts processing the next input or the due timers, unless the process is busy.
     pub(crate) fn begin_work(&mut self, host: HostId) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.node.is_none()
             || it.paused_until.is_some()
             || std::mem::replace(&mut it.working, true)
         {
             return;
         }
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let process = it.process(host);
         let done = self.now + it.each_takes;
         self.schedule(done, Happening::Work { process });
     }
@@ -44,7 +41,7 @@ impl<O: Observer> World<O> {
             return;
         }
         let host = process.host;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         it.working = false;
         if it.paused_until.is_some() {
             return;
@@ -57,14 +54,14 @@ impl<O: Observer> World<O> {
         if self.is_current(process) {
             self.due_timers(host);
         }
-        if self.is_current(process) && !self.hosts[host.index()].deferred.is_empty() {
+        if self.is_current(process) && !self.hosts[host].deferred.is_empty() {
             self.begin_work(host);
         }
     }
 
     /// Restores the machine's normal speed. Queued inputs are then handled without delay.
     pub(crate) fn slow_ends(&mut self, host: HostId, number: u64) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.slowdowns == number {
             it.each_takes = Duration::ZERO;
             self.begin_work(host);

@@ -115,6 +115,10 @@ pub(crate) fn open_stream(
     }
 }
 
+fn reset_by_peer() -> StreamFailure {
+    StreamFailure::Other("connection reset by peer".into())
+}
+
 impl<O: Observer> World<O> {
     // ---- requests from nodes ----
 
@@ -128,7 +132,7 @@ impl<O: Observer> World<O> {
         let conn = ConnId(self.next_conn);
         self.next_conn += 1;
         let deadline = self.now + timeout;
-        self.hosts[process.host.index()]
+        self.hosts[process.host]
             .streams
             .insert(stream, (conn, Side::Dialer));
         // If there is no machine at this address, the connection times out.
@@ -151,12 +155,12 @@ impl<O: Observer> World<O> {
         self.schedule(deadline, Happening::DialDeadline { conn });
         if let Some(target) = target {
             let delay = self.network.delay(&mut self.rng, process.host, target);
-            self.schedule(self.now + delay, Happening::Syn { conn, attempt: 0 });
+            self.schedule_in(delay, Happening::Syn { conn, attempt: 0 });
         }
     }
 
     pub(crate) fn write(&mut self, host: HostId, stream: StreamId, bytes: Bytes) {
-        if let Some(&(conn, side)) = self.hosts[host.index()].streams.get(&stream) {
+        if let Some(&(conn, side)) = self.hosts[host].streams.get(&stream) {
             self.write_to(conn, side, bytes);
         }
     }
@@ -173,7 +177,7 @@ impl<O: Observer> World<O> {
     }
 
     pub(crate) fn close(&mut self, host: HostId, stream: StreamId) {
-        if let Some((conn, side)) = self.hosts[host.index()].streams.remove(&stream) {
+        if let Some((conn, side)) = self.hosts[host].streams.remove(&stream) {
             self.hang_up(conn, side);
         }
     }
@@ -190,7 +194,7 @@ impl<O: Observer> World<O> {
     /// many streams.
     pub(crate) fn accepted(&mut self, host: HostId, conn: ConnId, stream: Option<StreamId>) {
         if let Some(stream) = stream {
-            self.hosts[host.index()]
+            self.hosts[host]
                 .streams
                 .insert(stream, (conn, Side::Acceptor));
         }
@@ -226,7 +230,7 @@ impl<O: Observer> World<O> {
         if is_cut
             && [dialer, target]
                 .iter()
-                .any(|host| self.hosts[host.index()].kernel.rejects)
+                .any(|host| self.hosts[*host].kernel.rejects)
         {
             return self.refuse(conn);
         }
@@ -243,7 +247,7 @@ impl<O: Observer> World<O> {
             }
             return;
         }
-        let host = &self.hosts[target.index()];
+        let host = &self.hosts[target];
         let Some(process) = self.process(target) else {
             if host.kernel.is_proxied {
                 self.accept_without_process(conn, deadline);
@@ -278,12 +282,11 @@ impl<O: Observer> World<O> {
 
     fn refuse(&mut self, conn: ConnId) {
         self.tally.streams_refused += 1;
-        self.fail(
+        self.abort(
             conn,
             Side::Dialer,
             StreamFailure::Refused("connect: connection refused".into()),
         );
-        self.conns.remove(&conn);
     }
 
     /// Completes a handshake that no process will accept, and resets the connection at `until`.
@@ -293,12 +296,7 @@ impl<O: Observer> World<O> {
     }
 
     pub(crate) fn reset(&mut self, conn: ConnId) {
-        self.fail(
-            conn,
-            Side::Dialer,
-            StreamFailure::Other("connection reset by peer".into()),
-        );
-        self.conns.remove(&conn);
+        self.abort(conn, Side::Dialer, reset_by_peer());
     }
 
     pub(crate) fn dial_deadline(&mut self, conn: ConnId) {
@@ -309,12 +307,11 @@ impl<O: Observer> World<O> {
             return;
         }
         self.tally.streams_timed_out += 1;
-        self.fail(
+        self.abort(
             conn,
             Side::Dialer,
             StreamFailure::TimedOut("i/o timeout".into()),
         );
-        self.conns.remove(&conn);
     }
 
     /// Delivers all or part of the first segment in one direction, or schedules a retry.
@@ -334,7 +331,7 @@ impl<O: Observer> World<O> {
             } else {
                 pipe.moving = true;
                 let wait = (RETRY * 2_u32.pow(tries.min(10))).min(RETRY_MAX);
-                self.schedule(self.now + wait, Happening::Pipe { conn, from });
+                self.schedule_in(wait, Happening::Pipe { conn, from });
             }
             return;
         }
@@ -366,7 +363,7 @@ impl<O: Observer> World<O> {
         let process = end.process;
         let stream = end.stream;
         let open = end.open;
-        if is_expired || self.hosts[host.index()].machine_down {
+        if is_expired || self.hosts[host].machine_down {
             return;
         }
         if !open || self.process(host) != Some(process) {
@@ -405,12 +402,7 @@ impl<O: Observer> World<O> {
             Segment::End => self.give(host, Input::Ended { stream, conn }),
             Segment::Reset => {
                 self.tally.streams_broken += 1;
-                self.fail(
-                    conn,
-                    to,
-                    StreamFailure::Other("connection reset by peer".into()),
-                );
-                self.conns.remove(&conn);
+                self.abort(conn, to, reset_by_peer());
             }
         }
     }
@@ -427,14 +419,8 @@ impl<O: Observer> World<O> {
             return;
         }
         self.tally.streams_broken += 1;
-        for side in [Side::Dialer, Side::Acceptor] {
-            self.fail(
-                conn,
-                side,
-                StreamFailure::Other("connection reset by peer".into()),
-            );
-        }
-        self.conns.remove(&conn);
+        self.fail(conn, Side::Dialer, reset_by_peer());
+        self.abort(conn, Side::Acceptor, reset_by_peer());
     }
 
     /// Reports to one end that the connection failed or broke.
@@ -459,15 +445,21 @@ impl<O: Observer> World<O> {
         }
     }
 
+    /// Like [`Self::fail`], but also forgets the connection.
+    fn abort(&mut self, conn: ConnId, side: Side, failure: StreamFailure) {
+        self.fail(conn, side, failure);
+        self.conns.remove(&conn);
+    }
+
     /// Ends all connections of a process. If the machine is still up, its kernel closes them, or
     /// resets those that the process had not accepted yet. If the machine is down, they go silent.
     pub(crate) fn drop_streams(&mut self, host: HostId, ending: Ending) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let close_delay = it.kernel.close_delay;
         it.streams.clear();
         it.listens_until = self.now + close_delay + it.kernel.listener_delay;
         let machine_down = ending == Ending::Crashed(Crash::Machine);
-        let mine: Vec<(ConnId, Side)> = self
+        let mine: Vec<_> = self
             .conns
             .iter()
             .flat_map(|(conn, connection)| {
@@ -533,7 +525,7 @@ impl<O: Observer> World<O> {
         let pipe = &mut it.pipes[from.index()];
         if !pipe.moving && !pipe.waiting.is_empty() {
             pipe.moving = true;
-            self.schedule(self.now + delay, Happening::Pipe { conn, from });
+            self.schedule_in(delay, Happening::Pipe { conn, from });
         }
     }
 

@@ -16,11 +16,21 @@ pub(crate) struct Reader {
     from: StartAt,
 }
 
+/// The command that reads a topic to its end.
+pub(crate) fn read_all(topic: &str, from: StartAt) -> TopicCommand {
+    TopicCommand::Read {
+        topic: topic.to_owned(),
+        from,
+        count: u32::MAX,
+        bytes: u32::MAX,
+    }
+}
+
 impl<O: Observer> World<O> {
     /// Makes the application on this host read a topic from now on, and report the deliveries to
     /// the observer. Each process starts from the oldest message.
     pub fn read_topic(&mut self, host: HostId, topic: &str) {
-        self.hosts[host.index()].reader = Some(Reader {
+        self.hosts[host].reader = Some(Reader {
             topic: topic.to_owned(),
             from: StartAt::Oldest,
         });
@@ -28,29 +38,19 @@ impl<O: Observer> World<O> {
 
     /// Reads any new messages after a notification.
     pub(crate) fn topic_news(&mut self, process: ProcessId) {
-        let it = &mut self.hosts[process.host.index()];
-        let (Some(reader), Some(node)) = (&it.reader, &mut it.node) else {
+        let it = &mut self.hosts[process.host];
+        let (Some(reader), Some(node)) = (&mut it.reader, &mut it.node) else {
             return;
         };
         if it.life != process.life || it.paused_until.is_some() {
             return;
         }
-        let topic: String = reader.topic.clone();
-        let from: StartAt = reader.from;
-        let read = TopicCommand::Read {
-            topic,
-            from,
-            count: u32::MAX,
-            bytes: u32::MAX,
-        };
+        let read = read_all(&reader.topic, reader.from);
         // The notification may have been for another topic.
         if let Ok(TopicAnswer::Read { items, next }) =
             node.command_topics(it.clock.shows(self.now), read)
         {
-            it.reader = Some(Reader {
-                from: StartAt::Cursor(next),
-                topic: reader.topic.clone(),
-            });
+            reader.from = StartAt::Cursor(next);
             self.observer.read(self.now, process, &items);
         }
         self.drain(process.host);
@@ -61,15 +61,15 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If the layer cannot read the rows that an earlier process persisted.
     pub(crate) fn begin_topics(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        let it = &mut self.hosts[process.host.index()];
+        let it = &mut self.hosts[process.host];
         if !it.config.topics {
             return;
         }
         if let Some(reader) = &mut it.reader {
             reader.from = StartAt::Oldest;
         }
-        let now: u64 = milliseconds(self.now);
-        let mut commands: Vec<TopicCommand> = vec![TopicCommand::Begin {
+        let now = milliseconds(self.now);
+        let mut commands = vec![TopicCommand::Begin {
             epoch: now.saturating_sub(milliseconds(shown)),
         }];
         if let Some(disk) = &it.disk {
@@ -80,7 +80,7 @@ impl<O: Observer> World<O> {
                 TopicCommand::Keep,
             ]);
         }
-        let mut chance: SimRng = SimRng::new(
+        let mut chance = SimRng::new(
             self.seed,
             "member key",
             u64::from(process.host.0) << 32 | u64::from(process.life),

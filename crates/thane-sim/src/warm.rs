@@ -35,11 +35,7 @@ impl<O: Observer> World<O> {
     /// If a node rejects the exchange (see [`World::start_as_cluster`]).
     pub fn introduce(&mut self, hosts: &[HostId]) {
         let announced = |node: &Node| (node.local(), node.config().abilities);
-        let members: Vec<(Member, Capabilities)> = hosts
-            .iter()
-            .filter_map(|host| self.node(*host))
-            .map(announced)
-            .collect();
+        let members: Vec<_> = self.nodes_on(hosts).map(announced).collect();
         let state = Bytes::from(state_of(&members));
         for host in hosts {
             self.tell_state(*host, &state);
@@ -58,11 +54,8 @@ impl<O: Observer> World<O> {
         let now = self.now;
         // An address reserved for documentation, which no host uses.
         let from = ([192, 0, 2, 1], 7946).into();
-        let it = &mut self.hosts[host.index()];
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let it = &mut self.hosts[host];
+        let process = it.process(host);
         let Some(node) = it.node.as_mut() else { return };
         let sealed = sealed_for(node, state);
         if let Some(stream) = node.handle_stream_accepted(now, from) {
@@ -80,12 +73,7 @@ impl<O: Observer> World<O> {
     /// Drains the outputs of the exchange. They are traced, observed and persisted as usual, but
     /// not sent.
     fn drain_silently(&mut self, now: Time, process: ProcessId) {
-        let next = |world: &mut Self| {
-            world.hosts[process.host.index()]
-                .node
-                .as_mut()?
-                .poll_output()
-        };
+        let next = |world: &mut Self| world.hosts[process.host].node.as_mut()?.poll_output();
         while let Some(output) = next(self) {
             self.trace.output(now, process.host.0, &output);
             self.note_on_disk(process, &output);

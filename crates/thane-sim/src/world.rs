@@ -1,8 +1,10 @@
 //! The simulated world: hosts, virtual time and the event loop.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +13,8 @@ use thane_core::kv::{Kv, Memory, View};
 use thane_core::services::Services;
 use thane_core::topics::Delivery;
 use thane_core::{
-    Capabilities, CommandError, Config, Interner, Keyring, Node, OpId, Output, StreamId, Time,
-    operator,
+    Capabilities, CommandError, Config, Interner, Keyring, Node, OpId, Output, Replay, StreamId,
+    Time, operator,
 };
 
 use crate::addresses::Addresses;
@@ -282,6 +284,30 @@ pub(crate) struct Host {
     pub(crate) secure: Option<Box<SecureDriver>>,
 }
 
+impl Host {
+    /// The latest process on this host, whose ID is `host`.
+    pub(crate) fn process(&self, host: HostId) -> ProcessId {
+        ProcessId {
+            host,
+            life: self.life,
+        }
+    }
+}
+
+impl Index<HostId> for Vec<Host> {
+    type Output = Host;
+
+    fn index(&self, host: HostId) -> &Host {
+        &self[host.index()]
+    }
+}
+
+impl IndexMut<HostId> for Vec<Host> {
+    fn index_mut(&mut self, host: HostId) -> &mut Host {
+        &mut self[host.index()]
+    }
+}
+
 /// Virtual hosts on a virtual network, running in virtual time. See the crate documentation.
 #[derive(Debug)]
 pub struct World<O = Unobserved> {
@@ -427,9 +453,9 @@ impl<O: Observer> World<O> {
     /// Like [`World::start`], but the process advertises a private address that is unreachable. Its
     /// outbound connections work, and so do replies to the source address of its packets.
     pub fn start_behind_nat(&mut self, host: HostId, private: SocketAddr) -> ProcessId {
-        let public = std::mem::replace(&mut self.hosts[host.index()].config.advertise, private);
+        let public = std::mem::replace(&mut self.hosts[host].config.advertise, private);
         let process = self.start(host);
-        self.hosts[host.index()].config.advertise = public;
+        self.hosts[host].config.advertise = public;
         process
     }
 
@@ -440,7 +466,7 @@ impl<O: Observer> World<O> {
             .interner
             .clone()
             .filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         assert!(
             it.node.is_none(),
             "a process is already running on {host:?}"
@@ -464,7 +490,7 @@ impl<O: Observer> World<O> {
         let mut layers = self.make_layers(host);
         self.make_store(host, &config, &mut layers);
         self.make_services(host, &config, &mut layers);
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         let mut node = match Node::with_layers(config, seed, shown, layers) {
             Ok(node) => node,
             Err(wrong) => panic!(
@@ -472,10 +498,7 @@ impl<O: Observer> World<O> {
                 it.config.name
             ),
         };
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let process = it.process(host);
         self.tally.starts += 1;
         self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
         self.observer.started(now, process, &node);
@@ -484,7 +507,7 @@ impl<O: Observer> World<O> {
         self.begin_topics(process, &mut node, shown);
         self.begin_store(process, &mut node, shown);
         self.begin_services(process, &mut node, shown);
-        self.hosts[host.index()].node = Some(Box::new(node));
+        self.hosts[host].node = Some(Box::new(node));
         self.drain(host);
         process
     }
@@ -492,11 +515,11 @@ impl<O: Observer> World<O> {
     /// Kills the process without notifying its peers. A machine crash takes the host down even if
     /// no process is running.
     pub fn crash(&mut self, host: HostId, crash: Crash) {
-        if self.hosts[host.index()].node.is_some() {
+        if self.hosts[host].node.is_some() {
             self.tally.crashes += 1;
             self.end(host, Ending::Crashed(crash));
         }
-        self.hosts[host.index()].machine_down |= crash == Crash::Machine;
+        self.hosts[host].machine_down |= crash == Crash::Machine;
     }
 
     /// Pauses the process for `span`, as if it were stopped or starved of CPU. Packets wait in its
@@ -504,15 +527,12 @@ impl<O: Observer> World<O> {
     /// pause.
     pub fn pause(&mut self, host: HostId, span: Duration) {
         let until = self.now + span;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.node.is_none() || it.paused_until.is_some_and(|already| already >= until) {
             return;
         }
         it.paused_until = Some(until);
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let process = it.process(host);
         self.tally.pauses += 1;
         self.schedule(until, Happening::Resume { process, until });
     }
@@ -521,12 +541,12 @@ impl<O: Observer> World<O> {
     /// spending the duration `each` on every input, while further input waits in the socket buffer.
     /// A later call replaces an earlier call.
     pub fn slow(&mut self, host: HostId, each: Duration, span: Duration) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         it.each_takes = each;
         it.slowdowns += 1;
         let number = it.slowdowns;
         self.tally.slowdowns += 1;
-        self.schedule(self.now + span, Happening::SlowEnds { host, number });
+        self.schedule_in(span, Happening::SlowEnds { host, number });
     }
 
     /// Sets the clock for all processes that start on the host from now on.
@@ -534,7 +554,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a process is running on the host, because a clock must not change while it is in use.
     pub fn set_clock(&mut self, host: HostId, clock: Clock) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         assert!(
             it.node.is_none(),
             "cannot change the clock of {host:?} while a process is running"
@@ -549,7 +569,7 @@ impl<O: Observer> World<O> {
     /// If a process is running on the host.
     pub fn move_host(&mut self, host: HostId) -> SocketAddr {
         assert!(
-            self.hosts[host.index()].node.is_none(),
+            self.hosts[host].node.is_none(),
             "cannot move {host:?} while a process is running"
         );
         self.change_address(host)
@@ -580,13 +600,13 @@ impl<O: Observer> World<O> {
 
     fn assign_address(&mut self, host: HostId, addr: SocketAddr) {
         assert!(
-            self.hosts[host.index()].paused_until.is_none(),
+            self.hosts[host].paused_until.is_none(),
             "cannot move {host:?} while it is paused"
         );
         self.tally.moves += 1;
         let free = self.addrs.change(host, addr);
         assert!(free, "{addr} is already in use");
-        let config = &mut self.hosts[host.index()].config;
+        let config = &mut self.hosts[host].config;
         config.advertise = addr;
         config.bind_port = addr.port();
         self.command(host, |node, now| node.handle_address_changed(now, addr));
@@ -600,7 +620,7 @@ impl<O: Observer> World<O> {
         command: impl FnOnce(&mut Node, Time) -> R,
     ) -> Option<R> {
         let now = self.now;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.paused_until.is_some() {
             return None;
         }
@@ -616,7 +636,7 @@ impl<O: Observer> World<O> {
     pub fn leave(&mut self, host: HostId) -> Option<Result<OpId, CommandError>> {
         // The leave may complete in the very next outputs, so record its ID before draining them.
         let now = self.now;
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.paused_until.is_some() {
             return None;
         }
@@ -643,7 +663,7 @@ impl<O: Observer> World<O> {
 
     /// Plants a bug in the current and future processes of a host, in order to test the checkers.
     pub fn sabotage(&mut self, host: HostId, saboteur: impl Saboteur + 'static) {
-        self.hosts[host.index()].saboteur = Some(Box::new(saboteur));
+        self.hosts[host].saboteur = Some(Box::new(saboteur));
     }
 
     /// Injects a link fault, which lasts until it is ended or the network is healed.
@@ -661,7 +681,7 @@ impl<O: Observer> World<O> {
     /// Injects a link fault that ends after `span`.
     pub fn fault_for(&mut self, fault: LinkFault, span: Duration) -> FaultId {
         let id = self.begin_fault(fault);
-        self.schedule(self.now + span, Happening::FaultEnds { fault: id });
+        self.schedule_in(span, Happening::FaultEnds { fault: id });
         id
     }
 
@@ -775,42 +795,53 @@ impl<O: Observer> World<O> {
 
     /// The node running on a host.
     pub fn node(&self, host: HostId) -> Option<&Node> {
-        self.hosts[host.index()].node.as_deref()
+        self.hosts[host].node.as_deref()
     }
 
     /// The process running on a host.
     pub fn process(&self, host: HostId) -> Option<ProcessId> {
-        let it = &self.hosts[host.index()];
-        it.node.is_some().then_some(ProcessId {
-            host,
-            life: it.life,
-        })
+        let it = &self.hosts[host];
+        it.node.is_some().then_some(it.process(host))
+    }
+
+    pub(crate) fn is_running(&self, host: HostId) -> bool {
+        self.node(host).is_some()
+    }
+
+    /// The nodes that are running on these hosts.
+    pub(crate) fn nodes_on(
+        &self,
+        hosts: impl IntoIterator<Item: Borrow<HostId>>,
+    ) -> impl Iterator<Item = &Node> {
+        hosts
+            .into_iter()
+            .filter_map(|host| self.node(*host.borrow()))
     }
 
     /// Whether the process on a host is paused.
     pub fn is_paused(&self, host: HostId) -> bool {
-        self.hosts[host.index()].paused_until.is_some()
+        self.hosts[host].paused_until.is_some()
     }
 
     /// A host's address.
     pub fn addr(&self, host: HostId) -> SocketAddr {
-        self.hosts[host.index()].config.advertise
+        self.hosts[host].config.advertise
     }
 
     /// Whether the core of the host's last process requested a stop.
     pub fn was_stopped(&self, host: HostId) -> bool {
-        self.hosts[host.index()].was_stopped
+        self.hosts[host].was_stopped
     }
 
     /// Sets the keys for processes that start on the host from now on. A keyring file on its disk
     /// takes precedence.
     pub fn set_keyring(&mut self, host: HostId, keyring: Keyring) {
-        self.hosts[host.index()].config.keyring = keyring;
+        self.hosts[host].config.keyring = keyring;
     }
 
     /// The name of a host's processes.
     pub fn name(&self, host: HostId) -> &str {
-        &self.hosts[host.index()].config.name
+        &self.hosts[host].config.name
     }
 
     /// A hash of all outputs of all nodes so far.
@@ -839,16 +870,22 @@ impl<O: Observer> World<O> {
         self.schedule.add(at.max(self.now), what);
     }
 
+    pub(crate) fn schedule_in(&mut self, delay: Duration, what: Happening) {
+        self.schedule(self.now + delay, what);
+    }
+
+    /// Makes the process on a host join through these addresses, skipping earlier user events.
+    pub(crate) fn join_through(&mut self, host: HostId, addrs: &[SocketAddr]) {
+        self.command(host, |node, now| node.join(now, addrs, Replay::Ignore));
+    }
+
     /// Terminates the process on a host. Its node is dropped, and its streams close or go silent.
     pub(crate) fn end(&mut self, host: HostId, ending: Ending) {
-        let it = &mut self.hosts[host.index()];
+        let it = &mut self.hosts[host];
         if it.node.take().is_none() {
             return;
         }
-        let process = ProcessId {
-            host,
-            life: it.life,
-        };
+        let process = it.process(host);
         it.paused_until = None;
         it.working = false;
         it.was_stopped = ending == Ending::Stopped;

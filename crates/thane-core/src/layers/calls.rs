@@ -250,7 +250,7 @@ impl Calls {
         } else {
             Bytes::new()
         };
-        let stream: StreamId = cx.open(&key.0, &said(proof))?;
+        let stream = cx.open(&key.0, &said(proof))?;
         self.lines.insert(key, stream);
         self.waiting.entry(stream).or_default().insert(id);
         Ok(())
@@ -377,10 +377,10 @@ impl Layer for Calls {
         self.looks = false;
         let is_in_use =
             |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
-        let unused: Vec<StreamId> = self
+        let unused: Vec<_> = self
             .quiet
             .iter()
-            .filter(|stream: &&StreamId| !is_in_use(stream))
+            .filter(|stream| !is_in_use(stream))
             .copied()
             .collect();
         for stream in unused {
@@ -459,7 +459,7 @@ impl Layer for Calls {
                 if self
                     .waiting
                     .get_mut(&stream)
-                    .is_some_and(|ids: &mut BTreeSet<u64>| ids.remove(&id))
+                    .is_some_and(|ids| ids.remove(&id))
                 {
                     cx.tell_owned(wire::encode(&Notification::Ended { id, status, body }));
                 }

@@ -106,6 +106,10 @@ pub struct Applied {
 }
 
 impl Applied {
+    fn done() -> Self {
+        Self::with(Outcome::Done(Vec::new()))
+    }
+
     fn refused(why: Why) -> Self {
         Self::with(Outcome::Refused(vec![Refusal { step: 0, why }]))
     }
@@ -143,20 +147,20 @@ impl ConsistentStore {
                     },
                     before,
                 );
-                Applied::with(Outcome::Done(Vec::new()))
+                Applied::done()
             }
             Command::Open { id, session } => self.open(id, &session, time),
             Command::Renew(id) => match self.sessions.get_mut(&id) {
                 Some(session) => {
                     session.renewed = revision;
-                    Applied::with(Outcome::Done(Vec::new()))
+                    Applied::done()
                 }
                 None => Applied::refused(Why::NoSession(id)),
             },
             Command::End(id) => self.end(id),
             Command::Expire { session, renewed } => match self.sessions.get(&session) {
                 Some(found) if found.renewed == renewed => self.end(session),
-                _ => Applied::with(Outcome::Done(Vec::new())),
+                _ => Applied::done(),
             },
             Command::EndDelay { key, since } => {
                 let is_over = self
@@ -169,7 +173,7 @@ impl ConsistentStore {
                 let changed = if is_over { vec![key] } else { Vec::new() };
                 Applied {
                     changed,
-                    ..Applied::with(Outcome::Done(Vec::new()))
+                    ..Applied::done()
                 }
             }
             Command::Transact(steps) => self.transact(revision, time, steps),

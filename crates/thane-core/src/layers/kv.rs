@@ -137,17 +137,11 @@ impl Kv {
     /// Returns a copy of the replica's in-memory state.
     #[doc(hidden)]
     pub fn memory(&self) -> Memory {
-        let Replica {
-            seen,
-            identity,
-            latest,
-            ..
-        } = &self.replica;
         Memory {
             contents: self.view.read().clone(),
-            seen: seen.clone(),
-            identity: identity.clone(),
-            latest: *latest,
+            seen: self.replica.seen.clone(),
+            identity: self.replica.identity.clone(),
+            latest: self.replica.latest,
         }
     }
 
@@ -158,15 +152,9 @@ impl Kv {
         let watches = std::mem::take(&mut contents.watches);
         *contents = memory.contents;
         contents.watches = watches;
-        let Replica {
-            seen,
-            identity,
-            latest,
-            ..
-        } = &mut self.replica;
-        *seen = memory.seen;
-        *identity = memory.identity;
-        *latest = memory.latest;
+        self.replica.seen = memory.seen;
+        self.replica.identity = memory.identity;
+        self.replica.latest = memory.latest;
         self.replica.abort_sessions();
         self.replica.drop_rumors();
     }

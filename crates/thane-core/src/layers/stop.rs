@@ -29,9 +29,7 @@ pub const RULES: [&'static dyn Rule; 6] = [
 
 /// Returns the rule with this name.
 pub fn named(name: &str) -> Option<&'static dyn Rule> {
-    RULES
-        .into_iter()
-        .find(|rule: &&dyn Rule| rule.name() == name)
+    RULES.into_iter().find(|rule| rule.name() == name)
 }
 
 /// How often a member has sent and received a message.

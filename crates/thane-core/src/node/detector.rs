@@ -2,7 +2,10 @@
 //!
 //! | Part | Purpose |
 //! | --- | --- |
-//! | `membership` | alive, suspect, dead, refutation: the detector's state machine |
+//! | `membership` | alive and dead members: the core of the detector's state machine |
+//! | `suspects` | starting, confirming and ending a suspicion |
+//! | `refutation` | this node's own announcements and refutations |
+//! | `reminders` | telling members directly that they are accused |
 //! | `probe` | scheduling probes and acting on their results |
 //! | `pings` | acknowledging pings, and relaying them for other members |
 //! | `reach` | withholding accusations until another member has reached this node |
@@ -24,8 +27,11 @@ pub(in crate::node) mod observers;
 pub(in crate::node) mod pings;
 pub(in crate::node) mod probe;
 pub(in crate::node) mod reach;
+mod refutation;
+pub(in crate::node) mod reminders;
 pub(in crate::node) mod routes;
 pub(in crate::node) mod steady;
+mod suspects;
 pub(in crate::node) mod verification;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -1,29 +1,25 @@
 //! TCP exchanges: one request and at most one reply, from dial or accept to close.
 
+mod completion;
+mod conversations;
+
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
-use thane_wire::exchange::{Body, Turn};
+use thane_wire::exchange::Turn;
 use thane_wire::gossip::{ACCEPT_OBSERVER_SEQ, Ack, OBSERVE_SEQ, Ping};
-use thane_wire::packet::PacketError;
-use thane_wire::secure::{RECORDS_LAYER, says_identities_required};
-use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage, TUNNEL_LAYER};
+use thane_wire::secure::RECORDS_LAYER;
+use thane_wire::stream::{self, PushPull, Role, StreamError, StreamMessage};
 
-use super::anti_entropy::digests::Move;
-use super::detector::verification::Ending;
+use self::conversations::framed_turn;
+use super::Node;
 use super::reconnect_guard::{self, REMEMBERED};
-use super::{Node, StreamFailure};
 use crate::api::event::{AnswerWay, Path};
 use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
-use crate::context::fleet::StreamFault;
 use crate::context::packets::Receiver;
-use crate::context::streams::Conversation;
-use crate::context::streams::Purpose;
-use crate::context::streams::Stream;
-use crate::layer::Talk;
-use crate::layer::limits::TURNS_MAX;
+use crate::context::streams::{Purpose, Stream};
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
@@ -265,160 +261,7 @@ impl Node {
         }
     }
 
-    // ---- conversations ----
-
-    /// Handles one message of a conversation.
-    fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
-        let Some(stream) = self.cx.streams.get_mut(&id) else {
-            return;
-        };
-        let begins = stream.talk.is_none();
-        let is_complete = layer != 0;
-        let talk = stream.talk.get_or_insert(Conversation {
-            layer,
-            turns: 0,
-            is_complete,
-        });
-        talk.turns += 1;
-        let is_theirs = talk.layer == layer;
-        let turns = talk.turns;
-        let peer = stream.peer;
-        let is_inbound = stream.purpose == Purpose::Inbound;
-        if !is_theirs || begins && !is_inbound {
-            return self.conversation_failed(id, ExchangeError::Unexpected);
-        }
-        self.cx.rearm(id, self.cx.config.tcp_timeout);
-        if layer == TUNNEL_LAYER && is_inbound {
-            return self.tunneled_packet_arrived(id, message);
-        }
-        if layer != 0 {
-            return self
-                .layers
-                .talk(&mut self.cx, layer, id, Talk::Said(message));
-        }
-        let turn = match Turn::decode(message) {
-            Ok(turn) if turns <= TURNS_MAX => turn,
-            Ok(_) => return self.conversation_failed(id, ExchangeError::Unexpected),
-            Err(error) => return self.conversation_failed(id, StreamError::from(error).into()),
-        };
-        let is_for_another = is_inbound && !turn.is_for(&self.cx.own_name());
-        let is_from_other_cell = is_inbound && self.is_from_other_cell(&turn);
-        let next = if is_for_another {
-            Ok(self.end_misdirected_exchange(peer))
-        } else if is_from_other_cell {
-            // In a full exchange, the peer learns that this member has left its cell.
-            Ok(Move::Last(Body::Whole))
-        } else if is_inbound {
-            self.respond_to_turn(peer, turn.body)
-        } else {
-            self.continue_comparison(peer, turn.body)
-        };
-        let (body, is_complete) = match next {
-            Ok(Move::Send(body)) => (Some(body), false),
-            Ok(Move::Last(body)) => (Some(body), true),
-            Ok(Move::Over) => (None, true),
-            Err(error) => return self.conversation_failed(id, error),
-        };
-        let received = if is_for_another || is_from_other_cell {
-            &[][..]
-        } else {
-            &turn.sections
-        };
-        let sections = self.layers.answer_sections(&mut self.cx, received);
-        if let Some(talk) = self
-            .cx
-            .streams
-            .get_mut(&id)
-            .and_then(|stream| stream.talk.as_mut())
-        {
-            talk.is_complete = is_complete;
-        }
-        let is_over = sections.is_empty() && is_complete;
-        if body.is_some() || !sections.is_empty() {
-            self.send_records_first(id);
-            let turn = Turn {
-                body: body.unwrap_or(Body::Nothing),
-                sections,
-            };
-            self.cx
-                .write_records(id, Role::Acceptor, &framed_turn(&turn));
-        }
-        if is_over {
-            self.end_conversation(id);
-        }
-    }
-
-    fn conversation_failed(&mut self, id: StreamId, error: ExchangeError) {
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        self.cx.close(id);
-        self.conversation_ended(id, &stream, Err(error));
-    }
-
-    /// Ends a conversation from this side, treating it as complete.
-    pub(super) fn end_conversation(&mut self, id: StreamId) {
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        self.cx.close(id);
-        if stream.compares() {
-            self.exchange_finished(&stream, None, Ok(()));
-        }
-    }
-
-    /// Handles the end of a conversation that this node did not end itself.
-    fn conversation_ended(
-        &mut self,
-        id: StreamId,
-        stream: &Stream,
-        result: Result<(), ExchangeError>,
-    ) {
-        match (&stream.talk, result) {
-            // Packets may be lost, and probes find out whether the member is gone.
-            (
-                Some(Conversation {
-                    layer: TUNNEL_LAYER,
-                    ..
-                }),
-                _,
-            ) => {}
-            (
-                Some(Conversation {
-                    layer: layer @ 1.., ..
-                }),
-                result,
-            ) => {
-                // A layer that dials a member that has just gone simply tries another member. That
-                // is not a network failure.
-                self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
-                match &result {
-                    Err(error) if is_key_mismatch(error) => {
-                        self.note_fault(id, StreamFault::WrongKey);
-                    }
-                    Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
-                        self.note_fault(id, StreamFault::IdentityRefused);
-                    }
-                    Err(ExchangeError::Remote(text))
-                        if says_identities_required(text.as_bytes()) =>
-                    {
-                        self.note_fault(id, StreamFault::IdentityRefused);
-                    }
-                    Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
-                    _ => {}
-                }
-                let what = if stream.connected {
-                    Talk::Over
-                } else {
-                    Talk::Unreached
-                };
-                self.layers.talk(&mut self.cx, *layer, id, what);
-            }
-            (_, result) if stream.compares() => self.exchange_finished(stream, None, result),
-            (_, Err(error)) => self.exchange_failed(stream.peer, &error),
-            (_, Ok(())) => {}
-        }
-    }
+    // ---- received messages ----
 
     /// Buffers bytes and returns a message once it is complete. Messages from a node in the same
     /// process skip decoding (see `shared_state`).
@@ -725,212 +568,6 @@ impl Node {
         }
         Ok(())
     }
-
-    // ---- errors and completion ----
-
-    /// Handles a stream whose data is invalid or incomplete.
-    fn stream_invalid(&mut self, id: StreamId, error: StreamError) {
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        if stream.purpose == Purpose::Inbound {
-            // A peer that connects and closes without sending anything is only checking the port,
-            // which is not an error.
-            let sent_nothing = error == StreamError::Ended(0);
-            if error.deserves_reply() {
-                let message = encoded(|out| stream::encode_error(&error.to_string(), out));
-                self.cx.write(id, Role::Acceptor, &message);
-            }
-            self.cx.close(id);
-            if !sent_nothing {
-                self.exchange_failed(stream.peer, &error.into());
-            }
-        } else {
-            self.cx.close(id);
-            self.report_stream_failure(id, &stream, error.into());
-        }
-    }
-
-    pub(super) fn stream_failed(&mut self, id: StreamId, failure: StreamFailure) {
-        if self.ends_in_refusal(id) {
-            return;
-        }
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        self.cx.release_stream(id);
-        let refused = matches!(failure, StreamFailure::Refused(_));
-        let (StreamFailure::Refused(text)
-        | StreamFailure::TimedOut(text)
-        | StreamFailure::Other(text)) = failure;
-        match &stream.purpose {
-            Purpose::Ping { seq, .. } if refused => {
-                return self.detector.tcp_ping_refused(&mut self.cx, *seq);
-            }
-            Purpose::Check { seq, .. } if refused => {
-                if !self.detector.holder_refused(&mut self.cx, *seq) {
-                    self.detector.check_refused(&mut self.cx, *seq);
-                }
-                return;
-            }
-            Purpose::PortTest { member } if refused => {
-                return self
-                    .detector
-                    .port_test_ended(&mut self.cx, *member, Ending::Refused);
-            }
-            Purpose::Talk { .. } if refused => self.note_fault(id, StreamFault::PortClosed),
-            _ => {}
-        }
-        let error = if stream.connected {
-            ExchangeError::Broken(text)
-        } else {
-            ExchangeError::Dial {
-                addr: stream.peer,
-                error: text,
-            }
-        };
-        self.report_stream_failure(id, &stream, error);
-    }
-
-    fn note_fault(&mut self, id: StreamId, fault: StreamFault) {
-        self.cx.fleet.last_fault = Some((id, fault));
-    }
-
-    pub(super) fn stream_deadline(&mut self, id: StreamId) {
-        if let Some(allowed) = self.cx.streams.get(&id).map(|stream| stream.allowed) {
-            self.abort_stream(id, ExchangeError::TimedOut(allowed));
-        }
-    }
-
-    /// Closes a stream, and fails whatever it was for.
-    pub(super) fn abort_stream(&mut self, id: StreamId, error: ExchangeError) {
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        self.cx.close(id);
-        self.report_stream_failure(id, &stream, error);
-    }
-
-    /// Reports the failure of a stream to whatever was waiting for it.
-    fn report_stream_failure(&mut self, id: StreamId, stream: &Stream, error: ExchangeError) {
-        match &stream.purpose {
-            // A member with a different name closes the stream without replying.
-            Purpose::Ask { target, op, .. } if error == StreamError::Ended(0).into() => {
-                self.exchange_finished(
-                    stream,
-                    *op,
-                    Err(ExchangeError::Stranger {
-                        name: target.clone(),
-                    }),
-                );
-            }
-            Purpose::PushPull { op, .. }
-            | Purpose::Ask { op, .. }
-            | Purpose::Survey { op, .. }
-            | Purpose::Inspect { op, .. } => {
-                self.exchange_finished(stream, *op, Err(error));
-            }
-            // Only count the failure. A probe handles the missing response at its deadline, and a
-            // check needs no action here.
-            Purpose::Ping { .. } | Purpose::Check { .. } => self.cx.counters.tcp_pings_failed += 1,
-            // Gossip will deliver the move instead.
-            Purpose::HandOver => self.cx.counters.streams_failed += 1,
-            Purpose::Compare { target, .. } => {
-                let is_closed = matches!(error, ExchangeError::Broken(_))
-                    || error == StreamError::Ended(0).into();
-                self.conversation_ended(id, stream, Err(error));
-                if is_closed && stream.bytes_received == 0 {
-                    self.rejoin_without_digest(target, stream.peer);
-                }
-            }
-            Purpose::Talk { .. } | Purpose::Inbound => {
-                self.conversation_ended(id, stream, Err(error));
-            }
-            // Packets that waited for keys are counted as dropped, and a probe acts on the silence.
-            // An observer dials again with its next probe, and a tunnel with its next packet.
-            Purpose::Handshake | Purpose::Observe { .. } | Purpose::Tunnel { .. } => {}
-            Purpose::Idle => {
-                let is_closed = matches!(error, ExchangeError::Stream(StreamError::Ended(_)));
-                let ending = if is_closed {
-                    Ending::Closed
-                } else {
-                    Ending::Broken
-                };
-                self.detector.idle_stream_ended(&mut self.cx, id, ending);
-            }
-            Purpose::PortTest { member } => {
-                self.detector
-                    .port_test_ended(&mut self.cx, *member, Ending::Broken);
-            }
-        }
-    }
-
-    /// Handles the end of a state exchange that this node started.
-    fn exchange_finished(
-        &mut self,
-        stream: &Stream,
-        op: Option<OpId>,
-        result: Result<(), ExchangeError>,
-    ) {
-        let took = self.cx.now.since(stream.begun);
-        self.cx.measure(Measure::StateExchange, took.as_secs_f64());
-        self.pause_after_exchange(took);
-        // The peer's timeout may come first, and then it closes the stream.
-        let is_stalled =
-            stream.connected && result.is_err() && took >= self.cx.config.tcp_timeout / 2;
-        self.cx.counters.streams_stalled += u64::from(is_stalled && !stream.is_visit());
-        match (&result, op) {
-            // The search has its own report of seeds that are absent or in another cluster.
-            (Err(_), Some(_)) if stream.is_visit() => {}
-            (Err(error), None) => self.exchange_failed(stream.peer, error),
-            // A member of a cell constantly retries seeds and former contacts. Their absence is not
-            // a network failure.
-            (Err(_), Some(_)) if self.cx.config.cell.is_some() && !stream.connected => {}
-            (Err(error), Some(_)) => {
-                self.cx.counters.streams_seed_unreachable += u64::from(!stream.connected);
-                self.count_failed_exchange(error);
-            }
-            (Ok(()), _) if stream.compares() => self.layers_compared(),
-            (Ok(()), _) => {}
-        }
-        let reconnected = matches!(
-            stream.purpose,
-            Purpose::PushPull {
-                join: true,
-                op: None
-            }
-        ) && result.is_ok();
-        if let Some(op) = op {
-            self.advance_join_queue();
-            self.join_exchange_finished(op, stream.peer, result);
-        } else if reconnected {
-            // Differs from Serf: it sends no join intent after a reconnect, so peers may keep
-            // listing the member as left.
-            self.serf.send_join_intent(&mut self.cx);
-        }
-    }
-
-    fn count_failed_exchange(&mut self, error: &ExchangeError) {
-        // A refused identity has its own counters, and shows that the network works.
-        let is_refusal = matches!(
-            error,
-            ExchangeError::Refused(_) | ExchangeError::Untrusted(_)
-        );
-        self.cx.counters.streams_failed += u64::from(!is_refusal);
-        self.cx.counters.streams_undecryptable += u64::from(is_key_mismatch(error));
-    }
-
-    pub(super) fn exchange_failed(&mut self, peer: SocketAddr, error: &ExchangeError) {
-        self.count_failed_exchange(error);
-        self.retry_with_another_peer(peer);
-        self.cx.notice(
-            Level::Warn,
-            Subsystem::Memberlist,
-            "stream_failed",
-            None,
-            || format!("a stream with {peer} failed: {error}"),
-        );
-    }
 }
 
 fn is_ack_of(seq: u32, body: &Bytes) -> bool {
@@ -940,24 +577,4 @@ fn is_ack_of(seq: u32, body: &Bytes) -> bool {
 /// A state exchange that lists no members.
 fn empty_state() -> Vec<u8> {
     encoded(|out| PushPull::encode(false, 0, &[], &[], out))
-}
-
-/// Whether the two sides have no key in common, or one of them does not encrypt.
-fn is_key_mismatch(error: &ExchangeError) -> bool {
-    use PacketError::{Decrypt, Envelope};
-    use StreamError::{Encryption, Layer};
-    match error {
-        ExchangeError::Stream(Layer(Decrypt { .. } | Envelope(_)) | Encryption(_)) => true,
-        // If this node missed a key rotation, this is its only hint.
-        ExchangeError::Remote(text) => stream::is_key_mismatch(text),
-        _ => false,
-    }
-}
-
-fn framed_turn(turn: &Turn) -> Vec<u8> {
-    let mut message = Vec::new();
-    let mut framed = Vec::new();
-    turn.encode(&mut message);
-    stream::encode_talk(0, &message, &mut framed);
-    framed
 }

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use thane::sync::lock;
-use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus, service};
+use thane::topics::authority::{Answer, Question, VoterStatus, service};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::superseded::is_superseded;
 use super::{RPC_TIMEOUT, RaftGroup};
-use crate::member::{Member, PlantedBug};
+use crate::member::{Member, PlantedBug, known_card};
 use crate::types::VoterRequest;
 
 /// How long a voter may keep calling after it has been removed from the configuration. A leader
@@ -99,7 +99,7 @@ impl<M: Member> RaftGroup<M> {
         let voters = configuration
             .voter_ids()
             .filter_map(|id| Some(configuration.get_node(&id)?.addr.clone()));
-        let mut voters: BTreeSet<String> = voters.collect();
+        let mut voters: BTreeSet<_> = voters.collect();
         if voters.is_empty() {
             voters.extend(self.setup.voters.iter().cloned());
         }
@@ -166,10 +166,6 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
     if is_unknown {
         return false;
     }
-    match member.tell_topics(Request::Routes(Vec::new())).await {
-        Ok(Reply::Routes {
-            card: Some(card), ..
-        }) => card.voters.iter().any(|voter| voter == by),
-        _ => is_alone,
-    }
+    let card = known_card(member).await;
+    card.map_or(is_alone, |card| card.voters.iter().any(|voter| voter == by))
 }

@@ -93,10 +93,6 @@ impl<M: Member> RaftGroup<M> {
             .member
             .call(leader, service(self.group), Bytes::new(), CALL_TIMEOUT)
             .await;
-        if response.is_ok() {
-            VoterResponse::Yes
-        } else {
-            VoterResponse::No
-        }
+        VoterResponse::yes_if(response.is_ok())
     }
 }

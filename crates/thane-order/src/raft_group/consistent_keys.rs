@@ -17,7 +17,7 @@ use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
 use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
-use crate::types::{CAPACITIES, COMMANDS, LogCommand, VoterRequest, VoterResponse};
+use crate::types::{CAPACITIES, COMMANDS, LogCommand, VoterResponse};
 
 /// How long a leader waits after its own start before it starts an epoch. If the leader was
 /// restored from a backup, the delay lets members report the higher revisions that they have seen.
@@ -218,10 +218,7 @@ impl<M: Member> RaftGroup<M> {
     /// Describes a voter that may not support consistent keys, if there is one. The first command
     /// requires support from all voters.
     async fn earlier_voter(&self) -> Option<String> {
-        let hello = VoterRequest::Hello {
-            joins: false,
-            groups: self.setup.groups,
-        };
+        let hello = self.setup.hello(false);
         for (disk, name) in self.others(&self.metrics()) {
             match self.network.call(&name, disk, &hello, RPC_TIMEOUT).await {
                 Ok(VoterResponse::Hello {

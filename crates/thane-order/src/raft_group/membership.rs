@@ -7,12 +7,13 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use thane::consistent::ConsistentStore;
-use thane::topics::authority::{Answer, Card, Change, Question, Request, service};
+use thane::topics::authority::{Card, Change, Request};
 use thane::{Error, ErrorKind};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::status::status_of;
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
 use crate::types::{
@@ -34,7 +35,7 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
         let metrics = self.metrics();
         let members = metrics.membership_config.membership().clone();
-        let voters: BTreeSet<DiskId> = members.voter_ids().collect();
+        let voters: BTreeSet<_> = members.voter_ids().collect();
         let named = |name: &str| {
             members
                 .nodes()
@@ -107,16 +108,7 @@ impl<M: Member> RaftGroup<M> {
     /// the election.
     async fn successor_elected(&self, voters: &[(DiskId, String)]) {
         for (_, name) in voters.iter().cycle() {
-            let status = self
-                .member
-                .call(
-                    name,
-                    service(self.group),
-                    Question::Status.encode(),
-                    RPC_TIMEOUT,
-                )
-                .await;
-            if let Ok(Ok(Answer::Status(status))) = status.as_deref().map(Answer::decode)
+            if let Some(status) = status_of(&self.member, self.group, name).await
                 && status
                     .leader
                     .is_some_and(|leader| voters.iter().any(|(_, name)| *name == leader))
@@ -130,10 +122,7 @@ impl<M: Member> RaftGroup<M> {
     /// Invites a member to start as a voter, and returns its disk ID. Retries for a while, because
     /// the member may have just started.
     async fn invite(&self, name: &str, until: Instant) -> Result<DiskId, Error> {
-        let hello = VoterRequest::Hello {
-            joins: true,
-            groups: self.setup.groups,
-        };
+        let hello = self.setup.hello(true);
         let tries_until = until.min(Instant::now() + DISK_TIMEOUT);
         loop {
             if let Err(error) = self.member.ensure_may_vote(name).await
@@ -298,7 +287,7 @@ impl<M: Member> RaftGroup<M> {
             .membership()
             .nodes()
             .filter(|(id, _)| voters.contains(id));
-        let mut names: Vec<String> = nodes.map(|(_, node)| node.addr.clone()).collect();
+        let mut names: Vec<_> = nodes.map(|(_, node)| node.addr.clone()).collect();
         names.sort_unstable();
         let card = Card {
             voters: names,
@@ -470,10 +459,7 @@ impl<M: Member> RaftGroup<M> {
     /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and
     /// then takes over the old disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
-        let hello = VoterRequest::Hello {
-            joins: true,
-            groups: self.setup.groups,
-        };
+        let hello = self.setup.hello(true);
         let Ok(VoterResponse::Hello {
             disk, has_members, ..
         }) = self.network.call(name, ANY_DISK, &hello, RPC_TIMEOUT).await

@@ -112,7 +112,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn refuses(self: &Arc<Self>, proposal: &Proposal) -> Option<Answer> {
-        let topics: BTreeSet<u64> = proposal.items.iter().map(|it| it.topic).collect();
+        let topics: BTreeSet<_> = proposal.items.iter().map(|it| it.topic).collect();
         if proposal.messages() > POST_MESSAGES_MAX
             || proposal.bytes() > MESSAGE_BYTES_MAX
             || topics.len() > PROPOSAL_TOPICS_MAX
@@ -186,7 +186,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     async fn propose(self: Arc<Self>, proposals: Vec<Proposal>, _open: OwnedSemaphorePermit) {
-        let keys: Vec<(Sender, u64)> = proposals
+        let keys: Vec<_> = proposals
             .iter()
             .map(|proposal| (proposal.sender.clone(), proposal.number))
             .collect();

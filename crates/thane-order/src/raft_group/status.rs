@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::BasicNode;
-use thane::topics::authority::{Voter, VoterStatus};
+use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
 use tokio::task::JoinSet;
 
-use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RaftGroup};
+use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
 use crate::member::Member;
-use crate::types::{DiskId, VoterRequest};
+use crate::types::DiskId;
 
 /// The interval at which a follower contacts the other voters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,10 +32,7 @@ impl<M: Member> RaftGroup<M> {
             }
             for (id, name) in self.others(&metrics) {
                 let network = self.network.clone();
-                let hello = VoterRequest::Hello {
-                    joins: false,
-                    groups: self.setup.groups,
-                };
+                let hello = self.setup.hello(false);
                 probes.spawn(Box::pin(async move {
                     drop(network.call(&name, id, &hello, PROBED_FOR).await);
                 }));
@@ -106,5 +103,25 @@ impl<M: Member> RaftGroup<M> {
                     .to_owned()
             }),
         }
+    }
+}
+
+/// Asks a voter for its status.
+pub(super) async fn status_of(
+    member: &impl Member,
+    group: u32,
+    voter: &str,
+) -> Option<Box<VoterStatus>> {
+    let response = member
+        .call(
+            voter,
+            service(group),
+            Question::Status.encode(),
+            RPC_TIMEOUT,
+        )
+        .await;
+    match Answer::decode(&response.ok()?) {
+        Ok(Answer::Status(status)) => Some(status),
+        _ => None,
     }
 }

@@ -6,11 +6,12 @@
 //!
 //! A voter may also bring its log from another cluster, for example after it has run on its own.
 
-use thane::topics::authority::{Answer, Question, Reply, Request, VoterStatus, service};
+use thane::topics::authority::VoterStatus;
 use tokio::task::JoinSet;
 
-use super::{Metrics, RPC_TIMEOUT, RaftGroup};
-use crate::member::Member;
+use super::status::status_of;
+use super::{Metrics, RaftGroup};
+use crate::member::{Member, known_card};
 use crate::recovery::RECOVERED_TERM_MIN;
 
 /// Whether a recovery lies between two terms.
@@ -53,11 +54,9 @@ impl<M: Member> RaftGroup<M> {
     ) -> bool {
         let nodes = || metrics.membership_config.membership().nodes();
         let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
-        let card = match self.member.tell_topics(Request::Routes(Vec::new())).await {
-            Ok(Reply::Routes {
-                card: Some(card), ..
-            }) if !card.voters.iter().any(is_ours) => card,
-            _ => return false,
+        let card = known_card(&self.member).await;
+        let Some(card) = card.filter(|card| !card.voters.iter().any(is_ours)) else {
+            return false;
         };
         let is_rival = |(_, theirs): &(String, Box<VoterStatus>)| {
             theirs.leader.is_some()
@@ -102,17 +101,7 @@ impl<M: Member> RaftGroup<M> {
             let member = self.member.clone();
             let group = self.group;
             statuses.spawn(Box::pin(async move {
-                let response = member
-                    .call(
-                        &name,
-                        service(group),
-                        Question::Status.encode(),
-                        RPC_TIMEOUT,
-                    )
-                    .await;
-                let Ok(Answer::Status(status)) = Answer::decode(&response.ok()?) else {
-                    return None;
-                };
+                let status = status_of(&member, group, &name).await?;
                 Some((name, status))
             }));
         }

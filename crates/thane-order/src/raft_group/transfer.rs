@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ELECTION_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, stopped};
 use crate::member::Member;
-use crate::types::{ANY_DISK, DiskId, VoterRequest, VoterResponse};
+use crate::types::{ANY_DISK, DiskId, Vote, VoterRequest, VoterResponse};
 
 /// How often the leader checks the progress of a transfer.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -101,12 +101,7 @@ impl<M: Member> RaftGroup<M> {
         if !metrics.vote.committed {
             self.raft.trigger().elect(false).await.map_err(stopped)?;
         } else if leader.is_some_and(|leader| leader.addr == by) {
-            let request = TransferLeaderRequest::new(metrics.vote, self.own, None);
-            self.raft
-                .handle_transfer_leader(request)
-                .await
-                .map_err(stopped)?
-                .map_err(stopped)?;
+            self.accept_transfer(metrics.vote, self.own).await?;
         }
         Ok(VoterResponse::Yes)
     }
@@ -116,14 +111,15 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn end_lease(&self, term: u64) -> Result<VoterResponse, Error> {
         let vote = self.with_metrics(|metrics| metrics.vote);
         if vote.leader_id.term == term {
-            let request = TransferLeaderRequest::new(vote, ANY_DISK, None);
-            self.raft
-                .handle_transfer_leader(request)
-                .await
-                .map_err(stopped)?
-                .map_err(stopped)?;
+            self.accept_transfer(vote, ANY_DISK).await?;
         }
         Ok(VoterResponse::Yes)
+    }
+
+    async fn accept_transfer(&self, vote: Vote, successor: DiskId) -> Result<(), Error> {
+        let request = TransferLeaderRequest::new(vote, successor, None);
+        let handled = self.raft.handle_transfer_leader(request).await;
+        handled.map_err(stopped)?.map_err(stopped)
     }
 
     /// Returns the follower with the fastest disk, if this leader's disk is slow and a majority is

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::Member;
-use crate::types::{LARGE_TRANSACTIONS, Proposal, VoterRequest, VoterResponse};
+use crate::types::{LARGE_TRANSACTIONS, Proposal, VoterResponse};
 
 /// How long a voter may take to report its version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,10 +38,7 @@ pub(super) struct Admission(Mutex<Option<Instant>>);
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn support_for(&self, version: u32) -> Support {
-        let hello = VoterRequest::Hello {
-            joins: false,
-            groups: self.setup.groups,
-        };
+        let hello = self.setup.hello(false);
         let mut support = Support::Complete;
         for (disk, name) in self.others(&self.metrics()) {
             match self.network.call(&name, disk, &hello, HELLO_TIMEOUT).await {

@@ -87,7 +87,7 @@ impl SimDisk {
         });
         let members = changed.or_else(|| {
             // A snapshot begins with its metadata.
-            let snapshot = state.content.state.get(&(0, SNAPSHOT.to_owned()))?;
+            let snapshot = state.content.get(0, SNAPSHOT)?;
             Some(
                 decode::<SnapshotMeta>(snapshot)
                     .ok()?

@@ -6,26 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::topics::Authority;
-use thane::topics::authority::{Change, service};
+use thane::topics::authority::service;
 use thane_sim::check::order::one_order;
 use tokio::time::sleep;
 
 use super::hosts::{Bug, World};
 use super::publishers::Publisher;
-use super::{FIVE_VOTERS, PEACE, change, in_virtual_time, leader};
+use super::{FIVE_VOTERS, PEACE, assert_leader, in_virtual_time, lead, start};
 use crate::member::PlantedBug;
 
 /// Starts five voters, of which `a` is the leader.
 async fn five_voters(bug: Bug) -> (Arc<World>, Publisher) {
-    let world = World::new(1, bug, &FIVE_VOTERS, &FIVE_VOTERS);
-    for name in FIVE_VOTERS {
-        world.start(name);
-    }
-    let mut publisher = Publisher::new(&world, "publisher");
-    assert!(publisher.commits("first").await);
-    change(&world, Change::Lead("a".to_owned())).await;
+    let (world, mut publisher) =
+        start(World::new(1, bug, &FIVE_VOTERS, &FIVE_VOTERS), &FIVE_VOTERS).await;
+    lead(&world, "a").await;
     assert!(publisher.commits("second").await);
-    assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"));
+    assert_leader(&world, "a").await;
     (world, publisher)
 }
 

@@ -15,7 +15,7 @@ use thane_sim::SimRng;
 use thane_sim::check::order::Heard;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::disks::SimDisk;
 use super::views::Views;
@@ -211,7 +211,7 @@ impl World {
     pub(super) async fn suspend(&self, name: &str, duration: Duration) {
         self.cut_off(Some(name));
         self.disk(name).slow(duration);
-        tokio::time::sleep(duration).await;
+        sleep(duration).await;
         self.disk(name).slow(Duration::ZERO);
         self.cut_off(None);
     }
@@ -396,7 +396,7 @@ impl World {
             }
             let (from, to) = names;
             let way = world.way(&from, &to, question.len())?;
-            tokio::time::sleep(way).await;
+            sleep(way).await;
             if is_doubled {
                 // The response to a duplicate is dropped.
                 let by = from.clone();
@@ -432,7 +432,7 @@ impl World {
             } else {
                 answer
             };
-            tokio::time::sleep(world.way(&to, &from, answer.len())?).await;
+            sleep(world.way(&to, &from, answer.len())?).await;
             back.send(Some(answer)).ok()
         };
         // The request arrives even if the caller gives up.
@@ -486,7 +486,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             _ => reset_incomplete_disk(&mut content).expect("the disk can be read"),
         };
         if !changes.is_empty() && crate::disk::Store::commit(&mut store, &changes).is_err() {
-            tokio::time::sleep(REST).await;
+            sleep(REST).await;
             continue;
         }
         let Ok((own, write)) = init_disk(&mut content, &mut setup, own) else {
@@ -495,7 +495,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
         if let Some(write) = write
             && crate::disk::Store::commit(&mut store, &[write]).is_err()
         {
-            tokio::time::sleep(REST).await;
+            sleep(REST).await;
             continue;
         }
         let delay = disk.delay(SimRng::new(rng.u64(), "delay", 0));
@@ -510,7 +510,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             .world
             .note(&|| format!("{} is suspended: {problem}", member.name));
         member.world.state().problems.insert(problem);
-        tokio::time::sleep(REST).await;
+        sleep(REST).await;
     }
 }
 

@@ -13,6 +13,7 @@ use crate::sequencer::Sequencer;
 use crate::types::{
     ANY_DISK, DiskId, Entry, LogId, SnapshotMeta, Vote, VoterRequest, VoterResponse, leader_id,
 };
+use tokio::time::sleep;
 
 pub(super) const INTRUDER: &str = "intruder";
 /// A disk that no voter has.
@@ -101,7 +102,7 @@ pub(super) async fn disk_of(world: &Arc<World>, name: &str) -> Option<DiskId> {
 pub(super) async fn intrude(world: Arc<World>) {
     let mut rng = SimRng::new(world.seed, "intruder", 0);
     while world.publishes() {
-        tokio::time::sleep(Duration::from_millis(rng.between(100, 2000) as u64)).await;
+        sleep(Duration::from_millis(rng.between(100, 2000) as u64)).await;
         let [to, other] = [(); 2].map(|()| world.members[rng.below(world.members.len())]);
         let disk = if rng.chance(0.5) {
             disk_of(&world, other).await

@@ -14,7 +14,7 @@ use thane::topics::proposer::RETRY_DELAY;
 use thane_sim::SimRng;
 use thane_sim::check::linearizability::{Action, Operation};
 use thane_wire::wire;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::VOTERS;
 use super::hosts::{Bug, World};
@@ -139,7 +139,7 @@ pub(super) async fn restore_backups(world: Arc<World>) -> Seen {
             .views
             .get(home)
             .map(|view| view.replica().read(ConsistentStore::backup));
-        tokio::time::sleep(Duration::from_millis(rng.between(1000, 8000) as u64)).await;
+        sleep(Duration::from_millis(rng.between(1000, 8000) as u64)).await;
         if !world.publishes() {
             return seen;
         }
@@ -201,7 +201,7 @@ async fn send_step(world: &Arc<World>, home: &str, step: &RestoreStep) -> Option
                 .ok()
                 .and_then(|response| wire::decode(&response).ok())
             {
-                None | Some(RestoreReply::General(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                None | Some(RestoreReply::General(_)) => sleep(RETRY_DELAY).await,
                 reply => return reply,
             }
         }
@@ -272,7 +272,7 @@ pub(super) async fn use_keys(world: Arc<World>, client: u32) -> Seen {
                 action,
             });
         }
-        tokio::time::sleep(Duration::from_millis(rng.below(120) as u64)).await;
+        sleep(Duration::from_millis(rng.below(120) as u64)).await;
     }
     seen
 }
@@ -314,7 +314,7 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
     let fence = taken.last()?.holder?.fence;
     let since = client.world.now();
     for _ in 0..rng.below(4) {
-        tokio::time::sleep(LEASE / 3).await;
+        sleep(LEASE / 3).await;
         let begun = client.world.now();
         // Like a real holder, it stops in time if it cannot renew the session.
         match timeout(LEASE / 3, client.decide(&Command::Renew(id))).await {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thane::topics::Authority;
 use thane_sim::SimRng;
 use thane_sim::check::order::Wanted;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::LEADS_WITHIN;
 use super::hosts::{TOPIC, World};
@@ -67,7 +67,7 @@ impl Publisher {
             if self.publish(vec![(text, Authority::Required)]).await {
                 return true;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            sleep(Duration::from_millis(100)).await;
         }
         false
     }
@@ -90,7 +90,7 @@ pub(super) async fn publish(world: Arc<World>, index: u32) -> Vec<Wanted> {
             (format!("{index}.{number}"), authority)
         };
         publisher.publish((0..count).map(message).collect()).await;
-        tokio::time::sleep(Duration::from_millis(1 + rng.below(80) as u64)).await;
+        sleep(Duration::from_millis(1 + rng.below(80) as u64)).await;
     }
     publisher.wanted
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use thane::topics::authority::Change;
 use thane_sim::SimRng;
 use thane_sim::check::order::one_order;
 use tokio::time::sleep;
 
 use super::hosts::{Bug, World};
 use super::intruder::{disk_of, send};
-use super::{PEACE, change, in_virtual_time, leader, three_voters};
+use super::{PEACE, in_virtual_time, lead, leader, three_voters};
 use crate::disk::Content;
 use crate::member::PlantedBug;
 use crate::recovery::sole_member;
@@ -42,7 +41,7 @@ fn revert(world: &Arc<World>, name: &str, image: Content) {
 fn a_reverted_follower_rejoins_under_a_new_id() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         let image = world.disk("b").backup();
         let old_id = disk_of(&world, "b").await.unwrap();
         world.crash("c");
@@ -71,7 +70,7 @@ fn a_reverted_follower_rejoins_under_a_new_id() {
 fn a_former_leader_gets_a_new_id_only_if_it_was_reverted() {
     let keeps_its_id = async |is_reverted: bool| {
         let (world, mut publisher) = three_voters(Bug::None).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         let image = world.disk("a").backup();
         let old_id = disk_of(&world, "a").await.unwrap();
         assert!(publisher.commits("after the image").await);
@@ -101,7 +100,7 @@ fn a_former_leader_gets_a_new_id_only_if_it_was_reverted() {
 fn two_stale_voters_do_not_elect_each_other_while_a_third_has_more() {
     let findings = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         sleep(SECOND).await;
         let image = world.disk("a").backup();
         world.crash("c");

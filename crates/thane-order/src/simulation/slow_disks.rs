@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::topics::authority::Change;
 use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
 use super::publishers::Publisher;
-use super::{VOTERS, change, in_virtual_time, leader, three_voters};
+use super::{VOTERS, assert_leader, in_virtual_time, lead, leader, three_voters};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,7 +37,7 @@ fn a_leader_with_a_slow_or_hung_disk_hands_over_without_a_long_pause() {
     for sync in [3 * SECOND, 1000 * SECOND] {
         in_virtual_time(async {
             let (world, mut publisher) = three_voters(Bug::None).await;
-            change(&world, Change::Lead("a".to_owned())).await;
+            lead(&world, "a").await;
             world.disk("a").slow(sync);
             let slowest = write_for(&mut publisher, 40 * SECOND).await;
             assert!(
@@ -54,14 +53,14 @@ fn a_leader_with_a_slow_or_hung_disk_hands_over_without_a_long_pause() {
 fn the_leadership_stays_when_all_disks_are_slow_and_moves_when_the_leader_fails() {
     in_virtual_time(async {
         let (world, mut publisher) = three_voters(Bug::None).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         for name in VOTERS {
             world.disk(name).slow(3 * SECOND);
         }
         for _ in 0..10 {
             // A write may time out, which is not the point here.
             publisher.commits(&world.now().to_string()).await;
-            assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"));
+            assert_leader(&world, "a").await;
         }
         world.crash("a");
         sleep(60 * SECOND).await;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use thane::topics::Authority;
 use thane::topics::authority::{Answer, Change, Question, service};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
-use super::publishers::Publisher;
-use super::{FIVE_VOTERS, VOTERS, change, in_virtual_time, leader, three_voters};
+use super::{
+    FIVE_VOTERS, VOTERS, assert_leader, in_virtual_time, lead, leader, start, three_voters,
+};
 
 /// Less than the leader lease, which the transfer must not wait for.
 const PAUSE_MAX: Duration = Duration::from_millis(350);
@@ -25,16 +26,12 @@ fn a_transfer_fails_no_write_and_does_not_wait_for_the_lease() {
 
 fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
     in_virtual_time(async {
-        let world = World::new(seed, Bug::None, voters, voters);
-        for name in voters {
-            world.start(name);
-        }
-        let mut publisher = Publisher::new(&world, "publisher");
-        assert!(publisher.commits("first").await);
+        let (world, mut publisher) =
+            start(World::new(seed, Bug::None, voters, voters), voters).await;
         for &successor in voters.iter().chain(voters.iter().rev()) {
             let transfer = async {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                change(&world, Change::Lead(successor.to_owned())).await;
+                sleep(Duration::from_secs(1)).await;
+                lead(&world, successor).await;
             };
             let writes = async {
                 let until = Instant::now() + Duration::from_secs(2);
@@ -50,10 +47,7 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
                 }
             };
             tokio::join!(transfer, writes);
-            assert_eq!(
-                leader(&world).await.map(|it| it.0).as_deref(),
-                Some(successor)
-            );
+            assert_leader(&world, successor).await;
         }
     });
 }
@@ -62,13 +56,9 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
 fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay() {
     for (seed, voters) in (1..=10).zip([&VOTERS[..], &FIVE_VOTERS].into_iter().cycle()) {
         in_virtual_time(async {
-            let world = World::new(seed, Bug::None, voters, voters);
-            for name in voters {
-                world.start(name);
-            }
-            let mut publisher = Publisher::new(&world, "publisher");
-            assert!(publisher.commits("first").await);
-            change(&world, Change::Lead("a".to_owned())).await;
+            let (world, mut publisher) =
+                start(World::new(seed, Bug::None, voters, voters), voters).await;
+            lead(&world, "a").await;
 
             world.firewall(&["publisher", "b", "d", "e"], "a");
             // Long enough for the publisher to try the leader again several times.
@@ -77,7 +67,7 @@ fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay()
                     publisher.commits(&format!("relayed {number}")).await,
                     "seed {seed}, write {number}"
                 );
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                sleep(Duration::from_secs(1)).await;
             }
             assert_eq!(
                 leader(&world).await.map(|it| it.0).as_deref(),
@@ -86,14 +76,14 @@ fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay()
             );
 
             world.firewall(&["c"], "a");
-            tokio::time::sleep(STEP_DOWN_MAX).await;
+            sleep(STEP_DOWN_MAX).await;
             for number in 0..20 {
                 assert!(
                     leader(&world).await.is_some_and(|it| it.0 != "a"),
                     "seed {seed}"
                 );
                 assert!(publisher.commits(&number.to_string()).await, "seed {seed}");
-                tokio::time::sleep(Duration::from_secs(1)).await;
+                sleep(Duration::from_secs(1)).await;
             }
         });
     }
@@ -105,10 +95,10 @@ fn a_voter_is_added_even_if_the_leadership_moves_meanwhile() {
         in_virtual_time(async {
             let (world, _publisher) = three_voters(Bug::None).await;
             world.start("d");
-            change(&world, Change::Lead("a".to_owned())).await;
+            lead(&world, "a").await;
             let transfer = async {
-                tokio::time::sleep(delay).await;
-                change(&world, Change::Lead("b".to_owned())).await;
+                sleep(delay).await;
+                lead(&world, "b").await;
             };
             let add = async {
                 let request = Question::Change(Change::Add("d".to_owned())).encode();

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::topics::authority::Change;
 use thane_sim::check::order::one_order;
 use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
 use super::keys::Client;
 use super::publishers::Publisher;
-use super::{PEACE, VOTERS, change, in_virtual_time, leader, three_voters};
+use super::{PEACE, VOTERS, assert_leader, in_virtual_time, lead, three_voters};
 use crate::member::PlantedBug;
 
 /// Lets `a` send an entry while its disk hangs, calls `before_restart`, restarts `a` without the
@@ -21,10 +20,10 @@ async fn lose_power(
     before_restart: impl FnOnce(&Arc<World>),
 ) -> Vec<String> {
     let (world, mut publisher) = three_voters(bug).await;
-    change(&world, Change::Lead("a".to_owned())).await;
+    lead(&world, "a").await;
     let mut other = Publisher::new(&world, "other");
     assert!(publisher.commits("second").await && other.commits("third").await);
-    assert_eq!(leader(&world).await.map(|it| it.0).as_deref(), Some("a"));
+    assert_leader(&world, "a").await;
     for name in down {
         world.crash(name);
     }
@@ -72,7 +71,7 @@ fn a_leader_that_restarts_does_not_reuse_the_id_of_an_entry_that_it_lost() {
 fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
     let findings = async |bug| {
         let (world, mut publisher) = three_voters(bug).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         assert!(publisher.commits("second").await);
         world.crash("c");
         world.disk("b").slow(Duration::from_secs(3));
@@ -106,7 +105,7 @@ fn an_entry_that_only_the_leader_has_synced_is_not_acknowledged() {
 fn a_write_at_a_follower_does_not_wait_for_that_followers_disk() {
     in_virtual_time(async {
         let (world, _publisher) = three_voters(Bug::None).await;
-        change(&world, Change::Lead("a".to_owned())).await;
+        lead(&world, "a").await;
         let mut client = Client::new(&world, "b", "b");
         sleep(PEACE).await;
         assert!(client.write(1).await);

@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::calls;
 use thane_core::kv::{self, Kv};
 use thane_core::layer::{Heard, Layer, LayerContext, Talk};
 use thane_core::operator::{self, Operator};
 use thane_core::services::Services;
 use thane_core::topics::Topics;
-use thane_core::{Capabilities, Config, Event, Node, Replay, StreamId};
+use thane_core::{Capabilities, Config, Event, Node, StreamId, calls};
 
 use super::{Aging, Setup, Violation};
 use crate::HostId;
@@ -122,7 +121,7 @@ impl Aging {
     /// Starts a member with a new name, a new address and an empty disk, and waits until it has
     /// joined.
     pub(super) fn start_as(&mut self, host: HostId, name: String) -> Result<(), Violation> {
-        self.world.hosts[host.index()].config.name = name;
+        self.world.hosts[host].config.name = name;
         self.world.move_host(host);
         self.world.start(host);
         self.join(host)
@@ -147,9 +146,8 @@ impl Aging {
         if seeds.is_empty() {
             return Ok(());
         }
-        let seed = seeds[self.rng.below(seeds.len())];
-        self.world
-            .command(host, |node, now| node.join(now, &[seed], Replay::Ignore));
+        let seed = self.rng.one_of(&seeds);
+        self.world.join_through(host, &[seed]);
         self.settle(|aging| {
             let is_alone = aging
                 .world
@@ -166,15 +164,12 @@ impl Aging {
     pub(super) fn wait_until_gone(&mut self, hosts: &[HostId]) -> Result<(), Violation> {
         self.settle(|aging| {
             let world = &aging.world;
-            let running = world
-                .hosts()
-                .filter(|host| world.node(*host).is_some())
-                .count();
+            let running = world.hosts().filter(|host| world.is_running(*host)).count();
             let is_listed = world
                 .node(aging.residents[0])
                 .map(Node::stats)
                 .is_some_and(|it| it.live > running);
-            let remains = is_listed || hosts.iter().any(|host| world.node(*host).is_some());
+            let remains = is_listed || hosts.iter().any(|host| world.is_running(*host));
             Ok(remains
                 .then(|| "a member that has left or crashed is still listed as alive".to_owned()))
         })?;

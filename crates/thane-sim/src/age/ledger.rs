@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use thane_core::kv::Value;
-use thane_core::kv::command::{Action, Edit};
+use thane_core::kv::command::Action;
 use thane_core::services::command::OwnRecord;
 use thane_core::topics::authority::{Batch, Card, Origin, Reply, Request, Route};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
@@ -13,6 +13,8 @@ use thane_core::topics::{self, Delivery};
 
 use super::{Aging, VOTERS, Violation};
 use crate::HostId;
+use crate::kv::edit;
+use crate::topics::read_all;
 
 /// Each topic, with its order and token.
 const TOPICS: [(&str, &str, &str); 3] = [
@@ -63,15 +65,6 @@ impl Ledger {
         if let Some(message) = self.stranded.remove(member) {
             self.note(message, format!("{KEY_PREFIX}{member}/alone"));
         }
-    }
-}
-
-fn edit(key: &str, action: Action) -> Edit {
-    Edit {
-        key: key.to_owned(),
-        action,
-        expects: None,
-        lasts: None,
     }
 }
 
@@ -328,12 +321,7 @@ impl Aging {
         topic: &str,
         from: StartAt,
     ) -> Result<(Vec<Bytes>, StartAt), Violation> {
-        let read = TopicCommand::Read {
-            topic: topic.to_owned(),
-            from,
-            count: u32::MAX,
-            bytes: u32::MAX,
-        };
+        let read = read_all(topic, from);
         let TopicAnswer::Read { items, next } = self.ask(host, read)? else {
             return Ok((Vec::new(), from));
         };

@@ -128,7 +128,7 @@ impl Forger {
                 let packet = self.replayed(rng)?;
                 match self.codec.open_packet(Bytes::from(packet.clone())) {
                     Ok(opened) if !opened.messages.is_empty() => {
-                        let messages: Vec<Vec<u8>> = opened
+                        let messages: Vec<_> = opened
                             .messages
                             .iter()
                             .map(|message| changed(message, rng))
@@ -159,7 +159,7 @@ impl Forger {
 
     /// Returns a packet of forged messages, encoded and encrypted like a genuine packet.
     pub(super) fn forged(&self, rng: &mut SimRng) -> Vec<u8> {
-        let messages: Vec<Vec<u8>> = (0..rng.between(1, 4)).map(|_| self.message(rng)).collect();
+        let messages: Vec<_> = (0..rng.between(1, 4)).map(|_| self.message(rng)).collect();
         self.seal(&messages, rng)
     }
 
@@ -228,7 +228,7 @@ impl Forger {
                 port: self.addr.port(),
                 meta: None,
                 incarnation: self.incarnation(name, rng),
-                state: kinds[rng.below(kinds.len())],
+                state: rng.one_of(&kinds),
                 versions: &VERSIONS,
             };
             state.encode(&mut records);
@@ -255,12 +255,12 @@ impl Forger {
 
     fn incarnation(&self, name: &str, rng: &mut SimRng) -> u32 {
         let known = self.incarnations.get(name).copied().unwrap_or(0);
-        let ahead = if rng.chance(0.1) { 1 << 20 } else { 4 };
+        let ahead = rng.either(0.1, 1 << 20, 4);
         known.saturating_add(rng.below(ahead) as u32)
     }
 
     fn time(&self, rng: &mut SimRng) -> u64 {
-        let ahead = if rng.chance(0.05) { 1 << 20 } else { 40 };
+        let ahead = rng.either(0.05, 1 << 20, 40);
         self.ltime + rng.below(ahead) as u64
     }
 

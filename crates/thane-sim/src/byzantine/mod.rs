@@ -7,7 +7,6 @@
 
 mod forger;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -96,7 +95,7 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If another host has the same address.
     pub fn add_byzantine(&mut self, config: Config, what: Byzantine) -> HostId {
-        let others: Vec<(String, SocketAddr)> = self
+        let others: Vec<_> = self
             .hosts
             .iter()
             .map(|host| (host.config.name.clone(), host.config.advertise))
@@ -109,7 +108,7 @@ impl<O: Observer> World<O> {
         let mut rng = SimRng::new(self.seed, "byzantine", number);
         let forger = Forger::new(&known, others);
         let host = self.add_host(config);
-        let wait = rng.span(Duration::ZERO, what.pace * 2);
+        let wait = rng.up_to(what.pace * 2);
         let peer = Peer {
             host,
             what,
@@ -120,8 +119,8 @@ impl<O: Observer> World<O> {
             is_active: true,
         };
         self.byzantine.push(peer);
-        self.schedule(
-            self.now + wait,
+        self.schedule_in(
+            wait,
             Happening::Lie {
                 peer: number as usize,
             },
@@ -131,7 +130,7 @@ impl<O: Observer> World<O> {
 
     /// Stops all byzantine peers and takes their machines down.
     pub fn end_byzantine(&mut self) {
-        let all: Vec<HostId> = self.byzantine.iter().map(|peer| peer.host).collect();
+        let all: Vec<_> = self.byzantine.iter().map(|peer| peer.host).collect();
         for host in all {
             self.end_byzantine_on(host);
         }
@@ -141,7 +140,7 @@ impl<O: Observer> World<O> {
     pub fn end_byzantine_on(&mut self, host: HostId) {
         if let Some(peer) = self.byzantine.iter_mut().find(|peer| peer.host == host) {
             peer.is_active = false;
-            self.hosts[host.index()].machine_down = true;
+            self.hosts[host].machine_down = true;
         }
     }
 
@@ -163,12 +162,12 @@ impl<O: Observer> World<O> {
         peer.sent += 1;
         let wait = peer
             .rng
-            .span(Duration::ZERO, peer.what.pace * 2)
+            .up_to(peer.what.pace * 2)
             .max(Duration::from_millis(1));
-        self.schedule(self.now + wait, Happening::Lie { peer: number });
+        self.schedule_in(wait, Happening::Lie { peer: number });
         let peer = &mut self.byzantine[number];
         // Skip hosts that have never run a process.
-        let targets: Vec<HostId> = (self.hosts.iter().zip(0..))
+        let targets: Vec<_> = (self.hosts.iter().zip(0..))
             .filter(|(host, _)| host.life > 0)
             .map(|(_, number)| HostId(number))
             .collect();
@@ -208,8 +207,8 @@ impl<O: Observer> World<O> {
         if let Fate::Arrives { after, .. } = fate {
             let number = self.schedule.next_number();
             let bytes = Bytes::from(packet);
-            self.schedule(
-                self.now + after,
+            self.schedule_in(
+                after,
                 Happening::Packet {
                     to: target,
                     from,
@@ -234,8 +233,8 @@ impl<O: Observer> World<O> {
             life: 0,
         };
         self.dial(process, stream, to, Duration::from_secs(10));
-        self.schedule(
-            self.now + wait,
+        self.schedule_in(
+            wait,
             Happening::LieOnStream {
                 peer: number,
                 stream,

@@ -144,7 +144,7 @@ pub fn keyrings_agree(rings: &BTreeMap<String, Keyring>) -> Vec<String> {
         return Vec::new();
     };
     let sorted = |ring: &Keyring| {
-        let mut keys: Vec<String> = ring.keys().iter().map(Key::to_base64).collect();
+        let mut keys: Vec<_> = ring.keys().iter().map(Key::to_base64).collect();
         keys.sort_unstable();
         keys
     };

@@ -43,7 +43,7 @@ pub fn values(entry: &Entry) -> BTreeSet<String> {
 /// The contents of a store: the values under each key.
 pub fn contents(view: &View) -> BTreeMap<String, BTreeSet<String>> {
     view.all("")
-        .map(|entry: Entry| (entry.key.to_string(), values(&entry)))
+        .map(|entry| (entry.key.to_string(), values(&entry)))
         .collect()
 }
 
@@ -61,7 +61,7 @@ impl StoreHistory {
         value: Option<&str>,
         saw: BTreeSet<String>,
     ) {
-        let done: Done = Done {
+        let done = Done {
             key: key.to_owned(),
             member: member.to_owned(),
             at,
@@ -71,7 +71,7 @@ impl StoreHistory {
             self.replaced.entry(value).or_default().push(done.clone());
         }
         if let Some(value) = value {
-            let before: Option<Done> = self.values.insert(value.to_owned(), done);
+            let before = self.values.insert(value.to_owned(), done);
             assert!(
                 before.is_none(),
                 "{value} was written twice; the checker requires unique values"
@@ -85,7 +85,7 @@ impl StoreHistory {
             .values
             .values_mut()
             .chain(self.replaced.values_mut().flatten());
-        for done in all.filter(|done: &&mut Done| done.member == member && done.at >= since) {
+        for done in all.filter(|done| done.member == member && done.at >= since) {
             done.may_be_lost = true;
         }
     }
@@ -95,7 +95,7 @@ impl StoreHistory {
         &self,
         members: &BTreeMap<String, BTreeMap<String, BTreeSet<String>>>,
     ) -> Vec<String> {
-        let mut wrong: Vec<String> = Vec::new();
+        let mut wrong = Vec::new();
         let Some((first, expected)) = members.first_key_value() else {
             return wrong;
         };
@@ -107,10 +107,7 @@ impl StoreHistory {
                 .iter()
                 .flat_map(|(key, values)| values.iter().map(move |value| (key, value)))
             {
-                let done: Option<&Done> = self
-                    .values
-                    .get(value)
-                    .filter(|done: &&Done| done.key == *key);
+                let done = self.values.get(value).filter(|done| done.key == *key);
                 if done.is_none() {
                     wrong.push(format!(
                         "{member} has {value:?} under {key:?}, which was never written"
@@ -121,7 +118,7 @@ impl StoreHistory {
                     .get(value)
                     .into_iter()
                     .flatten()
-                    .find(|by: &&Done| !by.may_be_lost)
+                    .find(|by| !by.may_be_lost)
                 {
                     wrong.push(format!(
                         "{value:?} is back at {member}, although {} had replaced it under {key:?}",
@@ -130,7 +127,7 @@ impl StoreHistory {
                 }
             }
             let lost = self.values.iter().filter(|(value, done)| {
-                let is_there: bool = found
+                let is_there = found
                     .get(&done.key)
                     .is_some_and(|values| values.contains(*value));
                 !is_there && !done.may_be_lost && !self.replaced.contains_key(*value)

@@ -251,12 +251,12 @@ impl Checker for NobodyIsGivenUp {
                 let gone = view
                     .iter()
                     .filter(|member| matches!(member.status, Status::Leaving | Status::Left));
-                let gone: Vec<String> = gone.map(|it| it.name.to_string()).collect();
+                let gone: Vec<_> = gone.map(|it| it.name.to_string()).collect();
                 for name in &gone {
                     self.depart(name);
                 }
                 let owed = self.owed.entry(process).or_default();
-                let listed: BTreeSet<&str> = view.iter().map(|member| &*member.name).collect();
+                let listed: BTreeSet<_> = view.iter().map(|member| &*member.name).collect();
                 let sought = self.sought.get(&process);
                 let lost = |name: &&String| {
                     !listed.contains(name.as_str())
@@ -318,7 +318,7 @@ impl Checker for PeaceIsQuiet {
                 let Some(since) = self.calm_since else {
                     return Ok(());
                 };
-                let is_late: bool = matches!(change.cause, Cause::Unsteady { .. })
+                let is_late = matches!(change.cause, Cause::Unsteady { .. })
                     && at.since(since) < COMPLAINTS_COUNT;
                 if !is_late && self.running.values().any(|running| running == &**name) {
                     return Err(format!(

@@ -426,7 +426,7 @@ impl Observer for Watch {
 
 /// A node's member list, with timestamps converted from its own clock to the world's.
 fn view_of(node: &Node, at: Time) -> Vec<Member> {
-    let mut members: Vec<Member> = node.members().collect();
+    let mut members: Vec<_> = node.members().collect();
     if node.now() != at {
         for member in &mut members {
             let age = node.now().since(member.state_since);
@@ -437,28 +437,26 @@ fn view_of(node: &Node, at: Time) -> Vec<Member> {
 }
 
 fn in_short(event: &Event) -> String {
-    let change = |what: &str, change: &thane_core::Change| {
-        let member = &change.member;
-        format!(
-            "{what} {} ({}, {}, incarnation {}, ltime {}): {:?}",
-            member.name,
-            member.status,
-            member.state,
-            member.incarnation,
-            member.status_ltime,
-            change.cause
-        )
+    let (what, change) = match event {
+        Event::Joined(it) => ("joined", it),
+        Event::Left(it) => ("left", it),
+        Event::Failed(it) => ("failed", it),
+        Event::Updated(it) => ("updated", it),
+        Event::Reaped(it) => ("reaped", it),
+        Event::Suspected(it) => ("suspected", it),
+        Event::Refuted(it) => ("refuted", it),
+        Event::Unreachable(it) => ("unreachable", it),
+        Event::Reachable(it) => ("reachable", it),
+        other => return format!("{other:?}"),
     };
-    match event {
-        Event::Joined(it) => change("joined", it),
-        Event::Left(it) => change("left", it),
-        Event::Failed(it) => change("failed", it),
-        Event::Updated(it) => change("updated", it),
-        Event::Reaped(it) => change("reaped", it),
-        Event::Suspected(it) => change("suspected", it),
-        Event::Refuted(it) => change("refuted", it),
-        Event::Unreachable(it) => change("unreachable", it),
-        Event::Reachable(it) => change("reachable", it),
-        other => format!("{other:?}"),
-    }
+    let member = &change.member;
+    format!(
+        "{what} {} ({}, {}, incarnation {}, ltime {}): {:?}",
+        member.name,
+        member.status,
+        member.state,
+        member.incarnation,
+        member.status_ltime,
+        change.cause
+    )
 }

@@ -33,7 +33,7 @@ const REPORTED_MAX: usize = 20;
 /// Compares the members' copies of one topic with the messages that were published. Returns the
 /// violations as sentences.
 pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> Vec<String> {
-    let mut wrong: Vec<String> = Vec::new();
+    let mut wrong = Vec::new();
     let mut order: BTreeMap<u64, (&Heard, &str)> = BTreeMap::new();
     for (member, heard) in members {
         for message in heard {
@@ -48,7 +48,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
         }
         for pair in heard
             .windows(2)
-            .filter(|pair: &&[Heard]| pair[0].number >= pair[1].number)
+            .filter(|pair| pair[0].number >= pair[1].number)
         {
             wrong.push(format!(
                 "{member} received number {} before {}",
@@ -80,7 +80,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
     }
     let mut acknowledged: Vec<(&Wanted, u64, u64)> = Vec::new();
     for it in wanted {
-        let place: Option<&u64> = places.get(it.text.as_str());
+        let place = places.get(it.text.as_str());
         if let Some((at, number)) = it.acknowledged {
             acknowledged.push((it, at, number));
             match place {
@@ -96,8 +96,8 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
             }
         }
     }
-    let texts: BTreeSet<&str> = wanted.iter().map(|it: &Wanted| it.text.as_str()).collect();
-    for text in places.keys().filter(|text: &&&str| !texts.contains(**text)) {
+    let texts: BTreeSet<_> = wanted.iter().map(|it| it.text.as_str()).collect();
+    for text in places.keys().filter(|text| !texts.contains(**text)) {
         wrong.push(format!("{text:?} was delivered, but never published"));
     }
     wrong.extend(overtaken(&mut acknowledged));
@@ -107,7 +107,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
 
 /// Real-time order: a message that was acknowledged before another was sent comes before it.
 fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
-    let mut ended: Vec<(u64, u64, &str)> = acknowledged
+    let mut ended: Vec<_> = acknowledged
         .iter()
         .map(|(message, at, number)| (*at, *number, message.text.as_str()))
         .collect();
@@ -115,7 +115,7 @@ fn overtaken(acknowledged: &mut [(&Wanted, u64, u64)]) -> Vec<String> {
     acknowledged.sort_unstable_by_key(|(it, ..)| it.since);
     let mut next: usize = 0;
     let mut highest: (u64, &str) = (0, "");
-    let mut wrong: Vec<String> = Vec::new();
+    let mut wrong = Vec::new();
     for (it, _, number) in acknowledged {
         while let Some((at, ended, text)) = ended.get(next)
             && *at < it.since

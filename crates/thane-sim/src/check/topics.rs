@@ -31,14 +31,14 @@ pub fn topic_kept_its_promises(
 ) -> Vec<String> {
     let sent: BTreeMap<&MessageId, &Published> = published
         .iter()
-        .map(|message: &Published| (&message.id, message))
+        .map(|message| (&message.id, message))
         .collect();
-    let mut wrong: Vec<String> = Vec::new();
+    let mut wrong = Vec::new();
     for (member, items) in delivered {
         let mut before: BTreeSet<MessageId> = BTreeSet::new();
-        let has_gap: bool = items
+        let has_gap = items
             .iter()
-            .any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
+            .any(|item| matches!(item, Delivery::Gap { .. }));
         for item in items {
             let Delivery::Message {
                 sender,
@@ -50,7 +50,7 @@ pub fn topic_kept_its_promises(
                 continue;
             };
             let id: MessageId = (sender.clone(), *number);
-            let name: String = format!("message {number} of {}", sender.member);
+            let name = format!("message {number} of {}", sender.member);
             let Some(original) = sent.get(&id) else {
                 wrong.push(format!("{member} received {name}, which was never sent"));
                 continue;
@@ -67,10 +67,7 @@ pub fn topic_kept_its_promises(
                     .collect(),
             };
             // Messages that were trimmed or lost must have been reported as a gap.
-            if let Some(missing) = follows
-                .iter()
-                .find(|id: &&MessageId| !has_gap && !before.contains(id))
-            {
+            if let Some(missing) = follows.iter().find(|id| !has_gap && !before.contains(id)) {
                 wrong.push(format!(
                     "{member} received {name} before message {} of {}",
                     missing.1, missing.0.member
@@ -83,7 +80,7 @@ pub fn topic_kept_its_promises(
         if complete
             && let Some(missing) = published
                 .iter()
-                .find(|message: &&Published| !before.contains(&message.id))
+                .find(|message| !before.contains(&message.id))
         {
             wrong.push(format!(
                 "{member} never received message {} of {}",

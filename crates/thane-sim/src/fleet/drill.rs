@@ -310,7 +310,7 @@ impl Fleet {
         self.world.network.heal();
         self.demand(Promise::FindsOthers, WHOLE_WITHIN, |fleet| {
             let has_met = |host: &HostId| {
-                fleet.world.hosts[host.index()]
+                fleet.world.hosts[*host]
                     .shared
                     .iter()
                     .any(|it| it.get("there").is_some())
@@ -324,7 +324,7 @@ impl Fleet {
 
     fn move_to(&mut self, host: HostId, cell: usize, fault: Fault) {
         self.world.crash(host, Crash::Process);
-        let config = &mut self.world.hosts[host.index()].config;
+        let config = &mut self.world.hosts[host].config;
         config.cell = cell_numbered(cell);
         if fault == Fault::AddressesReused {
             config.name.push_str("-new");
@@ -354,7 +354,7 @@ impl Fleet {
             .trouble(self.world.observer.cell_of(host));
         self.world.leave(host);
         self.run_for(MINUTE);
-        self.world.hosts[host.index()].config.cell = None;
+        self.world.hosts[host].config.cell = None;
         self.world.start(host);
         self.run_for(2 * MINUTE);
         self.demand(Promise::StaysApart, Duration::ZERO, |fleet| {
@@ -367,7 +367,7 @@ impl Fleet {
 
     fn intrude(&mut self, host: HostId) -> Result<(), Violation> {
         self.world.crash(host, Crash::Process);
-        if let Some(cell) = &mut self.world.hosts[host.index()].config.cell {
+        if let Some(cell) = &mut self.world.hosts[host].config.cell {
             "test".clone_into(&mut cell.fleet);
         }
         self.start(host);

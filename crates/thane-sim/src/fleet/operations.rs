@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use thane_core::kv::command::{Action, Edit};
+use thane_core::kv::command::Action;
 
 use super::{Fleet, Promise, Violation, cell_name};
+use crate::kv::edit;
 use crate::world::{Crash, HostId};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -48,12 +49,7 @@ impl Fleet {
     /// Writes a different key to the store of each cell.
     pub(super) fn fill_stores(&mut self) {
         for cell in 0..self.shape.cells {
-            let edit = Edit {
-                key: data_key(cell),
-                action: Action::Put("yes".into()),
-                expects: None,
-                lasts: None,
-            };
+            let edit = edit(&data_key(cell), Action::Put("yes".into()));
             self.world.write_store(self.hosts_of(cell)[0], vec![edit]);
         }
     }
@@ -86,7 +82,7 @@ impl Fleet {
         for host in &hosts {
             self.world.crash(*host, Crash::Process);
         }
-        let downtime = self.rng.span(Duration::ZERO, 90 * SECOND);
+        let downtime = self.rng.up_to(90 * SECOND);
         self.run_for(downtime);
         for host in &hosts {
             self.start(*host);
@@ -123,14 +119,12 @@ impl Fleet {
             self.world.crash(*host, Crash::Machine);
             self.world.move_host(*host);
             if heritage == Heritage::Nothing {
-                self.world.hosts[host.index()].config.name.push_str("-new");
+                self.world.hosts[*host].config.name.push_str("-new");
             }
         }
         for host in &hosts {
             self.start(*host);
-            let pause = self
-                .rng
-                .span(Duration::ZERO, BOOT_SPAN * 2 / hosts.len() as u32);
+            let pause = self.rng.up_to(BOOT_SPAN * 2 / hosts.len() as u32);
             self.run_for(pause);
         }
         let mut events = Vec::new();
@@ -196,7 +190,7 @@ impl Fleet {
         self.world.observer.trouble(cell);
         for host in self.hosts_of(cell) {
             self.world.leave(host);
-            let pause = self.rng.span(Duration::ZERO, pause_max);
+            let pause = self.rng.up_to(pause_max);
             self.run_for(pause);
         }
         let listed = |fleet: &Self| {

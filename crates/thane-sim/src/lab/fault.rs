@@ -116,7 +116,7 @@ impl Lies {
 impl fmt::Display for Lies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_chosen = LIES.iter().zip(self.0).filter(|(_, is_chosen)| *is_chosen);
-        let words: Vec<&str> = is_chosen.map(|((_, word), _)| *word).collect();
+        let words: Vec<_> = is_chosen.map(|((_, word), _)| *word).collect();
         f.write_str(&words.join("+"))
     }
 }
@@ -138,6 +138,25 @@ pub enum Target {
 const LIARS_MAX: usize = 101;
 
 impl FaultKind {
+    /// The kinds that consist of their word alone.
+    const WITHOUT_AMOUNT: [Self; 15] = [
+        Self::Crash,
+        Self::PowerLoss,
+        Self::Remove,
+        Self::Freeze,
+        Self::Leave,
+        Self::Pause,
+        Self::RollingRestart,
+        Self::Partition,
+        Self::Flapping,
+        Self::Deaf,
+        Self::Mute,
+        Self::Join,
+        Self::Block,
+        Self::DiskFull,
+        Self::DiskFailing,
+    ];
+
     /// The word with which a fault of this kind begins.
     fn word(self) -> &'static str {
         match self {
@@ -266,7 +285,7 @@ impl Fault {
     /// Returns a sentence that describes the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         Self::read(text).map_err(|problem| {
-            let examples: Vec<&str> = FAULT_KINDS.iter().map(|(example, _)| *example).collect();
+            let examples: Vec<_> = FAULT_KINDS.iter().map(|(example, _)| *example).collect();
             format!("{text:?}: {problem}. Examples: {}", examples.join("; "))
         })
     }
@@ -277,21 +296,6 @@ impl Fault {
             .next()
             .ok_or_else(|| SetupError("the fault is empty".to_owned()))?;
         let kind = match word {
-            "crash" => FaultKind::Crash,
-            "power-loss" => FaultKind::PowerLoss,
-            "remove" => FaultKind::Remove,
-            "freeze" => FaultKind::Freeze,
-            "leave" => FaultKind::Leave,
-            "pause" => FaultKind::Pause,
-            "rolling-restart" => FaultKind::RollingRestart,
-            "partition" => FaultKind::Partition,
-            "flapping" => FaultKind::Flapping,
-            "deaf" => FaultKind::Deaf,
-            "mute" => FaultKind::Mute,
-            "join" => FaultKind::Join,
-            "block" => FaultKind::Block,
-            "disk-full" => FaultKind::DiskFull,
-            "disk-failing" => FaultKind::DiskFailing,
             "loss" | "delay" | "slow" | "byzantine" => {
                 let what = if word == "byzantine" {
                     "a behavior"
@@ -316,7 +320,10 @@ impl Fault {
                     _ => FaultKind::Delay(time_over_zero(amount)?),
                 }
             }
-            other => return Err(SetupError(format!("unknown fault '{other}'"))),
+            _ => FaultKind::WITHOUT_AMOUNT
+                .into_iter()
+                .find(|kind| kind.word() == word)
+                .ok_or_else(|| SetupError(format!("unknown fault '{word}'")))?,
         };
         let whom = words
             .next()

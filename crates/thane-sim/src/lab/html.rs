@@ -255,7 +255,7 @@ fn measures(page: &mut String, study: &Study) {
         } = study.summary(measure)?;
         let cell = |value| format!("<td class=\"n\">{}</td>", measure.unit.show(value));
         Some(if several {
-            format!("{}{}{}", cell(median), cell(min), cell(max))
+            [median, min, max].map(cell).concat()
         } else {
             cell(median)
         })

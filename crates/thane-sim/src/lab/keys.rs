@@ -621,7 +621,7 @@ pub(super) fn find(name: &str) -> Result<&'static Key, SetupError> {
 
 /// Checks that a key may appear in the table with this name.
 pub(super) fn in_group(group: &str, name: &str) -> Result<(), SetupError> {
-    let mut groups: Vec<&str> = KEYS
+    let mut groups: Vec<_> = KEYS
         .iter()
         .map(|key| key.group)
         .chain([OTHER.trim_end_matches('.')])
@@ -667,7 +667,7 @@ fn latency(text: &str) -> Result<Latency, SetupError> {
         Ok(number) if number > 0.0 && number <= 100.0 => Ok(number),
         _ => Err(SetupError(format!("{text:?} is not a positive number"))),
     };
-    let words: Vec<&str> = text.split_whitespace().collect();
+    let words: Vec<_> = text.split_whitespace().collect();
     match words[..] {
         ["normal", mean, deviation] => Ok(Latency::Normal {
             mean: time(mean)?,

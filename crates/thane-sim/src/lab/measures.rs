@@ -90,13 +90,8 @@ pub(super) fn seconds(value: f64) -> String {
     }
 }
 
-/// The median of the values that are present.
-fn median(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
-    at_quantile(values, 0.5)
-}
-
 fn at_quantile(values: impl Iterator<Item = Option<f64>>, share: f64) -> Option<f64> {
-    let mut there: Vec<f64> = values.flatten().collect();
+    let mut there: Vec<_> = values.flatten().collect();
     there.sort_by(f64::total_cmp);
     quantile(&there, share)
 }
@@ -115,17 +110,9 @@ fn median_or_never<T>(all: &[T], of: fn(&T) -> Option<f64>) -> Option<f64> {
 /// A quantile of the detection delays over all crashes and members. Members that never detected a
 /// crash sort last.
 fn of_all_who_should_know(report: &Report, share: f64) -> Option<f64> {
-    let delays = |crash: &Crash| {
-        crash
-            .delays
-            .iter()
-            .map(|delay| Some(f64::from(*delay)))
-            .collect::<Vec<_>>()
-    };
     let all = report.crashes.iter().flat_map(|crash| {
-        delays(crash)
-            .into_iter()
-            .chain(std::iter::repeat_n(None, crash.unaware))
+        let delays = crash.delays.iter().map(|delay| Some(f64::from(*delay)));
+        delays.chain(std::iter::repeat_n(None, crash.unaware))
     });
     at_quantile_or_never(all, share)
 }
@@ -146,6 +133,14 @@ fn missing(spreads: &[Spread], run_seconds: f64) -> Option<f64> {
 /// Returns the count, or `None` if there was nothing to count.
 fn if_any(there: bool, value: u64) -> Option<f64> {
     there.then_some(value as f64)
+}
+
+fn if_nonzero(count: u64) -> Option<f64> {
+    if_any(count > 0, count)
+}
+
+fn from_millis(millis: u64) -> f64 {
+    millis as f64 / 1e3
 }
 
 const fn lower(
@@ -218,12 +213,7 @@ pub const MEASURES: &[Measure] = &[
         "crash_avoided",
         "out of discovery everywhere after",
         Unit::Seconds,
-        |report| {
-            report
-                .alarms
-                .avoided_after_ms_median
-                .map(|millis| millis as f64 / 1e3)
-        },
+        |report| report.alarms.avoided_after_ms_median.map(from_millis),
     ),
     lower(
         CRASHES,
@@ -312,24 +302,14 @@ pub const MEASURES: &[Measure] = &[
         "back_after",
         "time to correct a false alarm",
         Unit::Seconds,
-        |report| {
-            report
-                .alarms
-                .back_after_ms_median
-                .map(|millis| millis as f64 / 1e3)
-        },
+        |report| report.alarms.back_after_ms_median.map(from_millis),
     ),
     lower(
         ALARMS,
         "back_after_slowest",
         "slowest correction",
         Unit::Seconds,
-        |report| {
-            report
-                .alarms
-                .back_after_ms_max
-                .map(|millis| millis as f64 / 1e3)
-        },
+        |report| report.alarms.back_after_ms_max.map(from_millis),
     ),
     lower(
         ALARMS,
@@ -343,28 +323,28 @@ pub const MEASURES: &[Measure] = &[
         "failed_while_paused",
         "failure declarations: paused members",
         Unit::Count,
-        |report| if_any(report.alarms.paused > 0, report.alarms.paused),
+        |report| if_nonzero(report.alarms.paused),
     ),
     lower(
         ALARMS,
         "failed_while_impaired",
         "failure declarations: impaired members",
         Unit::Count,
-        |report| if_any(report.alarms.impaired > 0, report.alarms.impaired),
+        |report| if_nonzero(report.alarms.impaired),
     ),
     lower(
         ALARMS,
         "failed_while_cut_off",
         "failure declarations across a partition",
         Unit::Count,
-        |report| if_any(report.alarms.cut_off > 0, report.alarms.cut_off),
+        |report| if_nonzero(report.alarms.cut_off),
     ),
     lower(
         ALARMS,
         "failed_late",
         "failure declarations after recovery",
         Unit::Count,
-        |report| if_any(report.alarms.outdated > 0, report.alarms.outdated),
+        |report| if_nonzero(report.alarms.outdated),
     ),
     lower(
         ALARMS,
@@ -378,12 +358,7 @@ pub const MEASURES: &[Measure] = &[
         "marks_of_the_living",
         "unreachable marks of running members",
         Unit::Count,
-        |report| {
-            if_any(
-                report.alarms.marks_of_the_living > 0,
-                report.alarms.marks_of_the_living,
-            )
-        },
+        |report| if_nonzero(report.alarms.marks_of_the_living),
     ),
     lower(
         SPREAD,
@@ -490,7 +465,12 @@ pub const MEASURES: &[Measure] = &[
         "agreement",
         "time to converge after a change",
         Unit::Seconds,
-        |report| median(report.agreements.iter().map(|agreement| agreement.after)),
+        |report| {
+            at_quantile(
+                report.agreements.iter().map(|agreement| agreement.after),
+                0.5,
+            )
+        },
     ),
     lower(
         VIEWS,

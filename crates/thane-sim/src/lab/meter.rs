@@ -20,7 +20,7 @@ use crate::world::{Carried, Ending, HostId, Observer, ProcessId};
 
 /// Maximum number of user events that are tracked individually. The same limit applies to topic
 /// messages and to queries.
-pub(super) const MESSAGES_MAX: usize = 2000;
+const MESSAGES_MAX: usize = 2000;
 /// Maximum number of crashes that are tracked individually. Later crashes are only counted as
 /// faults.
 const CRASHES_MAX: usize = 5000;
@@ -848,17 +848,16 @@ impl Observer for Meter {
     }
 
     fn read(&mut self, at: Time, process: ProcessId, items: &[Delivery]) {
-        let by: usize = process.host.index();
+        let by = process.host.index();
         let seat: &Seat = &self.seats[by];
         for item in items {
             let Delivery::Message { payload, .. } = item else {
                 continue;
             };
-            let number: Option<usize> = payload
+            let number = payload
                 .first_chunk()
-                .map(|first: &[u8; 8]| u64::from_be_bytes(*first) as usize);
-            let record: Option<&mut MessageRecord> =
-                number.and_then(|number| self.messages.get_mut(number));
+                .map(|first| u64::from_be_bytes(*first) as usize);
+            let record = number.and_then(|number| self.messages.get_mut(number));
             // Members that join later get the topic's history.
             let Some(record) = record.filter(|sent| seat.is_up && seat.up_since <= sent.at) else {
                 continue;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane_core::topics::command::TopicCommand;
-use thane_core::{QueryParams, Replay, Tags, Time};
+use thane_core::{QueryParams, Tags, Time};
 
 use self::spectate::Spectator;
 pub use self::spectate::{Scene, watch};
@@ -127,7 +127,7 @@ struct Play<'a> {
     /// The hosts of byzantine peers.
     liars: Vec<HostId>,
     /// The virtual time between samples.
-    pitch: Duration,
+    sample_interval: Duration,
     next_sample: Time,
     next_second: Time,
     /// Bytes sent before the current second.
@@ -135,7 +135,7 @@ struct Play<'a> {
     peak_bytes: f64,
     sizes: std::collections::BTreeSet<u32>,
     /// Whether a fault is permanent, in which case the run never settles.
-    for_good: bool,
+    has_permanent_fault: bool,
     tags_set: u64,
     /// The total uptime of all members in seconds, for computing rates.
     member_seconds: f64,
@@ -179,14 +179,14 @@ impl Play<'_> {
                     self.act(step);
                 }
             }
-            self.interrupted = !(progress(&self.how_far(false)) && self.show());
+            self.interrupted = !(progress(&self.progress(false)) && self.show());
             if self.setup.end == End::Agreed && self.is_settled() {
                 return;
             }
         }
     }
 
-    fn how_far(&self, is_forming: bool) -> Progress {
+    fn progress(&self, is_forming: bool) -> Progress {
         let meter = self.world.observer();
         let now = self.world.now().since(self.zero);
         let up = meter.up();
@@ -209,7 +209,7 @@ impl Play<'_> {
             )
         };
         // Check the agenda last, because it may be long.
-        !self.for_good
+        !self.has_permanent_fault
             && self.world.observer().all_agreed()
             && self.world.observer().agrees()
             && self.agenda.values().all(is_load)
@@ -220,7 +220,7 @@ impl Play<'_> {
     fn take_samples(&mut self) {
         let now = self.world.now();
         if now >= self.next_second {
-            let sizes: Vec<u32> = self.meter().sizes().collect();
+            let sizes: Vec<_> = self.meter().sizes().collect();
             self.sizes.extend(sizes);
             let total = self.meter().bytes;
             let up = self.meter().up().max(1);
@@ -239,9 +239,9 @@ impl Play<'_> {
         self.samples.push(sample);
         if self.samples.len() >= SAMPLES_MAX {
             self.samples = Sample::merged(&self.samples, SAMPLES_MAX / 2);
-            self.pitch *= 2;
+            self.sample_interval *= 2;
         }
-        self.next_sample = now + self.pitch;
+        self.next_sample = now + self.sample_interval;
     }
 
     /// Separates false positives from expected failure declarations.
@@ -320,8 +320,8 @@ impl Play<'_> {
                 self.again(self.setup.load.queries, Step::Query);
             }
             Step::Churn { graceful } => {
-                for host in self.pick(&Target::Count(1)) {
-                    self.take_away(host, graceful, Crash::Process, Some(self.setup.load.away));
+                if let Some(host) = self.pick_one() {
+                    self.stop_host(host, graceful, Crash::Process, Some(self.setup.load.away));
                     self.meter().changed("churn".to_owned(), now);
                 }
                 self.again(
@@ -381,23 +381,21 @@ impl Play<'_> {
         }
         let world = &self.world;
         let seats = world.observer().seats.iter().zip(0..);
-        let mut there: Vec<HostId> = seats
+        let available = seats
             .filter(|(seat, _)| seat.is_up)
             .map(|(_, number)| HostId(number))
             .filter(|host| !world.is_paused(*host))
             .collect();
-        let count = target.count(self.setup.nodes).min(there.len());
-        for index in 0..count {
-            let other = index + self.rng.below(there.len() - index);
-            there.swap(index, other);
-        }
-        there.truncate(count);
-        there
+        self.rng.sample(available, target.count(self.setup.nodes))
+    }
+
+    fn pick_one(&mut self) -> Option<HostId> {
+        self.pick(&Target::Count(1)).pop()
     }
 
     fn start(&mut self, host: HostId, is_return: bool) {
         let now = self.world.now();
-        if self.world.node(host).is_some() {
+        if self.world.is_running(host) {
             // The member is still leaving.
             self.plan(
                 now + Duration::from_secs(1),
@@ -445,15 +443,13 @@ impl Play<'_> {
                 .map(|other| self.world.addr(*other))
                 .collect();
             // A node that is leaving or has stopped correctly refuses to join.
-            let _refused = self
-                .world
-                .command(host, |node, now| node.join(now, &addrs, Replay::Ignore));
+            self.world.join_through(host, &addrs);
         }
         self.plan(now + RETRY_JOIN, Step::Retry(host));
     }
 
     /// Makes a member leave or crash, and restarts it after `back` if that is given.
-    fn take_away(&mut self, host: HostId, graceful: bool, crash: Crash, back: Option<Duration>) {
+    fn stop_host(&mut self, host: HostId, graceful: bool, crash: Crash, back: Option<Duration>) {
         let now = self.world.now();
         if graceful {
             let process = self.world.process(host);
@@ -480,7 +476,7 @@ impl Play<'_> {
 
     fn send_event(&mut self) {
         let now = self.world.now();
-        if let Some(&host) = self.pick(&Target::Count(1)).first() {
+        if let Some(host) = self.pick_one() {
             let number = self.meter().sending(now);
             let name = event_name(number);
             let payload = self.payload.clone();
@@ -499,7 +495,7 @@ impl Play<'_> {
     }
 
     fn publish(&mut self) {
-        if let Some(&host) = self.pick(&Target::Count(1)).first() {
+        if let Some(host) = self.pick_one() {
             self.define_topic(host);
             let now = self.world.now();
             let number = self.meter().publishing(now) as u64;
@@ -543,7 +539,7 @@ impl Play<'_> {
     }
 
     fn update_tags(&mut self) {
-        if let Some(&host) = self.pick(&Target::Count(1)).first() {
+        if let Some(host) = self.pick_one() {
             self.tags_set += 1;
             let tags = Tags::from([("version".to_owned(), self.tags_set.to_string())]);
             let _refused = self
@@ -554,7 +550,7 @@ impl Play<'_> {
 
     fn ask(&mut self) {
         let now = self.world.now();
-        if let Some(&host) = self.pick(&Target::Count(1)).first() {
+        if let Some(host) = self.pick_one() {
             let params = QueryParams {
                 request_ack: true,
                 ..QueryParams::default()

@@ -18,7 +18,7 @@ use crate::span;
 /// Maximum cluster size, chosen to fit in the memory of a typical machine.
 pub const NODES_MAX: usize = 50_000;
 /// Maximum virtual duration of a run. Anything longer is probably a typo.
-pub(super) const DURATION_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
+const DURATION_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 
 /// How the cluster starts, relative to the start of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,7 +189,7 @@ impl Setup {
     /// If no scenario has that name.
     pub fn named(name: &str) -> Result<Self, SetupError> {
         let found = gallery::find(name).ok_or_else(|| {
-            let names: Vec<&str> = gallery::GALLERY.iter().map(|named| named.name).collect();
+            let names: Vec<_> = gallery::GALLERY.iter().map(|named| named.name).collect();
             SetupError(format!(
                 "unknown scenario '{name}'; the choices are {}",
                 names.join(", ")
@@ -341,7 +341,7 @@ impl Setup {
     fn resolved(mut self) -> Result<Self, SetupError> {
         let base = self.scenario.and_then(gallery::find);
         let sets = base.into_iter().flat_map(|named| named.sets);
-        let mut faults: Vec<&str> = sets
+        let mut faults: Vec<_> = sets
             .filter(|(key, _)| *key == "fault")
             .map(|(_, fault)| *fault)
             .collect();
@@ -420,7 +420,7 @@ impl Setup {
             .chain(self.other.iter().map(|other| (OTHER, &other.config)))
         {
             if let Err(problems) = config.validate() {
-                let messages: Vec<String> = problems
+                let messages: Vec<_> = problems
                     .iter()
                     .map(|problem| format!("{whose}{problem}"))
                     .collect();

@@ -167,13 +167,10 @@ impl<'a> StudyDocument<'a> {
             let Summary {
                 median, min, max, ..
             } = study.summary(measure)?;
-            let key = measure.key;
-            let title = measure.title;
-            let unit = measure.unit.word();
             Some(MeasureDocument {
-                key,
-                title,
-                unit,
+                key: measure.key,
+                title: measure.title,
+                unit: measure.unit.word(),
                 median,
                 min,
                 max,

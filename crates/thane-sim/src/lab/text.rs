@@ -76,7 +76,7 @@ pub fn findings(study: &Study) -> Vec<String> {
         .iter()
         .flat_map(|report| &report.agreements)
         .filter(|it| it.after.is_none());
-    let mut never: Vec<&str> = open.map(|it| it.what.as_str()).collect();
+    let mut never: Vec<_> = open.map(|it| it.what.as_str()).collect();
     never.dedup();
     if !never.is_empty() {
         never.truncate(5);

@@ -220,7 +220,7 @@ impl Logs {
 pub(super) fn in_words(cause: &Cause) -> String {
     match cause {
         Cause::ProbeFailed(failure) => {
-            let relays: Vec<&str> = failure.relays.iter().map(|relay| &*relay.name).collect();
+            let relays: Vec<_> = failure.relays.iter().map(|relay| &*relay.name).collect();
             let asked = match relays[..] {
                 [] => "used no relays".to_owned(),
                 _ => format!("asked {}", relays.join(", ")),

@@ -250,11 +250,7 @@ impl Matrix {
 
     /// The median of all round-trip times between different places.
     pub fn median(&self) -> Duration {
-        let mut all: Vec<f32> = (0..self.places * self.places)
-            .filter(|index| index / self.places != index % self.places)
-            .map(|index| self.rtts[index])
-            .collect();
-        all.sort_by(f32::total_cmp);
+        let all = sorted_rtts(&self.rtts, self.places);
         Duration::from_nanos((f64::from(all[all.len() / 2]) * 1e6) as u64)
     }
 
@@ -368,18 +364,25 @@ fn rtt(cell: &str, on_diagonal: bool, decimal: Decimal) -> Result<f32, Error> {
     }
 }
 
-/// Fills in the missing times.
-fn fill(cells: &mut [f32], places: usize) -> Result<(), Error> {
-    let mut known: Vec<f32> = (0..cells.len())
+/// The known times between different places, in ascending order.
+fn sorted_rtts(cells: &[f32], places: usize) -> Vec<f32> {
+    let mut known: Vec<_> = (0..cells.len())
         .filter(|index| index / places != index % places && cells[*index].is_finite())
         .map(|index| cells[index])
         .collect();
+    known.sort_by(f32::total_cmp);
+    known
+}
+
+/// Fills in the missing times.
+fn fill(cells: &mut [f32], places: usize) -> Result<(), Error> {
+    let known = sorted_rtts(cells, places);
     if known.is_empty() {
         return Err(Error::invalid(
             "the matrix contains no round-trip time between two different locations",
         ));
     }
-    known.sort_by(f32::total_cmp);
+
     let median = known[known.len() / 2];
     for row in 0..places {
         for column in 0..places {

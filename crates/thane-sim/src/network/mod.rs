@@ -367,7 +367,7 @@ impl Network {
             most = most.max(delay);
             if rng.chance(share) {
                 held_back = true;
-                after += rng.span(Duration::ZERO, delay);
+                after += rng.up_to(delay);
             }
         };
         hold_back(self.quality.reordering, self.quality.reordering_delay, rng);
@@ -378,7 +378,7 @@ impl Network {
         }
         let again = rng
             .chance(doubled)
-            .then(|| sent + self.delay(rng, from, to) + rng.span(Duration::ZERO, most));
+            .then(|| sent + self.delay(rng, from, to) + rng.up_to(most));
         Fate::Arrives {
             after,
             again,

@@ -41,33 +41,17 @@ enum Variant {
     PullCounter,
 }
 
-/// A published row, with its figures exactly as printed.
-#[derive(Debug)]
-struct Published {
-    k: u32,
-    /// The fraction of sites that never receive the rumor, the messages per site, and the cycle of
-    /// the last delivery.
-    figures: [&'static str; 3],
-}
+/// The figures of a published row, exactly as printed: the fraction of sites that never receive the
+/// rumor, the messages per site, and the cycle of the last delivery.
+type Published = [&'static str; 3];
 
 /// A table as published.
 #[derive(Debug)]
 struct Table {
     title: &'static str,
     variant: Variant,
+    /// One row for each `k`, starting at 1.
     rows: &'static [Published],
-}
-
-const fn row(
-    k: u32,
-    residue: &'static str,
-    traffic: &'static str,
-    last: &'static str,
-) -> Published {
-    Published {
-        k,
-        figures: [residue, traffic, last],
-    }
 }
 
 const TABLES: [Table; 3] = [
@@ -75,31 +59,31 @@ const TABLES: [Table; 3] = [
         title: "Push, with feedback: a site stops after k useless contacts in a row",
         variant: Variant::PushCounter,
         rows: &[
-            row(1, "0.18", "1.7", "16.8"),
-            row(2, "0.037", "3.3", "16.9"),
-            row(3, "0.011", "4.5", "17.4"),
-            row(4, "0.0036", "5.6", "17.5"),
-            row(5, "0.0012", "6.7", "17.7"),
+            ["0.18", "1.7", "16.8"],
+            ["0.037", "3.3", "16.9"],
+            ["0.011", "4.5", "17.4"],
+            ["0.0036", "5.6", "17.5"],
+            ["0.0012", "6.7", "17.7"],
         ],
     },
     Table {
         title: "Push, blind: a site stops after each contact with a probability of 1 in k",
         variant: Variant::PushCoin,
         rows: &[
-            row(1, "0.96", "0.04", "38"),
-            row(2, "0.20", "1.6", "33"),
-            row(3, "0.060", "2.8", "32"),
-            row(4, "0.021", "3.9", "32"),
-            row(5, "0.008", "4.9", "32"),
+            ["0.96", "0.04", "38"],
+            ["0.20", "1.6", "33"],
+            ["0.060", "2.8", "32"],
+            ["0.021", "3.9", "32"],
+            ["0.008", "4.9", "32"],
         ],
     },
     Table {
         title: "Pull, with feedback: a site stops after k useless cycles in a row",
         variant: Variant::PullCounter,
         rows: &[
-            row(1, "0.031", "2.7", "17.6"),
-            row(2, "0.00058", "4.5", "15.4"),
-            row(3, "0.0000040", "6.1", "14.0"),
+            ["0.031", "2.7", "17.6"],
+            ["0.00058", "4.5", "15.4"],
+            ["0.0000040", "6.1", "14.0"],
         ],
     },
 ];
@@ -124,29 +108,26 @@ struct Run {
 }
 
 fn run(variant: Variant, k: u32, seed: u64) -> Run {
-    let mut chance: SimRng = SimRng::new(seed, "demers", 0);
-    let mut sites: Vec<Site> = vec![Site::Susceptible; SITES];
+    let mut chance = SimRng::new(seed, "demers", 0);
+    let mut sites = vec![Site::Susceptible; SITES];
     sites[0] = Site::Spreading(0);
     let mut sent: u64 = 0;
     let mut reached: u64 = 1;
     let mut last: u32 = 0;
     for cycle in 1.. {
-        if !sites
-            .iter()
-            .any(|site: &Site| matches!(site, Site::Spreading(_)))
-        {
+        if !sites.iter().any(|site| matches!(site, Site::Spreading(_))) {
             break;
         }
         // The state at the start of the cycle.
-        let before: Vec<Site> = sites.clone();
+        let before = sites.clone();
         // For each spreader that had contacts, whether any of them was useful.
         let mut useful: Vec<Option<bool>> = vec![None; SITES];
         for (caller, site) in before.iter().enumerate() {
-            let is_pull: bool = variant == Variant::PullCounter;
+            let is_pull = variant == Variant::PullCounter;
             if !is_pull && !matches!(site, Site::Spreading(_)) {
                 continue;
             }
-            let called: usize = chance.other_than(caller, SITES);
+            let called = chance.other_than(caller, SITES);
             let (from, to): (usize, usize) = if is_pull {
                 (called, caller)
             } else {
@@ -156,7 +137,7 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
                 continue;
             }
             sent += 1;
-            let is_news: bool = before[to] == Site::Susceptible;
+            let is_news = before[to] == Site::Susceptible;
             useful[from] = Some(is_news || useful[from] == Some(true));
             if sites[to] == Site::Susceptible {
                 sites[to] = Site::Spreading(0);
@@ -167,7 +148,7 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
         for (site, useful) in sites.iter_mut().zip(useful) {
             if let (Site::Spreading(useless), Some(useful)) = (&mut *site, useful) {
                 *useless = if useful { 0 } else { *useless + 1 };
-                let stops: bool = match variant {
+                let stops = match variant {
                     Variant::PushCoin => chance.chance(1.0 / f64::from(k)),
                     Variant::PushCounter | Variant::PullCounter => *useless == k,
                 };
@@ -177,7 +158,7 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
             }
         }
     }
-    let all: f64 = SITES as f64;
+    let all = SITES as f64;
     Run {
         residue: 1.0 - reached as f64 / all,
         traffic: sent as f64 / all,
@@ -193,23 +174,22 @@ fn measure(
     threads: usize,
     done: impl Fn(usize) + Sync,
 ) -> [Estimate; 3] {
-    let runs: Vec<Run> = for_each(seeds, threads, |seed: &u64| run(variant, k, *seed), done);
-    let estimate = |of: fn(&Run) -> f64| Estimate::of(&runs.iter().map(of).collect::<Vec<f64>>());
-    let mut residue: Estimate = estimate(|run: &Run| run.residue);
+    let runs = for_each(seeds, threads, |seed| run(variant, k, *seed), done);
+    let mut residue = Estimate::over(&runs, |run| run.residue);
     // Even if no run missed a site, the estimate is uncertain by one site.
     residue.error = residue.error.max(1.0 / (SITES * seeds.len()) as f64);
     [
         residue,
-        estimate(|run: &Run| run.traffic),
-        estimate(|run: &Run| run.last),
+        Estimate::over(&runs, |run| run.traffic),
+        Estimate::over(&runs, |run| run.last),
     ]
 }
 
 /// Parses a printed figure into its value and its maximum rounding error.
 fn read(printed: &str) -> (f64, f64) {
-    let decimals: usize = printed
+    let decimals = printed
         .split_once('.')
-        .map_or(0, |(_, decimals): (&str, &str)| decimals.len());
+        .map_or(0, |(_, decimals)| decimals.len());
     let value: f64 = printed
         .parse()
         .expect("invariant: the published figures parse as numbers");
@@ -218,28 +198,24 @@ fn read(printed: &str) -> (f64, f64) {
 
 /// Runs all three tables.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
-    let seeds: Vec<u64> = crate::sweep::seeds(options.base, options.repeats * RUNS);
-    let rows: usize = TABLES.iter().map(|table: &Table| table.rows.len()).sum();
+    let seeds = crate::sweep::seeds(options.base, options.repeats * RUNS);
+    let rows: usize = TABLES.iter().map(|table| table.rows.len()).sum();
     let mut before: usize = 0;
     let mut tables: Vec<PaperTable> = Vec::new();
     for (number, table) in (1..).zip(&TABLES) {
         let mut lines: Vec<Row> = Vec::new();
-        for published in table.rows {
+        for (k, published) in (1..).zip(table.rows) {
             let done = |done: usize| progress(before + done, rows * seeds.len());
-            let ours: [Estimate; 3] =
-                measure(table.variant, published.k, &seeds, options.threads, done);
+            let ours = measure(table.variant, k, &seeds, options.threads, done);
             before += seeds.len();
-            let cells =
-                ours.iter()
-                    .zip(published.figures)
-                    .flat_map(|(ours, paper): (&Estimate, &str)| {
-                        [
-                            Cell::both(ours.mean, read(paper).0),
-                            Cell::ours(Some(ours.error)),
-                        ]
-                    });
+            let cells = ours.iter().zip(published).flat_map(|(ours, paper)| {
+                [
+                    Cell::both(ours.mean, read(paper).0),
+                    Cell::ours(Some(ours.error)),
+                ]
+            });
             lines.push(Row {
-                name: published.k.to_string(),
+                name: k.to_string(),
                 cells: cells.collect(),
             });
         }
@@ -271,8 +247,8 @@ mod tests {
             rows,
         } in &TABLES
         {
-            for Published { k, figures } in *rows {
-                let ours: [Estimate; 3] = measure(*variant, *k, &seeds, 2, |_done| {});
+            for (k, figures) in (1..).zip(*rows) {
+                let ours: [Estimate; 3] = measure(*variant, k, &seeds, 2, |_done| {});
                 for (ours, printed) in ours.into_iter().zip(figures) {
                     let (paper, rounded_by): (f64, f64) = read(printed);
                     assert!(

@@ -14,10 +14,11 @@ pub mod swim;
 pub mod vivaldi;
 
 use std::fmt::Write as _;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use crate::Latency;
 use serde::Serialize;
 
 /// Options for reproducing a paper.
@@ -161,10 +162,10 @@ impl PaperTable {
         let mut lines = vec![format!("{:<first$}", self.key), " ".repeat(first)];
         lines.extend(self.rows.iter().map(|row| format!("{:<first$}", row.name)));
         for (at, column) in self.columns.iter().enumerate() {
-            let cells: Vec<Cell> = self.rows.iter().map(|row| row.cells[at]).collect();
+            let cells: Vec<_> = self.rows.iter().map(|row| row.cells[at]).collect();
             let has_paper = cells.iter().any(|cell| cell.paper.is_some());
-            let ours: Vec<String> = figures(cells.iter().map(|cell| cell.ours));
-            let paper: Vec<String> = figures(cells.iter().map(|cell| cell.paper));
+            let ours = figures(cells.iter().map(|cell| cell.ours));
+            let paper = figures(cells.iter().map(|cell| cell.paper));
             let width = |head: &str, cells: &[String]| {
                 cells
                     .iter()
@@ -254,7 +255,7 @@ pub fn for_each<T: Sync, R: Send>(
     done: impl Fn(usize) + Sync,
 ) -> Vec<R> {
     let next = AtomicUsize::new(0);
-    let results: Mutex<Vec<(usize, R)>> = Mutex::new(Vec::with_capacity(items.len()));
+    let results = Mutex::new(Vec::with_capacity(items.len()));
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -331,6 +332,12 @@ pub(crate) fn quantile(values: &[f64], share: f64) -> Option<f64> {
 pub(crate) fn mean(values: &[f64]) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
 }
+
+/// The latency between processes on one machine.
+const LOOPBACK: Latency = Latency::Uniform {
+    from: Duration::from_micros(50),
+    to: Duration::from_micros(200),
+};
 
 /// Members are named by their numbers.
 fn number(name: &str) -> Option<usize> {

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use thane_core::{Config, Detector, Event, Output, Replay, Time};
+use thane_core::{Config, Detector, Event, Output, Time};
 
 use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
 use crate::network::{Effect, Hosts, LinkFault, Loss, Quality};
@@ -326,9 +326,7 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
     let seed_addr = world.addr(hosts[0]);
     for host in &hosts[1..] {
         world.start(*host);
-        world.command(*host, |node, now| {
-            node.join(now, &[seed_addr], Replay::Ignore)
-        });
+        world.join_through(*host, &[seed_addr]);
     }
     let all_know_all =
         |world: &World<Watch>| world.observer().size.values().all(|size| *size == members);
@@ -347,9 +345,7 @@ pub fn bootstrap(detector: Detector, members: usize, seed: u64) -> (Option<f64>,
             .iter()
             .filter(|host| size.get(host).is_none_or(|size| *size < 2));
         for host in alone.copied().collect::<Vec<_>>() {
-            world.command(host, |node, now| {
-                node.join(now, &[seed_addr], Replay::Ignore)
-            });
+            world.join_through(host, &[seed_addr]);
         }
     }
     (None, world.observer().sizes.len())
@@ -467,7 +463,7 @@ fn exact_row(scenario: Scenario, removals: &[&Removal]) -> Row {
             removals.iter().filter(|removal| is(removal)).count() as f64
         ))
     };
-    let took: Vec<f64> = removals
+    let took: Vec<_> = removals
         .iter()
         .filter_map(|removal| removal.all_removed)
         .collect();
@@ -565,8 +561,8 @@ fn fault_row(scenario: Scenario, rules: &str, removals: &[Removal]) -> Row {
 }
 
 fn start_row(name: &str, starts: &[(Option<f64>, usize)], paper: [f64; 2]) -> Row {
-    let took: Vec<f64> = starts.iter().filter_map(|(took, _)| *took).collect();
-    let sizes: Vec<f64> = starts.iter().map(|(_, sizes)| *sizes as f64).collect();
+    let took: Vec<_> = starts.iter().filter_map(|(took, _)| *took).collect();
+    let sizes: Vec<_> = starts.iter().map(|(_, sizes)| *sizes as f64).collect();
     Row {
         name: name.to_owned(),
         cells: vec![

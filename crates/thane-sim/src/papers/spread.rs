@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use thane_core::{Config, Event, Output, Time};
 
-use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
-use crate::network::{Latency, Loss, Quality};
+use super::{Cell, LOOPBACK, Options, PaperTable, Progress, Row, Runner, mean, quantile};
+use crate::network::{Loss, Quality};
 use crate::world::{Observer, ProcessId, World};
 
 /// The number of gossip targets per interval.
@@ -30,10 +30,8 @@ const OVER: Duration = Duration::from_secs(12);
 struct Reference {
     members: usize,
     loss: f64,
-    half: f64,
-    nine_tenths: f64,
-    ninety_nine: Option<f64>,
-    last: f64,
+    /// NaN if the cluster is too small for the figure.
+    times: [f64; 4],
     copies: f64,
     all_reached: f64,
 }
@@ -57,19 +55,10 @@ const fn reference(
     copies: f64,
     all_reached: f64,
 ) -> Reference {
-    let [half, nine_tenths, ninety_nine, last] = times;
-    let ninety_nine = if ninety_nine.is_nan() {
-        None
-    } else {
-        Some(ninety_nine)
-    };
     Reference {
         members,
         loss,
-        half,
-        nine_tenths,
-        ninety_nine,
-        last,
+        times,
         copies,
         all_reached,
     }
@@ -115,10 +104,7 @@ impl Observer for Watch {
 /// Sends one event in an otherwise idle cluster.
 pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     let quality = Quality {
-        latency: Latency::Uniform {
-            from: Duration::from_micros(50),
-            to: Duration::from_micros(200),
-        },
+        latency: LOOPBACK,
         loss: Loss::Uniform(loss),
         ..Quality::good()
     };
@@ -145,7 +131,7 @@ pub fn spread(members: usize, loss: f64, seed: u64) -> Spread {
     });
     world.run_for(OVER);
     let watch = world.observer();
-    let mut times: Vec<f64> = watch
+    let mut times: Vec<_> = watch
         .deliveries
         .iter()
         .map(|at| at.since(since).as_secs_f64() / interval)
@@ -166,7 +152,7 @@ fn page(members: usize, loss: f64, share: f64) -> f64 {
 
 /// Runs all experiments. Clusters of 10,000 members are included only in a full run.
 pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
-    let lines: Vec<&Reference> = REFERENCE
+    let lines: Vec<_> = REFERENCE
         .iter()
         .filter(|line| options.full || line.members <= 1000)
         .collect();
@@ -218,21 +204,23 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
 
 fn row(line: &Reference, spreads: &[Spread]) -> Row {
     let mean_of = |share: f64| {
-        let times: Vec<f64> = spreads
+        let times: Vec<_> = spreads
             .iter()
             .filter_map(|spread| spread.reached(share))
             .collect();
         mean(&times)
     };
-    let last: Vec<f64> = spreads
+    let last: Vec<_> = spreads
         .iter()
         .filter_map(|spread| quantile(&spread.times, 1.0))
         .collect();
-    let copies: Vec<f64> = spreads.iter().map(|spread| spread.copies).collect();
+    let copies: Vec<_> = spreads.iter().map(|spread| spread.copies).collect();
     let reached = spreads
         .iter()
         .filter(|spread| spread.times.len() == spread.members)
         .count();
+    let [half, nine_tenths, ninety_nine, slowest] = line.times;
+    let ninety_nine = Some(ninety_nine).filter(|time| !time.is_nan());
     let cell = |ours: Option<f64>, paper: f64| Cell {
         ours,
         paper: Some(paper),
@@ -240,13 +228,13 @@ fn row(line: &Reference, spreads: &[Spread]) -> Row {
     Row {
         name: format!("{}, {:.0} %", line.members, line.loss * 100.0),
         cells: vec![
-            cell(mean_of(0.5), line.half),
-            cell(mean_of(0.9), line.nine_tenths),
+            cell(mean_of(0.5), half),
+            cell(mean_of(0.9), nine_tenths),
             Cell {
-                ours: mean_of(0.99).filter(|_| line.ninety_nine.is_some()),
-                paper: line.ninety_nine,
+                ours: mean_of(0.99).filter(|_| ninety_nine.is_some()),
+                paper: ninety_nine,
             },
-            cell(mean(&last), line.last),
+            cell(mean(&last), slowest),
             cell(mean(&copies), line.copies),
             cell(
                 Some(reached as f64 / spreads.len() as f64),

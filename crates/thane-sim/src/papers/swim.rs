@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use thane_core::{Capabilities, Cause, Config, Detector, Event, Output, Replay, Time};
+use thane_core::{Capabilities, Cause, Config, Detector, Event, Output, Time};
 use thane_wire::gossip::Message;
 use thane_wire::packet::{Codec, CodecConfig};
 
@@ -156,7 +156,7 @@ pub fn first_detection(members: usize, seed: u64) -> f64 {
     let (mut world, hosts) = group(seed, members, 1, 0.0);
     start(&mut world, &hosts);
     let mut chance = SimRng::new(seed, "crash", 0);
-    world.run_for(chance.span(Duration::ZERO, PERIOD * members as u32));
+    world.run_for(chance.up_to(PERIOD * members as u32));
     world.crash(hosts[chance.below(members)], Crash::Machine);
     let crashed = world.now();
     world.observer_mut().found = None;
@@ -209,7 +209,7 @@ pub fn false_positives(delivery: f64, relays: usize, seed: u64) -> (u64, u64) {
     let (mut world, hosts) = group(seed, 30, relays, 0.0);
     start(&mut world, &hosts);
     let probes = |world: &World<Watch>| {
-        let nodes = hosts.iter().filter_map(|host| world.node(*host));
+        let nodes = world.nodes_on(&hosts);
         nodes.fold((0, 0), |(all, failed), node| {
             let counters = node.counters();
             (all + counters.probes, failed + counters.probes_failed)
@@ -237,7 +237,7 @@ pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
     for &host in &hosts {
         world.start(host);
         if host != hosts[0] {
-            _ = world.command(host, |node, now| node.join(now, &[first], Replay::Ignore));
+            world.join_through(host, &[first]);
         }
         world.run_for(Duration::from_secs(5));
     }
@@ -248,11 +248,7 @@ pub fn lossy_group(loss: f64, relays: usize, seed: u64) -> (f64, f64) {
         .iter()
         .filter(|failed| !**failed)
         .count();
-    let smallest = hosts
-        .iter()
-        .filter_map(|host| world.node(*host))
-        .map(|node| node.stats().live)
-        .min();
+    let smallest = world.nodes_on(&hosts).map(|node| node.stats().live).min();
     (stable as f64, smallest.unwrap_or(0) as f64)
 }
 

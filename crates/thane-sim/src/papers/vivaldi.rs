@@ -171,7 +171,7 @@ pub fn accuracy(times: &Times, rules: &VivaldiConfig, seed: u64) -> Accuracy {
             medians.extend(quantile(&errors(times, &clients), 0.5));
         }
     }
-    let absolute: Vec<f64> = pairs(times)
+    let absolute: Vec<_> = pairs(times)
         .map(|(from, to, ms)| (estimate_ms(&clients, from, to) - ms).abs())
         .collect();
     Accuracy {
@@ -266,15 +266,8 @@ pub fn wandering(slices: &[Times], rules: &VivaldiConfig, seed: u64) -> Wanderin
     let mut clients = clients(rules, SEATTLE_DEVICES);
     let neighbours: Vec<Vec<usize>> = (0..SEATTLE_DEVICES)
         .map(|from| {
-            let mut others: Vec<usize> = (0..SEATTLE_DEVICES)
-                .filter(|other| *other != from)
-                .collect();
-            for at in 0..NEIGHBOURS {
-                let other = at + rng.below(others.len() - at);
-                others.swap(at, other);
-            }
-            others.truncate(NEIGHBOURS);
-            others
+            let others = (0..SEATTLE_DEVICES).filter(|other| *other != from);
+            rng.sample(others.collect(), NEIGHBOURS)
         })
         .collect();
     let mut filters = vec![vec![LatencyFilter::default(); NEIGHBOURS]; SEATTLE_DEVICES];
@@ -349,7 +342,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
 
     let mut rows = Vec::new();
     for (&(matrix, rules), of_seeds) in cases.iter().zip(&reached) {
-        let mut figures: Vec<f64> = (0..CYCLES.len())
+        let mut figures: Vec<_> = (0..CYCLES.len())
             .map(|index| mean_of(of_seeds, |run| run.medians[index]))
             .collect();
         figures.push(mean_of(of_seeds, |run| run.p90));
@@ -367,7 +360,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
             cells,
         });
     }
-    let mut columns: Vec<String> = CYCLES
+    let mut columns: Vec<_> = CYCLES
         .iter()
         .map(|cycles| format!("{cycles} cycles"))
         .collect();
@@ -391,7 +384,7 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     vec![accuracy, wandering_table(&seeds)]
 }
 
-fn mean_of(runs: &[Accuracy], figure: impl Fn(&Accuracy) -> f64) -> f64 {
+fn mean_of<T>(runs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     runs.iter().map(figure).sum::<f64>() / runs.len() as f64
 }
 
@@ -402,16 +395,14 @@ fn wandering_table(seeds: &[u64]) -> PaperTable {
             latency_filter: filter,
             ..VivaldiConfig::default()
         };
-        let runs: Vec<Wandering> = seeds
+        let runs: Vec<_> = seeds
             .iter()
             .map(|seed| wandering(&slices, &config, *seed))
             .collect();
-        let mean = |figure: fn(&Wandering) -> f64| {
-            runs.iter().map(figure).sum::<f64>() / runs.len() as f64
-        };
+
         let cells = vec![
-            Cell::ours(Some(mean(|run| run.error))),
-            Cell::ours(Some(mean(|run| run.drift_ms))),
+            Cell::ours(Some(mean_of(&runs, |run| run.error))),
+            Cell::ours(Some(mean_of(&runs, |run| run.drift_ms))),
         ];
         Row {
             name: name.to_owned(),

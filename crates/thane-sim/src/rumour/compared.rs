@@ -73,22 +73,18 @@ pub fn compare(
     done: impl Fn(usize, usize) + Sync,
 ) -> Compared {
     let rules: Vec<&dyn Rule> = [SERF].into_iter().chain(RULES).collect();
-    let runs: usize = question.seeds.len();
-    let interval: f64 = question.gossip_interval.as_secs_f64();
-    let costs = rules
-        .iter()
-        .enumerate()
-        .map(|(number, rule): (usize, &&dyn Rule)| {
-            let done = |so_far: usize| done(number * runs + so_far, rules.len() * runs);
-            let figures: Figures =
-                measure(*rule, &question.cluster, &question.seeds, threads, done);
-            let names: f64 = figures.offers.mean + figures.requests.mean;
-            Costs {
-                bytes_sent: figures.copies.mean * question.bytes as f64 + names * NAME_BYTES,
-                last_after: figures.last_round.mean * interval,
-                figures,
-            }
-        });
+    let runs = question.seeds.len();
+    let interval = question.gossip_interval.as_secs_f64();
+    let costs = rules.iter().enumerate().map(|(number, rule)| {
+        let done = |so_far: usize| done(number * runs + so_far, rules.len() * runs);
+        let figures = measure(*rule, &question.cluster, &question.seeds, threads, done);
+        let names = figures.offers.mean + figures.requests.mean;
+        Costs {
+            bytes_sent: figures.copies.mean * question.bytes as f64 + names * NAME_BYTES,
+            last_after: figures.last_round.mean * interval,
+            figures,
+        }
+    });
     Compared {
         nodes: question.cluster.members,
         loss: question.cluster.loss,
@@ -160,31 +156,26 @@ impl Compared {
             .into_iter()
             .chain(self.rules.iter().map(Costs::cells))
             .collect();
-        let width = |at: usize| {
-            rows.iter()
-                .map(|row: &[String; 6]| row[at].len())
-                .max()
-                .unwrap_or(0)
-        };
-        let lines = rows.iter().map(|row: &[String; 6]| {
-            let first: String = format!("{:<width$}", row[0], width = width(0));
-            (1..row.len()).fold(first, |line: String, at: usize| {
+        let width = |at: usize| rows.iter().map(|row| row[at].len()).max().unwrap_or(0);
+        let lines = rows.iter().map(|row| {
+            let first = format!("{:<width$}", row[0], width = width(0));
+            (1..row.len()).fold(first, |line, at| {
                 format!("{line}  {:>width$}", row[at], width = width(at))
             })
         });
-        let notes: String = Self::NOTES.map(|note: &str| wrapped(note, 100)).concat();
+        let notes = Self::NOTES.map(|note| wrapped(note, 100)).concat();
         format!("{}\n\n{notes}", lines.collect::<Vec<String>>().join("\n"))
     }
 }
 
 /// Formats a fraction as a percentage with two significant digits.
 fn percent(share: f64) -> String {
-    let percent: f64 = share * 100.0;
+    let percent = share * 100.0;
     if percent <= 0.0 {
         return "0 %".to_owned();
     }
     let decimals: usize = (0..9)
-        .find(|decimals: &usize| percent * 10.0_f64.powi(*decimals as i32) >= 9.95)
+        .find(|decimals| percent * 10.0_f64.powi(*decimals as i32) >= 9.95)
         .unwrap_or(9);
     format!("{percent:.decimals$} %")
 }

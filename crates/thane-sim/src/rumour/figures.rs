@@ -40,30 +40,23 @@ pub fn measure(
     threads: usize,
     done: impl Fn(usize) + Sync,
 ) -> Figures {
-    let runs: Vec<Run> = for_each(
-        seeds,
-        threads,
-        |seed: &u64| spread(rule, cluster, *seed),
-        done,
-    );
-    let members: f64 = cluster.members.max(1) as f64;
-    let estimate =
-        |of: &dyn Fn(&Run) -> f64| Estimate::of(&runs.iter().map(of).collect::<Vec<f64>>());
+    let runs = for_each(seeds, threads, |seed| spread(rule, cluster, *seed), done);
+    let members = cluster.members.max(1) as f64;
     let for_each_member =
-        |of: fn(&Round) -> u64| estimate(&|run: &Run| run.total(of) as f64 / members);
-    let periods = || runs.iter().map(|run: &Run| run.periods);
+        |of: fn(&Round) -> u64| Estimate::over(&runs, |run| run.total(of) as f64 / members);
+    let periods = || runs.iter().map(|run| run.periods);
     Figures {
         rule: rule.name(),
-        missed: estimate(&|run: &Run| run.missed as f64 / members),
-        copies: estimate(&|run: &Run| {
-            (run.total(|round: &Round| round.sent) + run.compared) as f64 / members
+        missed: Estimate::over(&runs, |run| run.missed as f64 / members),
+        copies: Estimate::over(&runs, |run| {
+            (run.total(|round| round.sent) + run.compared) as f64 / members
         }),
-        offers: for_each_member(|round: &Round| round.offered),
-        requests: for_each_member(|round: &Round| round.asked),
-        last_round: estimate(&|run: &Run| run.last_round() as f64),
+        offers: for_each_member(|round| round.offered),
+        requests: for_each_member(|round| round.asked),
+        last_round: Estimate::over(&runs, |run| run.last_round() as f64),
         periods_min: periods().flatten().min(),
         periods_max: periods()
-            .max_by_key(|count: &Option<u32>| count.unwrap_or(u32::MAX))
+            .max_by_key(|count| count.unwrap_or(u32::MAX))
             .flatten(),
         reached: reached(&runs, members),
     }
@@ -71,14 +64,14 @@ pub fn measure(
 
 /// The mean fraction of members that have the message after each round.
 fn reached(runs: &[Run], members: f64) -> Vec<f64> {
-    let rounds: usize = runs.iter().map(Run::last_round).max().unwrap_or(0);
-    let mut has: f64 = runs.len() as f64;
-    let mut shares: Vec<f64> = vec![1.0 / members];
+    let rounds = runs.iter().map(Run::last_round).max().unwrap_or(0);
+    let mut has = runs.len() as f64;
+    let mut shares = vec![1.0 / members];
     for at in 0..rounds {
         has += runs
             .iter()
-            .filter_map(|run: &Run| run.rounds.get(at))
-            .map(|round: &Round| round.reached as f64)
+            .filter_map(|run| run.rounds.get(at))
+            .map(|round| round.reached as f64)
             .sum::<f64>();
         shares.push(has / runs.len() as f64 / members);
     }

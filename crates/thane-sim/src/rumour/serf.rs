@@ -20,7 +20,7 @@ impl Rule for Serf {
     }
 
     fn turn(&self, progress: Progress, members: usize, _chance: f64) -> Turn {
-        let digits: u32 = members.checked_ilog10().map_or(0, |power: u32| power + 1);
+        let digits = members.checked_ilog10().map_or(0, |power| power + 1);
         if progress.sent < COPIES_MULT * digits {
             Turn::Send(TARGETS)
         } else {

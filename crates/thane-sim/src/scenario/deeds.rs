@@ -40,10 +40,10 @@ impl Run<'_> {
     pub(super) fn act_on_more(&mut self, action: &Action) {
         match action {
             Action::Topology(topology) => self.world.network_mut().topology = topology.clone(),
-            Action::Clock(host, clock) if self.world.node(*host).is_none() => {
+            Action::Clock(host, clock) if !self.world.is_running(*host) => {
                 self.world.set_clock(*host, *clock);
             }
-            Action::Disk(host, rejoin_after_leave) if self.world.node(*host).is_none() => {
+            Action::Disk(host, rejoin_after_leave) if !self.world.is_running(*host) => {
                 self.world.add_disk(*host, *rejoin_after_leave);
             }
             Action::Fault(fault, span) => {
@@ -52,14 +52,14 @@ impl Run<'_> {
             Action::Slow(host, each, span) => self.world.slow(*host, *each, *span),
             Action::Block(host, span) => self.world.block(*host, *span),
             Action::BreakDisk(host, fault, span) => self.world.break_disk(*host, *fault, *span),
-            Action::Move(host) if self.world.node(*host).is_none() => {
+            Action::Move(host) if !self.world.is_running(*host) => {
                 self.world.move_host(*host);
             }
             Action::ChangeAddress(host) if self.world.command(*host, |_, _| ()).is_some() => {
                 self.world.change_address(*host);
             }
             Action::Restart(host) => self.restart(*host),
-            Action::Byzantine(what) => self.let_lie(what),
+            Action::Byzantine(what) => self.add_byzantine_peers(what),
             Action::Query(host) => self.query(*host),
             Action::Publish(host) => self.publish(*host),
             Action::RotateKeys(host) => self.begin_rotation(*host),
@@ -68,7 +68,7 @@ impl Run<'_> {
     }
 
     fn restart(&mut self, host: HostId) {
-        if self.world.node(host).is_some() {
+        if self.world.is_running(host) {
             return;
         }
         let process = self.world.restart(host);
@@ -88,7 +88,7 @@ impl Run<'_> {
         );
     }
 
-    fn let_lie(&mut self, what: &Byzantine) {
+    fn add_byzantine_peers(&mut self, what: &Byzantine) {
         let number = self.liars;
         self.liars += 1;
         let config = super::run::config(
@@ -177,7 +177,7 @@ impl Run<'_> {
 
     /// Advances the key rotation if all members completed the last step, and abandons the rotation
     /// otherwise.
-    pub(super) fn go_on_with_keys(&mut self) {
+    pub(super) fn continue_rotation(&mut self) {
         let Some(rotation) = self.rotation.clone() else {
             return;
         };
@@ -234,7 +234,7 @@ impl Run<'_> {
     /// Restarts processes that missed a key rotation, and gives them the operator's current keys.
     pub(super) fn rekey_the_locked_out(&mut self) -> Result<(), FailureCause> {
         while self.rotation.is_some() {
-            self.run_to(self.world.now() + Duration::from_millis(250))?;
+            self.run_for(Duration::from_millis(250))?;
         }
         // A restarted process may be missing a key that a peer uses, or may receive the delayed
         // messages of an earlier rotation. Repeat until all processes can decrypt each other's
@@ -244,7 +244,7 @@ impl Run<'_> {
             self.act(&Action::Crash(host, Crash::Process));
             self.act(&Action::Start(host));
             if self.locked_out().is_none() {
-                self.run_to(self.world.now() + LATE_KEYS)?;
+                self.run_for(LATE_KEYS)?;
             }
         }
         Ok(())
@@ -276,10 +276,10 @@ impl Run<'_> {
         if !self.forged {
             return;
         }
-        let lost: Vec<HostId> = self
+        let lost: Vec<_> = self
             .world
             .hosts()
-            .filter(|host| self.world.node(*host).is_none() && self.world.was_stopped(*host))
+            .filter(|host| !self.world.is_running(*host) && self.world.was_stopped(*host))
             .collect();
         for host in lost {
             self.operator_restarts += 1;

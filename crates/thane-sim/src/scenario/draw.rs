@@ -113,7 +113,7 @@ fn scatter(
 ) -> Vec<Planned> {
     let span = parameters.faults_until.since(parameters.faults_from);
     for _ in 0..count {
-        let at = parameters.faults_from + rng.span(Duration::ZERO, span);
+        let at = parameters.faults_from + rng.up_to(span);
         plan.push(Planned {
             at,
             action: action(HostId::numbered(rng.below(parameters.hosts))),
@@ -141,30 +141,18 @@ fn draw_parameters(seed: u64, rules: Rules, rng: &mut SimRng) -> Parameters {
         rng.between(9, 32)
     };
     // Half of the clusters form before the faults begin.
-    let faults_from = if rng.chance(0.5) {
-        Time::ZERO
-    } else {
-        Time::ZERO + SECOND * 30
-    };
+    let faults_from = rng.either(0.5, Time::ZERO, Time::ZERO + SECOND * 30);
     let faults_until = faults_from + rng.span(SECOND * 20, SECOND * 90);
     let quality = draw_quality(rng);
     Parameters {
         seed,
         hosts,
-        profile: if rng.chance(0.7) {
-            Profile::Lan
-        } else {
-            Profile::Local
-        },
+        profile: rng.either(0.7, Profile::Lan, Profile::Local),
         rules,
         encrypted: rng.chance(0.25),
         labelled: rng.chance(0.2),
         compressed: rng.chance(0.25),
-        replay: if rng.chance(0.3) {
-            Replay::Old
-        } else {
-            Replay::Ignore
-        },
+        replay: rng.either(0.3, Replay::Old, Replay::Ignore),
         faults_from,
         faults_until,
         quality,
@@ -180,7 +168,7 @@ fn draw_quality(rng: &mut SimRng) -> Quality {
         }
     };
     let least = rng.span(Duration::from_micros(100), MS * 20);
-    let spread = rng.span(Duration::ZERO, MS * 30);
+    let spread = rng.up_to(MS * 30);
     let latency = match rng.below(5) {
         0 => Latency::Constant(least),
         1 => Latency::Normal {
@@ -233,7 +221,7 @@ fn draw_bandwidth(rng: &mut SimRng) -> Bandwidth {
 }
 
 fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
-    let hosts: Vec<HostId> = (0..parameters.hosts as u32).map(HostId).collect();
+    let hosts: Vec<_> = (0..parameters.hosts as u32).map(HostId).collect();
     let mut plan = Vec::new();
     let mut add = |at: Time, action| plan.push(Planned { at, action });
     for action in draw_surroundings(parameters, &hosts, rng) {
@@ -241,31 +229,24 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
     }
     add(Time::ZERO, Action::Start(hosts[0]));
     // Start the members all at once, or one after another.
-    let spread = if rng.chance(0.3) {
-        Duration::ZERO
-    } else {
-        SECOND * 10
-    };
+    let spread = rng.either(0.3, Duration::ZERO, SECOND * 10);
     for &host in &hosts[1..] {
-        add(
-            Time::ZERO + rng.span(Duration::ZERO, spread),
-            Action::Start(host),
-        );
+        add(Time::ZERO + rng.up_to(spread), Action::Start(host));
     }
     let from = parameters.faults_from;
     let until = parameters.faults_until;
     let span = until.since(from);
     let kinds = Kind::draw_some(rng);
     for _ in 0..rng.between(2, 6 + parameters.hosts / 2) {
-        let at = from + rng.span(Duration::ZERO, span);
-        let kind = kinds[rng.below(kinds.len())];
+        let at = from + rng.up_to(span);
+        let kind = rng.one_of(&kinds);
         for planned in draw_fault(kind, &hosts, rng, at, until) {
             add(planned.at, planned.action);
         }
     }
     if rng.chance(0.2) {
         add(
-            from + rng.span(Duration::ZERO, span / 2),
+            from + rng.up_to(span / 2),
             Action::Byzantine(draw_byzantine(rng)),
         );
     }
@@ -298,7 +279,7 @@ fn draw_surroundings(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng
             }
             let drift_ppm = rng.between(0, 200_000) as i32 - 100_000;
             let clock = Clock {
-                offset: rng.span(Duration::ZERO, SECOND * 1_000_000),
+                offset: rng.up_to(SECOND * 1_000_000),
                 drift_ppm,
             };
             actions.push(Action::Clock(host, clock));
@@ -362,8 +343,8 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
     let mut plan = Vec::new();
     let mut add = |at: Time, action| plan.push(Planned { at, action });
     for _ in 0..rng.between(0, 12) {
-        let at = from + rng.span(Duration::ZERO, span);
-        let host = one_of(hosts, rng);
+        let at = from + rng.up_to(span);
+        let host = rng.one_of(hosts);
         let action = match rng.below(10) {
             0..=5 => Action::UserEvent(host),
             6 | 7 => Action::SetTags(host),
@@ -374,8 +355,8 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
     if parameters.encrypted {
         for _ in 0..rng.between(0, 2) {
             add(
-                from + rng.span(Duration::ZERO, span),
-                Action::RotateKeys(one_of(hosts, rng)),
+                from + rng.up_to(span),
+                Action::RotateKeys(rng.one_of(hosts)),
             );
         }
     }
@@ -396,33 +377,21 @@ fn draw_workload(parameters: &Parameters, hosts: &[HostId], rng: &mut SimRng) ->
             };
             add(at, end);
             add(again, Action::Restart(host));
-            at = again + rng.span(Duration::ZERO, SECOND * 5);
+            at = again + rng.up_to(SECOND * 5);
         }
     }
     // Constant churn.
     if rng.chance(0.1) {
         for _ in 0..parameters.hosts * 2 {
-            let at = from + rng.span(Duration::ZERO, span);
-            let host = one_of(hosts, rng);
-            let crash = if rng.chance(0.5) {
-                Crash::Process
-            } else {
-                Crash::Machine
-            };
-            let again = if rng.chance(0.5) {
-                Action::Start(host)
-            } else {
-                Action::Restart(host)
-            };
+            let at = from + rng.up_to(span);
+            let host = rng.one_of(hosts);
+            let crash = rng.either(0.5, Crash::Process, Crash::Machine);
+            let again = draw_return(host, rng);
             add(at, Action::Crash(host, crash));
             add((at + rng.span(MS * 100, SECOND * 10)).min(until), again);
         }
     }
     plan
-}
-
-fn one_of(hosts: &[HostId], rng: &mut SimRng) -> HostId {
-    hosts[rng.below(hosts.len())]
 }
 
 /// A kind of fault. Each is enabled for only some seeds.
@@ -462,7 +431,7 @@ impl Kind {
     fn draw_some(rng: &mut SimRng) -> Vec<Self> {
         let mut some: Vec<Self> = Self::ALL.into_iter().filter(|_| rng.chance(0.4)).collect();
         if some.is_empty() {
-            some.push(Self::ALL[rng.below(Self::ALL.len())]);
+            some.push(rng.one_of(&Self::ALL));
         }
         some
     }
@@ -476,28 +445,18 @@ fn draw_fault(
     at: Time,
     until: Time,
 ) -> Vec<Planned> {
-    let host = one_of(hosts, rng);
+    let host = rng.one_of(hosts);
     let later = (at + rng.span(MS * 100, SECOND * 60)).min(until);
     let left = until.since(at);
     let planned = |at: Time, action| Planned { at, action };
-    let again = |rng: &mut SimRng| {
-        if rng.chance(0.5) {
-            Action::Start(host)
-        } else {
-            Action::Restart(host)
-        }
-    };
+
     match kind {
         // Three out of four crashed members come back.
         Kind::Crash => {
-            let crash = if rng.chance(0.5) {
-                Crash::Process
-            } else {
-                Crash::Machine
-            };
+            let crash = rng.either(0.5, Crash::Process, Crash::Machine);
             let mut both = vec![planned(at, Action::Crash(host, crash))];
             if rng.chance(0.75) {
-                both.push(planned(later, again(rng)));
+                both.push(planned(later, draw_return(host, rng)));
             }
             both
         }
@@ -515,32 +474,28 @@ fn draw_fault(
             vec![planned(at, Action::Slow(host, each, later.since(at)))]
         }
         Kind::Disk => {
-            let fault = if rng.chance(0.5) {
-                DiskFault::Full
-            } else {
-                DiskFault::Failing
-            };
+            let fault = rng.either(0.5, DiskFault::Full, DiskFault::Failing);
             vec![planned(at, Action::BreakDisk(host, fault, later.since(at)))]
         }
         Kind::Partition => {
             let side = draw_side(hosts, host, rng);
             // Some partitions last until all faults stop, so that each side declares the other
             // failed.
-            let end = if rng.chance(0.5) { until } else { later };
+            let end = rng.either(0.5, until, later);
             vec![
                 planned(at, Action::Partition(side)),
                 planned(end, Action::Heal),
             ]
         }
         Kind::OneWay if rng.chance(0.5) => {
-            let other = one_of(hosts, rng);
+            let other = rng.one_of(hosts);
             vec![
                 planned(at, Action::CutOneWay(host, other)),
                 planned(later, Action::Heal),
             ]
         }
         Kind::OneWay | Kind::Bridge | Kind::Flapping | Kind::BadWay => {
-            let end = if rng.chance(0.3) { until } else { later };
+            let end = rng.either(0.3, until, later);
             vec![planned(
                 at,
                 Action::Fault(draw_link_fault(kind, hosts, host, rng), end.since(at)),
@@ -549,20 +504,19 @@ fn draw_fault(
         Kind::Leave => {
             let mut both = vec![planned(at, Action::Leave(host))];
             if rng.chance(0.6) {
-                both.push(planned((later + SECOND * 8).min(until), again(rng)));
+                both.push(planned(
+                    (later + SECOND * 8).min(until),
+                    draw_return(host, rng),
+                ));
             }
             both
         }
         Kind::ForceLeave => {
-            let prune = if rng.chance(0.3) {
-                Prune::Erase
-            } else {
-                Prune::Keep
-            };
+            let prune = rng.either(0.3, Prune::Erase, Prune::Keep);
             vec![planned(
                 at,
                 Action::ForceLeave {
-                    by: one_of(hosts, rng),
+                    by: rng.one_of(hosts),
                     target: host,
                     prune,
                 },
@@ -571,9 +525,14 @@ fn draw_fault(
     }
 }
 
+/// Draws how a host comes back: with an empty disk, or from its disk.
+fn draw_return(host: HostId, rng: &mut SimRng) -> Action {
+    rng.either(0.5, Action::Start(host), Action::Restart(host))
+}
+
 /// Picks one side of a partition: this host alone, or about half of the cluster.
 fn draw_side(hosts: &[HostId], host: HostId, rng: &mut SimRng) -> Vec<HostId> {
-    let side: Vec<HostId> = hosts.iter().copied().filter(|_| rng.chance(0.5)).collect();
+    let side: Vec<_> = hosts.iter().copied().filter(|_| rng.chance(0.5)).collect();
     if rng.chance(0.3) || side.is_empty() {
         vec![host]
     } else {
@@ -583,31 +542,22 @@ fn draw_side(hosts: &[HostId], host: HostId, rng: &mut SimRng) -> Vec<HostId> {
 
 fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng) -> LinkFault {
     let side = draw_side(hosts, host, rng);
+    let inbound_cut =
+        LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut);
     let fault = match kind {
         Kind::Bridge => {
             // Hosts on neither side can reach both sides.
             let bridges = rng.between(1, 2.min(hosts.len() - 2));
-            let bridging: Vec<HostId> = (0..bridges).map(|_| one_of(hosts, rng)).collect();
-            let mut left = Vec::new();
-            let mut right = Vec::new();
-            for host in hosts.iter().filter(|host| !bridging.contains(host)) {
-                if rng.chance(0.5) {
-                    left.push(*host);
-                } else {
-                    right.push(*host);
-                }
-            }
+            let bridging: Vec<_> = (0..bridges).map(|_| rng.one_of(hosts)).collect();
+            let others = hosts.iter().filter(|host| !bridging.contains(host));
+            let (left, right) = others.partition(|_| rng.chance(0.5));
             LinkFault::partition(left, right)
         }
-        Kind::OneWay => {
-            LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut)
-        }
+        Kind::OneWay => inbound_cut,
         Kind::Flapping => {
-            let cut =
-                LinkFault::between(Hosts::AllBut(side.clone()), Hosts::Only(side), Effect::Cut);
             let cut = LinkFault {
                 both_ways: rng.chance(0.5),
-                ..cut
+                ..inbound_cut
             };
             cut.flapping(
                 rng.span(MS * 200, SECOND * 20),
@@ -630,7 +580,7 @@ fn draw_link_fault(kind: Kind, hosts: &[HostId], host: HostId, rng: &mut SimRng)
             let other = if rng.chance(0.5) {
                 Hosts::All
             } else {
-                Hosts::Only(vec![one_of(hosts, rng)])
+                Hosts::Only(vec![rng.one_of(hosts)])
             };
             LinkFault::between(Hosts::Only(vec![host]), other, effect)
         }

@@ -101,7 +101,7 @@ impl Action {
     /// action requires.
     pub(crate) fn with_hosts(&self, map: impl Fn(HostId) -> Option<HostId>) -> Option<Self> {
         if let Self::Partition(side) = self {
-            let side: Vec<HostId> = side.iter().filter_map(|host| map(*host)).collect();
+            let side: Vec<_> = side.iter().filter_map(|host| map(*host)).collect();
             return (!side.is_empty()).then_some(Self::Partition(side));
         }
         if let Self::Fault(fault, span) = self {

@@ -25,8 +25,8 @@ impl Run<'_> {
     /// rotate everywhere, a crash is detected, and a leave is propagated.
     pub(super) fn good_order(&mut self) -> Result<(), FailureCause> {
         let running = self.running();
-        let sender = running[self.rng.below(running.len())];
-        let another = running[self.rng.below(running.len())];
+        let sender = self.rng.one_of(&running);
+        let another = self.rng.one_of(&running);
         let before = self.sent;
         self.act(&Action::UserEvent(sender));
         self.act(&Action::UserEvent(another));
@@ -43,7 +43,7 @@ impl Run<'_> {
             self.rotate_keys(another)?;
         }
         if running.len() >= 3 {
-            let host = running[self.rng.below(running.len())];
+            let host = self.rng.one_of(&running);
             if self.rng.chance(0.5) {
                 self.act(&Action::Leave(host));
                 self.heard_leaving.insert(host);
@@ -90,7 +90,7 @@ impl Run<'_> {
                 self.world.name(asker)
             )]));
         };
-        self.run_to(self.world.now() + within + Duration::from_secs(1))?;
+        self.run_for(within + Duration::from_secs(1))?;
         let replies = self.world.observer().replies();
         let mut missing = BTreeSet::new();
         for host in self.running() {
@@ -107,12 +107,8 @@ impl Run<'_> {
     /// keyring.
     fn rotate_keys(&mut self, host: HostId) -> Result<(), FailureCause> {
         let new = Key::new(&[8; 32]).expect("invariant: 32 bytes make a key");
-        let rings = self
-            .running()
-            .into_iter()
-            .filter_map(|host| self.world.node(host))
-            .map(Node::keyring);
-        let old: BTreeSet<String> = rings.flat_map(Keyring::keys).map(Key::to_base64).collect();
+        let rings = self.world.nodes_on(self.running()).map(Node::keyring);
+        let old: BTreeSet<_> = rings.flat_map(Keyring::keys).map(Key::to_base64).collect();
         self.keys(host, &KeyCommand::Install(new.clone()))?;
         self.keys(host, &KeyCommand::Use(new.clone()))?;
         for old in old
@@ -157,7 +153,7 @@ impl Run<'_> {
             };
             let deadline = self.world.now() + KEYS_TIMEOUT;
             let report = loop {
-                self.run_to(self.world.now() + Duration::from_millis(500))?;
+                self.run_for(Duration::from_millis(500))?;
                 if let Some(report) = self.key_reports.remove(&(process, op)) {
                     break Some(report);
                 }

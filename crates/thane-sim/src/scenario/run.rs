@@ -152,10 +152,7 @@ impl<'a> Run<'a> {
         self.peace()?;
         let healing = self.agree("members")?.since(healed_at);
         if self.forged {
-            let times = self
-                .running()
-                .into_iter()
-                .filter_map(|host| self.world.node(host));
+            let times = self.world.nodes_on(self.running());
             self.events_from = times.map(|node| node.stats().event_time).max().unwrap_or(0);
         }
         self.calm(true);
@@ -217,10 +214,10 @@ impl<'a> Run<'a> {
         self.world.end_byzantine();
         if self.forged {
             // Wait for the last votes on name conflicts.
-            self.run_to(self.world.now() + VOTE_TIME)?;
+            self.run_for(VOTE_TIME)?;
         }
         while self.hosts.iter().any(|host| self.is_in_progress(*host)) {
-            self.run_to(self.world.now() + TICK)?;
+            self.run_for(TICK)?;
         }
         self.rekey_the_locked_out()?;
         self.restart_the_impersonated();
@@ -229,7 +226,7 @@ impl<'a> Run<'a> {
             self.start(self.hosts[0]);
         }
         while self.hosts.iter().any(|host| self.is_joining(*host)) {
-            self.run_to(self.world.now() + TICK)?;
+            self.run_for(TICK)?;
         }
         self.join_strangers()
     }
@@ -253,6 +250,10 @@ impl<'a> Run<'a> {
             self.drive_applications();
         }
         self.still_fine()
+    }
+
+    pub(super) fn run_for(&mut self, span: Duration) -> Result<(), FailureCause> {
+        self.run_to(self.world.now() + span)
     }
 
     pub(super) fn still_fine(&self) -> Result<(), FailureCause> {
@@ -327,7 +328,7 @@ impl<'a> Run<'a> {
                     differences,
                 });
             }
-            self.run_to(self.world.now() + POLL_INTERVAL)?;
+            self.run_for(POLL_INTERVAL)?;
         }
     }
 
@@ -344,7 +345,7 @@ impl<'a> Run<'a> {
         self.hosts
             .iter()
             .copied()
-            .filter(|host| self.world.node(*host).is_some())
+            .filter(|host| self.world.is_running(*host))
             .collect()
     }
 
@@ -370,7 +371,7 @@ impl<'a> Run<'a> {
             if node.life_state() != LifeState::Alive {
                 return vec![format!("{name} is about to leave")];
             }
-            let view: Vec<Member> = node
+            let view: Vec<_> = node
                 .members()
                 .filter(|member| !self.was_made_up(member))
                 .collect();
@@ -449,7 +450,7 @@ impl<'a> Run<'a> {
             let to = self.world.addr(first);
             self.join(stranger, &[to]);
             while self.is_joining(stranger) {
-                self.run_to(self.world.now() + TICK)?;
+                self.run_for(TICK)?;
             }
         }
     }
@@ -531,7 +532,7 @@ impl<'a> Run<'a> {
 
     /// Removes processes that have exited, records completed joins, and retries failed joins.
     fn drive_applications(&mut self) {
-        let gone: Vec<HostId> = self
+        let gone: Vec<_> = self
             .programs
             .keys()
             .copied()
@@ -549,9 +550,9 @@ impl<'a> Run<'a> {
         }
         self.answer_questions();
         self.joins_done();
-        self.go_on_with_keys();
+        self.continue_rotation();
         let now = self.world.now();
-        let due: Vec<HostId> = self
+        let due: Vec<_> = self
             .programs
             .iter()
             .filter(|(_, program)| matches!(program.joining, Joining::RetryAt(at) if at <= now))
@@ -575,13 +576,13 @@ impl<'a> Run<'a> {
                 continue;
             }
             // Pick up to three random peers, since an operator would list more than one.
-            let others: Vec<HostId> = self
+            let others: Vec<_> = self
                 .started
                 .iter()
                 .copied()
                 .filter(|other| *other != host)
                 .collect();
-            let mut to: Vec<SocketAddr> = (0..3)
+            let mut to: Vec<_> = (0..3)
                 .filter_map(|_| self.rng.pick(&others).map(|other| self.world.addr(*other)))
                 .collect();
             to.sort_unstable();
@@ -641,12 +642,12 @@ impl<'a> Run<'a> {
             .note(now, &format!("-- {action:?}"));
         match action {
             Action::Start(host) => {
-                if self.world.node(*host).is_none() {
+                if !self.world.is_running(*host) {
                     self.start(*host);
                 }
             }
             Action::Crash(host, crash) => {
-                if self.world.node(*host).is_some() {
+                if self.world.is_running(*host) {
                     self.world.crash(*host, *crash);
                     self.programs.remove(host);
                     self.endings.insert(*host, Ending::Crashed(*crash));

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use thane_core::Time;
 use thane_core::topics::Delivery;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::keys::{MemberKey, Trust};
@@ -13,6 +12,7 @@ use super::run::Run;
 use super::{Action, FailureCause, Scenario};
 use crate::bounds::event_spread_bound;
 use crate::check::{MessageId, Published, topic_kept_its_promises};
+use crate::topics::read_all;
 use crate::world::HostId;
 
 const TOPIC: &str = "plan";
@@ -48,9 +48,8 @@ impl Run<'_> {
             let Some(TopicAnswer::Keys(keys)) = self.ask_topics(host, TopicCommand::Keys) else {
                 continue;
             };
-            for MemberKey { member, key, .. } in keys
-                .into_iter()
-                .filter(|key: &MemberKey| key.trust != Trust::Trusted)
+            for MemberKey { member, key, .. } in
+                keys.into_iter().filter(|key| key.trust != Trust::Trusted)
             {
                 self.ask_topics(
                     host,
@@ -72,12 +71,7 @@ impl Run<'_> {
     /// The messages that a member has delivered. `None` if it does not know the topic, or is
     /// paused.
     fn delivered(&mut self, host: HostId) -> Option<Vec<Delivery>> {
-        let read: TopicCommand = TopicCommand::Read {
-            topic: TOPIC.to_owned(),
-            from: StartAt::Oldest,
-            count: u32::MAX,
-            bytes: u32::MAX,
-        };
+        let read = read_all(TOPIC, StartAt::Oldest);
         match self.ask_topics(host, read)? {
             TopicAnswer::Read { items, .. } => Some(items),
             _ => None,
@@ -87,8 +81,8 @@ impl Run<'_> {
     /// Publishes a message, first creating the topic if this member does not have it. Every member
     /// uses the same definition.
     pub(super) fn publish(&mut self, host: HostId) {
-        let order: Order = self.scenario.order();
-        let token: Token = self.scenario.token();
+        let order = self.scenario.order();
+        let token = self.scenario.token();
         let settings: Words = [
             ("order".to_owned(), order.to_string()),
             ("token".to_owned(), token.to_string()),
@@ -101,9 +95,9 @@ impl Run<'_> {
                 settings,
             },
         );
-        let seen: Vec<MessageId> = self
+        let seen = self
             .delivered(host)
-            .map(|delivered: Vec<Delivery>| ids(&delivered))
+            .map(|delivered| ids(&delivered))
             .unwrap_or_default();
         // Some messages are too large for a packet.
         let length: usize = if self.published.len() % 8 == 7 {
@@ -112,8 +106,8 @@ impl Run<'_> {
             20
         };
         let payload: Bytes = format!("{:length$}", self.published.len()).into();
-        let time: u64 = self.world.now().since_start().as_millis() as u64;
-        let publish: TopicCommand = TopicCommand::Publish {
+        let time = self.world.now().since_start().as_millis() as u64;
+        let publish = TopicCommand::Publish {
             topic: TOPIC.to_owned(),
             time,
             payloads: vec![payload.clone()],
@@ -131,7 +125,7 @@ impl Run<'_> {
     /// guarantee must hold throughout the wait.
     pub(super) fn topics_agree(&mut self) -> Result<(), FailureCause> {
         let bound = event_spread_bound(self.config(), self.running().len());
-        let deadline: Time = self.world.now() + bound;
+        let deadline = self.world.now() + bound;
         loop {
             self.trust_all_keys();
             let mut delivered: BTreeMap<String, Vec<Delivery>> = BTreeMap::new();
@@ -141,9 +135,9 @@ impl Run<'_> {
                     self.delivered(host).unwrap_or_default(),
                 );
             }
-            let broken: Vec<String> =
+            let broken =
                 topic_kept_its_promises(self.scenario.order(), &self.published, &delivered, false);
-            let missing: Vec<String> = missing(&delivered);
+            let missing = missing(&delivered);
             if broken.is_empty() && missing.is_empty() {
                 return Ok(());
             }
@@ -155,7 +149,7 @@ impl Run<'_> {
                     differences,
                 });
             }
-            self.run_to(self.world.now() + std::time::Duration::from_secs(1))?;
+            self.run_for(std::time::Duration::from_secs(1))?;
         }
     }
 }
@@ -171,15 +165,12 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
 /// Finds messages that one member has, but that another member is missing without having reported a
 /// gap.
 fn missing(delivered: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
-    let all: BTreeSet<MessageId> = delivered
-        .values()
-        .flat_map(|items: &Vec<Delivery>| ids(items))
-        .collect();
-    let mut missing: Vec<String> = Vec::new();
+    let all: BTreeSet<_> = delivered.values().flat_map(|items| ids(items)).collect();
+    let mut missing = Vec::new();
     for (member, items) in delivered {
-        let has_gap: bool = items
+        let has_gap = items
             .iter()
-            .any(|item: &Delivery| matches!(item, Delivery::Gap { .. }));
+            .any(|item| matches!(item, Delivery::Gap { .. }));
         let own: BTreeSet<MessageId> = ids(items).into_iter().collect();
         for (sender, number) in all.difference(&own).filter(|_| !has_gap) {
             missing.push(format!(

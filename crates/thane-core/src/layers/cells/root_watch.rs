@@ -45,7 +45,7 @@ impl Cells {
                 .map(|contact| contact.addr)
                 .collect()
         };
-        let mut roots: Vec<Vec<_>> = directory(cx)
+        let mut roots: Vec<_> = directory(cx)
             .roots(now)
             .filter(|root| root.name != self.own.name)
             .map(contacts)

@@ -162,7 +162,7 @@ impl ConsistentStore {
         self.sessions.insert(id, begun);
         Applied {
             has_new_sessions: true,
-            ..Applied::with(Outcome::Done(Vec::new()))
+            ..Applied::done()
         }
     }
 
@@ -171,7 +171,7 @@ impl ConsistentStore {
         let Some(session) = self.sessions.remove(&id) else {
             return Applied::refused(Why::NoSession(id));
         };
-        let changed: Vec<Arc<str>> = self.locks_of(id).cloned().collect();
+        let changed: Vec<_> = self.locks_of(id).cloned().collect();
         for key in &changed {
             let released = self
                 .pairs

@@ -103,7 +103,6 @@ impl Transaction<'_> {
                     return Err(Why::Changed);
                 }
                 self.write(self.updated(former, key, value, flags, Purpose::Data)?);
-                Ok(())
             }
             Step::Acquire {
                 key,
@@ -137,7 +136,6 @@ impl Transaction<'_> {
                     holder: Some(holder),
                     ..self.updated(former, key, value, flags, Purpose::Lock)?
                 });
-                Ok(())
             }
             Step::Release {
                 key,
@@ -153,7 +151,6 @@ impl Transaction<'_> {
                     holder: None,
                     ..self.updated(former, key, value, flags, Purpose::Lock)?
                 });
-                Ok(())
             }
             Step::Delete { key, expects } => {
                 let Some(former) = self.store.pairs.get(&key) else {
@@ -163,10 +160,9 @@ impl Transaction<'_> {
                     return Err(Why::Changed);
                 }
                 self.replace(key, None);
-                Ok(())
             }
             Step::DeleteTree(prefix) => {
-                let keys: Vec<Arc<str>> = self
+                let keys: Vec<_> = self
                     .store
                     .list(&prefix, None)
                     .map(|pair| Arc::clone(&pair.key))
@@ -174,19 +170,17 @@ impl Transaction<'_> {
                 for key in keys {
                     self.replace(key, None);
                 }
-                Ok(())
             }
             Step::Get(key) => {
                 let found = self.store.pairs.get(&key).ok_or(Why::Missing)?;
                 self.results.push(found.clone());
-                Ok(())
             }
             Step::GetTree(prefix) => {
                 self.results.extend(self.store.list(&prefix, None).cloned());
-                Ok(())
             }
-            Step::Check { key, is } => self.store.check(&key, is),
+            Step::Check { key, is } => self.store.check(&key, is)?,
         }
+        Ok(())
     }
 
     /// Returns the pair with a new value, and with its lock unchanged.

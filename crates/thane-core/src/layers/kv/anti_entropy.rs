@@ -304,7 +304,7 @@ impl Replica {
         } else {
             self.anti_entropy.without_vector + 1
         };
-        let mut first = Message::by(&cx.own_name());
+        let mut first = Message::new(cx);
         if wants_vector {
             first.push(&Part::VersionVectorHashes(self.seen.short_sums()));
         }

@@ -297,7 +297,7 @@ impl Replica {
             let dot = write.dot;
             let left = Duration::from_millis(expires.saturating_sub(self.clock(cx.now())));
             // This process knows its own writes best, and must never find its next dots taken.
-            if dot.writer == self.identity.author.writer || write.until > 0 && left.is_zero() {
+            if dot.writer == self.writer() || write.until > 0 && left.is_zero() {
                 continue;
             }
             let payload = if has_value {
@@ -342,7 +342,7 @@ impl Replica {
         }
         let ranges: Vec<_> = seen
             .ranges()
-            .filter(|(first, _)| first.writer != self.identity.author.writer)
+            .filter(|(first, _)| first.writer != self.writer())
             .collect();
         for ranges in ranges.chunk_by(|(one, _), (next, _)| one.writer == next.writer) {
             let numbers: IntervalSet = ranges

@@ -34,6 +34,7 @@ pub(crate) struct Contents {
     /// Together they determine the remaining time of leases.
     pub(super) now: Time,
     pub(super) epoch: u64,
+    /// The total size of the keys and values, as [`super::limits::BYTES_MAX`] counts it.
     pub(super) bytes: u64,
     /// The number of writes that are concurrent with their predecessor.
     pub(super) conflicts: usize,
@@ -78,16 +79,6 @@ impl Contents {
 
     pub(crate) fn with_hash(&self, hash: u64) -> Option<Key<'_>> {
         self.within(hash..=hash).next()
-    }
-
-    /// The total size of the keys and values, as [`super::limits::BYTES_MAX`] counts it.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// The number of concurrent writes.
-    pub(crate) fn conflicts(&self) -> usize {
-        self.conflicts
     }
 
     /// A digest of all writes.
@@ -235,7 +226,7 @@ impl Contents {
             self.conflicts = self.conflicts + conflicts_at(writes, at) - before;
             self.bytes -= cost(key, &write);
             // Writes to one slot are sorted by age, and the newest is visible.
-            let is_hidden = write.payload.kind() != Some(Kind::Counter)
+            let is_hidden = !write.is_subtotal()
                 && writes
                     .get(at)
                     .is_some_and(|next| next.payload.slot() == write.payload.slot());
@@ -393,19 +384,19 @@ mod tests {
             order.sort_by_key(|at| mix(turn << 8 | *at as u64));
             for at in &order {
                 contents.add("key", writes[*at].clone());
-                assert_eq!(contents.conflicts(), reckoned(&contents));
+                assert_eq!(contents.conflicts, reckoned(&contents));
             }
-            assert_eq!(contents.conflicts(), 6);
+            assert_eq!(contents.conflicts, 6);
             order.sort_by_key(|at| mix(!turn << 8 | *at as u64));
             for at in &order {
                 assert_eq!(
                     contents.remove("key", writes[*at].dot).as_ref(),
                     Some(&writes[*at])
                 );
-                assert_eq!(contents.conflicts(), reckoned(&contents));
+                assert_eq!(contents.conflicts, reckoned(&contents));
             }
             assert_eq!(
-                (contents.len(), contents.bytes(), contents.digest()),
+                (contents.len(), contents.bytes, contents.digest()),
                 (0, 0, 0)
             );
             assert_eq!(contents.within(0..=u64::MAX).count(), 0);

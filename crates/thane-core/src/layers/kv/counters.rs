@@ -19,7 +19,7 @@ use super::key_table::{Key, hash_of};
 use super::legacy::FOLD_PREFIX;
 use super::messages::Change;
 use super::replica::{PlantedBug, Replica};
-use super::write::{Dot, Kind, Payload, Write};
+use super::write::{Dot, Payload, Write};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 
@@ -38,14 +38,10 @@ fn part_id(write: &Write) -> u64 {
     write.time >> VARYING_BITS
 }
 
-fn is_subtotal(write: &Write) -> bool {
-    write.payload.kind() == Some(Kind::Counter)
-}
-
 /// Whether a write is a subtotal that resets apply to. A lease needs an exact timestamp, so it
 /// cannot identify its part.
 fn is_resettable(write: &Write) -> bool {
-    is_subtotal(write) && write.until == 0 && write.dot.writer < FOLD_PREFIX
+    write.is_subtotal() && write.until == 0 && write.dot.writer < FOLD_PREFIX
 }
 
 /// The key of a reset. Its value is the subtotal that was deleted.
@@ -152,7 +148,7 @@ impl Contents {
             // A subtotal can arrive before the removal of an earlier one.
             for write in peers
                 .iter()
-                .filter(|write| is_subtotal(write) && !is_continued(write, peers))
+                .filter(|write| write.is_subtotal() && !is_continued(write, peers))
             {
                 let reset = has_resets.then(|| self.reset_of(counter, write)).flatten();
                 let deleted = reset.map_or(0, |(_, amount)| amount);
@@ -187,8 +183,8 @@ impl Replica {
     pub(super) fn own_part<'a>(&self, present: &'a [Write]) -> Option<&'a Write> {
         let own = present
             .iter()
-            .filter(|write| write.dot.writer == self.identity.author.writer);
-        own.filter(|write| is_subtotal(write))
+            .filter(|write| write.dot.writer == self.writer());
+        own.filter(|write| write.is_subtotal())
             .max_by_key(|write| write.dot)
     }
 
@@ -217,7 +213,7 @@ impl Replica {
         deleted: &[Write],
     ) {
         for part in deleted.iter().filter(|write| is_resettable(write)) {
-            if part.dot.writer == self.identity.author.writer {
+            if part.dot.writer == self.writer() {
                 continue;
             }
             let reset = Reset::of(key, part);
@@ -237,7 +233,7 @@ impl Replica {
 
     /// Removes the subtotals that a new reset has deleted.
     pub(super) fn apply_reset(&mut self, contents: &mut Contents, reset: Reset) {
-        if reset.writer == self.identity.author.writer {
+        if reset.writer == self.writer() {
             self.own_parts.to_review.insert(reset.counter);
         }
         let Some(counter) = contents.with_hash(reset.counter) else {
@@ -255,7 +251,7 @@ impl Replica {
 
     /// Handles the removal of a write, which may be the end of one of this process's parts.
     pub(super) fn part_removed(&mut self, contents: &Contents, key: &str, write: &Write) {
-        if write.dot.writer == self.identity.author.writer && is_resettable(write) {
+        if write.dot.writer == self.writer() && is_resettable(write) {
             self.own_parts.last_ended = self.own_parts.last_ended.max(part_id(write));
             if contents.has_resets() {
                 self.own_parts.to_review.insert(hash_of(key));
@@ -270,7 +266,7 @@ impl Replica {
         contents: &mut Contents,
     ) {
         for counter in std::mem::take(&mut self.own_parts.to_review) {
-            let writer = self.identity.author.writer;
+            let writer = self.writer();
             let mut resets: Vec<_> = contents
                 .resets(&[counter, writer])
                 .map(|(reset, _)| reset)

@@ -78,8 +78,8 @@ impl Replica {
     fn status(&self, cx: &LayerContext<'_>, contents: &Contents) -> Status {
         Status {
             keys: contents.visible_len() as u64,
-            bytes: contents.bytes(),
-            conflicts: contents.conflicts() as u64,
+            bytes: contents.bytes,
+            conflicts: contents.conflicts as u64,
             writers: self.seen.writers() as u64,
             watches: contents.watches.len() as u64,
             spreading: self.rumors.len() as u64,
@@ -199,7 +199,7 @@ impl Replica {
         // The kind and the number of parts of each key, after the edits so far.
         let mut keys = BTreeMap::new();
         let mut count = contents.visible_len();
-        let mut bytes = contents.bytes();
+        let mut bytes = contents.bytes;
         for Edit {
             key, action, lasts, ..
         } in edits
@@ -233,10 +233,7 @@ impl Replica {
                 action,
                 Action::Put(_) | Action::Count(_) | Action::Insert(_) | Action::PutField(..)
             );
-            if adds
-                && self.seen.writers() >= WRITERS_MAX
-                && self.seen.of(self.identity.author.writer).is_none()
-            {
+            if adds && self.seen.writers() >= WRITERS_MAX && self.seen.of(self.writer()).is_none() {
                 return Err(Error::overloaded(format!(
                     "{store} has the maximum of {WRITERS_MAX} writers; write through an agent that \
                      has written since it started"
@@ -252,7 +249,7 @@ impl Replica {
                 };
                 if needed.is_some()
                     && before.1 >= parts_max
-                    && !has_slot(contents, key, action, self.identity.author.writer)
+                    && !has_slot(contents, key, action, self.writer())
                 {
                     return Err(Error::conflict(format!(
                         "{key:?} already has the maximum of {parts_max} parts"
@@ -265,12 +262,12 @@ impl Replica {
                 Action::Remove(_) | Action::RemoveField(_) => *before,
                 _ => (needed, before.1 + 1),
             };
-            if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes() + 64) {
+            if adds && (count > keys_max || bytes > bytes_max && bytes > contents.bytes + 64) {
                 return Err(Error::overloaded(format!(
                     "{store} is full: {} of {keys_max} keys, and {} of {} MiB; delete keys that \
                      are no longer needed",
                     contents.visible_len(),
-                    contents.bytes() >> 20,
+                    contents.bytes >> 20,
                     bytes_max >> 20
                 )));
             }
@@ -302,11 +299,11 @@ impl Replica {
         lasts: Option<Duration>,
         sums: &mut Vec<i64>,
     ) -> Option<Change> {
-        let present = &*contents.writes_around(key, self.identity.author.writer);
+        let present = &*contents.writes_around(key, self.writer());
         let dots_in_slot = |payload: &Payload| -> Vec<Dot> {
             let same = present
                 .iter()
-                .filter(|write: &&Write| write.payload.slot() == payload.slot());
+                .filter(|write| write.payload.slot() == payload.slot());
             same.map(|write| write.dot).collect()
         };
         let replace_slot = |payload: Payload| {
@@ -342,7 +339,7 @@ impl Replica {
             // regardless of its own clock.
             let until = lasts.map_or(0, |lasts| (time / 1000).saturating_add(milliseconds(lasts)));
             let mut write = Write::new(self.next_dot(cx), time, until, payload);
-            if write.payload.kind() == Some(Kind::Counter) && keeps_writers(cx) {
+            if write.is_subtotal() && keeps_writers(cx) {
                 self.identify_part(&mut write, self.own_part(present));
             }
             write
@@ -358,7 +355,7 @@ impl Replica {
     /// Allocates the dot for a new write. Each process is a separate writer, so no dot repeats even
     /// if the disk is lost.
     pub(super) fn next_dot(&mut self, cx: &mut LayerContext<'_>) -> Dot {
-        if self.identity.author.writer == 0 {
+        if self.writer() == 0 {
             let day = self.clock(cx.now()) / DAY;
             let random = u64::from(cx.random()) << 32 | u64::from(cx.random());
             // Clones of one memory image draw the same random number, but are unlikely to do so at

@@ -14,21 +14,19 @@
 //! * It then repeats the writes that it made after that point, and forgets the old dots. It can
 //!   then receive the writes that other replicas hold under those dots.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::Action;
 use super::contents::Contents;
 use super::counters::RESETS_PREFIX;
 use super::key_table::hash_of;
-use super::lineage::{Lineage, ancestors};
-use super::messages::{Change, Message, Part, WriteRef};
+use super::lineage::ancestors;
+use super::messages::{Change, Part};
 use super::replica::{PlantedBug, Replica};
-use super::session::Purpose;
-use super::timer;
-use super::write::{Dot, Kind, Write};
-use crate::api::notice::Level;
+use super::write::{Dot, Write};
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
@@ -50,14 +48,6 @@ const FINGERPRINT_TRIMS_MAX: u32 = 14;
 const TRIM_INTERVAL: Duration = Duration::from_secs(86_400);
 /// The number of local fingerprints in each comparison.
 const SAMPLE: usize = 6;
-/// The number of members that must report their fingerprints, if the cluster has enough. Each may
-/// have missed writes.
-const WITNESSES: usize = 3;
-/// Maximum number of rounds of fingerprint requests. Earlier releases keep no fingerprints, so
-/// after the last round the writer relies on the reports that it has received.
-const ROUNDS_MAX: u32 = 3;
-/// Time between two rounds.
-const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of replicas that must match before the correction of counters is complete.
 const MATCHES_MIN: u32 = 3;
 
@@ -68,7 +58,7 @@ const KEY_MASK: u64 = 0xffff_ffff_0000_0000;
 
 /// Computes a fingerprint that distinguishes writes with the same dot. `hash` is the hash of the
 /// key.
-pub(super) fn fingerprint_of(hash: u64, write: &Write) -> u64 {
+fn fingerprint_of(hash: u64, write: &Write) -> u64 {
     let payload = write.payload.bytes();
     let beginning = thane_wire::gossip::digest(&payload[..payload.len().min(64)]);
     hash & KEY_MASK | mix(mix(write.time) ^ beginning ^ payload.len() as u64) & !KEY_MASK
@@ -177,9 +167,9 @@ impl Author {
     ) {
         self.replaced(replaces);
         let Some(write) = write else { return };
-        let continued = replaced.iter().find(|earlier| {
-            earlier.payload.kind() == Some(Kind::Counter) && earlier.dot.writer == self.writer
-        });
+        let continued = replaced
+            .iter()
+            .find(|earlier| earlier.is_subtotal() && earlier.dot.writer == self.writer);
         let own = OwnWrite {
             key: Arc::clone(key),
             fingerprint: fingerprint_of(hash_of(key), write),
@@ -216,25 +206,30 @@ impl Author {
         dot.writer == self.writer && (dot.number > self.last || fingerprint.is_some_and(differs))
     }
 
+    /// Returns the sequence number of a write, or of one of its ancestors, if another process has
+    /// used it under this writer ID.
+    fn foreign_write(&self, key: &str, write: &Write) -> Option<u64> {
+        let is_ours = write.dot.writer == self.writer;
+        let fingerprint = is_ours.then(|| (fingerprint_of(hash_of(key), write), u64::MAX));
+        if self.is_foreign(write.dot, fingerprint) {
+            return Some(write.dot.number);
+        }
+        let mut ancestors = write.lineage.ancestors.iter().map(|ancestor| ancestor.dot);
+        ancestors
+            .find(|dot| self.is_foreign(*dot, None))
+            .map(|dot| dot.number)
+    }
+
+    /// Returns the retained write with this dot, unless other replicas are known to have it.
+    fn unshared(&self, dot: Dot) -> Option<&OwnWrite> {
+        self.recent
+            .get(&dot.number)
+            .filter(|_| dot.writer == self.writer && dot.number > self.shared)
+    }
+
     /// Returns the sequence numbers in a message part that another process has used under this
     /// writer ID.
     fn foreign_in(&self, part: &Part) -> Vec<u64> {
-        let refs = |refs: &[WriteRef]| {
-            let foreign = refs
-                .iter()
-                .filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY_MASK))));
-            foreign.map(|it| it.dot.number).collect()
-        };
-        let write = |key: &str, write: &Write| {
-            let is_ours = write.dot.writer == self.writer;
-            let fingerprint = is_ours.then(|| (fingerprint_of(hash_of(key), write), u64::MAX));
-            let mut ancestors = write.lineage.ancestors.iter().map(|ancestor| ancestor.dot);
-            let unused = ancestors.find(|dot| self.is_foreign(*dot, None));
-            self.is_foreign(write.dot, fingerprint)
-                .then_some(write.dot)
-                .or(unused)
-                .map(|dot| dot.number)
-        };
         match part {
             Part::Change { change, .. } => {
                 let replaced = change.replaced().filter(|(dot, fingerprint)| {
@@ -246,26 +241,30 @@ impl Author {
                 let written = change
                     .write
                     .iter()
-                    .filter_map(|written| write(&change.key, written));
+                    .filter_map(|written| self.foreign_write(&change.key, written));
                 written.chain(replaced.map(|(dot, _)| dot.number)).collect()
             }
             Part::Writes { key, writes, .. } => writes
                 .iter()
-                .filter_map(|written| write(key, written))
+                .filter_map(|written| self.foreign_write(key, written))
                 .collect(),
             Part::Notice { id, .. } if self.is_foreign(id.dot, None) => vec![id.dot.number],
             Part::PackedWrites { key, subtotals } => {
                 let ours = subtotals
                     .iter()
                     .filter(|subtotal| subtotal.dot.writer == self.writer);
-                ours.filter_map(|subtotal| write(key, &subtotal.into()))
+                ours.filter_map(|subtotal| self.foreign_write(key, &subtotal.into()))
                     .collect()
             }
             Part::Dots { refs: it, .. }
             | Part::SliceDots { refs: it, .. }
             | Part::Offer(it)
             | Part::Dead(it)
-            | Part::Want(it) => refs(it),
+            | Part::Want(it) => it
+                .iter()
+                .filter(|write| self.is_foreign(write.dot, Some((write.hash, KEY_MASK))))
+                .map(|write| write.dot.number)
+                .collect(),
             Part::PackedEntries(entries) => {
                 let ours = entries.iter().filter(|entry| entry.writer == self.writer);
                 ours.map(|entry| entry.end - 1)
@@ -355,37 +354,21 @@ impl Identity {
     /// Whether to fetch a peer's write even though its dot was deleted here. If the dot was reused,
     /// the peer's write may be a different write.
     pub(super) fn may_be_reused(&self, dot: Dot) -> bool {
-        let Author {
-            writer,
-            shared,
-            recent,
-            ..
-        } = &self.author;
-        let is_replaced = || {
-            recent
-                .get(&dot.number)
+        !self.ignores_reuse
+            && self
+                .author
+                .unshared(dot)
                 .is_some_and(|own| own.write.is_none())
-        };
-        !self.ignores_reuse && dot.writer == *writer && dot.number > *shared && is_replaced()
     }
 
     /// Whether to accept a report that a write was deleted. The first report is ignored for a local
     /// write that peers may have confused with a different write.
     pub(super) fn accepts_deletion_of(&mut self, dot: Dot) -> bool {
-        let Author {
-            writer,
-            shared,
-            recent,
-            reported_deleted,
-            ..
-        } = &mut self.author;
-        let is_ours = dot.writer == *writer && dot.number > *shared;
-        let is_present = || {
-            recent
-                .get(&dot.number)
-                .is_some_and(|own| own.write.is_some())
-        };
-        self.ignores_reuse || !is_ours || !is_present() || !reported_deleted.insert(dot.number)
+        let is_live = self
+            .author
+            .unshared(dot)
+            .is_some_and(|own| own.write.is_some());
+        self.ignores_reuse || !is_live || !self.author.reported_deleted.insert(dot.number)
     }
 
     /// Whether this writer id was used twice, and that is not resolved yet.
@@ -484,7 +467,7 @@ impl Identity {
     /// Returns this replica's fingerprints where they differ from `fingerprints`, plus the writer's
     /// highest known sequence number if it is beyond those in `fingerprints`.
     pub(super) fn mismatches(&self, writer: u64, fingerprints: &[(u64, u64)]) -> Option<Part> {
-        let known = |number| Some((number, *self.fingerprints.all.get(&Dot { writer, number })?));
+        let known = |number| Some((number, self.fingerprint(Dot { writer, number })?));
         let mut others: Vec<_> = fingerprints
             .iter()
             .filter_map(|theirs| known(theirs.0).filter(|known| known != theirs))
@@ -561,13 +544,6 @@ pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
     cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
 
-fn has_part(contents: &Contents, key: &str, writer: u64) -> bool {
-    let writes = contents.writes_around(key, writer);
-    writes
-        .iter()
-        .any(|write| write.dot.writer == writer && write.payload.kind() == Some(Kind::Counter))
-}
-
 impl Replica {
     /// Applies a local change.
     pub(super) fn write(
@@ -588,10 +564,7 @@ impl Replica {
             reused.author.replaced(&change.replaces);
         }
         self.identity.author.wrote(&replaced, &change);
-        let is_count = change
-            .write
-            .as_ref()
-            .is_some_and(|write| write.payload.kind() == Some(Kind::Counter));
+        let is_count = change.write.as_ref().is_some_and(Write::is_subtotal);
         if is_count || change.key.starts_with(RESETS_PREFIX) || !keeps_writers(cx) {
             return self.apply(cx, contents, &change, None);
         }
@@ -608,280 +581,6 @@ impl Replica {
         }
         if !self.has_bug(PlantedBug::NoResets) {
             self.write_resets(cx, contents, &change.key, &replaced);
-        }
-    }
-
-    /// Looks for dots that have this writer's ID but were written by another process.
-    pub(super) fn check_identity(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-        parts: &[Part],
-    ) {
-        let Identity {
-            author,
-            ignores_reuse,
-            ..
-        } = &self.identity;
-        if author.writer == 0 || *ignores_reuse {
-            return;
-        }
-        let foreign: BTreeSet<_> = parts
-            .iter()
-            .flat_map(|part| author.foreign_in(part))
-            .collect();
-        if foreign.is_empty() {
-            return;
-        }
-        // Resolve an earlier reuse first, using the information available.
-        self.rewrite_reused(cx, contents);
-        cx.counters().kv_identities_renewed += 1;
-        cx.notice(Level::Warn, "kv_identity", || {
-            "other members have store writes from this member that it did not make: its memory was \
-             rolled back, or a copy of it is running elsewhere; switching to a new identity and \
-             repeating its writes since then"
-                .to_owned()
-        });
-        let mut author = std::mem::take(&mut self.identity.author);
-        // Equal digests prove little here, since they cover dots and not contents.
-        author.shared = author
-            .shared
-            .min(foreign.first().map_or(0, |first| first - 1));
-        self.identity.reused = Some(ReusedWriter {
-            author,
-            foreign,
-            known: BTreeSet::new(),
-            reporters: BTreeSet::new(),
-            rounds: 0,
-        });
-        // The number of timers is far below the limit.
-        _ = cx.set_timer(timer::IDENTITY, Duration::ZERO);
-    }
-
-    /// Requests the fingerprints that random members know for the reused ID.
-    pub(super) fn request_fingerprints(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-    ) {
-        let Some(reused) = &mut self.identity.reused else {
-            return;
-        };
-        if reused.rounds >= ROUNDS_MAX {
-            self.rewrite_reused(cx, contents);
-            return;
-        }
-        let writer = reused.author.writer;
-        let witnesses = cx.choose(WITNESSES);
-        reused.rounds += u32::from(!witnesses.is_empty());
-        for other in &witnesses {
-            let first = Message::of(
-                cx,
-                &Part::Fingerprints {
-                    writer,
-                    fingerprints: Vec::new(),
-                },
-            );
-            self.open(
-                cx,
-                contents,
-                other,
-                first,
-                VecDeque::new(),
-                Purpose::Identity,
-            );
-        }
-        _ = cx.set_timer(timer::IDENTITY, ROUND_INTERVAL);
-    }
-
-    /// Handles a member's report of the fingerprints that it knows.
-    pub(super) fn handle_fingerprints(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        contents: &mut Contents,
-        by: &Arc<str>,
-        parts: &[Part],
-    ) {
-        // A single member may have missed the other process's writes, and know only this process's
-        // writes.
-        let enough = WITNESSES.min(cx.members().len().saturating_sub(1));
-        for part in parts {
-            let Part::Known {
-                writer,
-                fingerprints,
-            } = part
-            else {
-                continue;
-            };
-            let Some(reused) = self
-                .identity
-                .reused
-                .as_mut()
-                .filter(|reused| reused.author.writer == *writer)
-            else {
-                continue;
-            };
-            reused.known.extend(fingerprints);
-            reused.reporters.insert(Arc::clone(by));
-            if reused.reporters.len() >= enough {
-                self.rewrite_reused(cx, contents);
-            }
-        }
-    }
-
-    /// Repeats, under the new ID, the writes made since the histories diverged.
-    fn rewrite_reused(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        let Some(ReusedWriter {
-            author,
-            mut foreign,
-            known,
-            ..
-        }) = self.identity.reused.take()
-        else {
-            return;
-        };
-        let Author {
-            writer,
-            last,
-            shared,
-            ..
-        } = author;
-        let is_ours = |number: u64, own: &OwnWrite| known.contains(&(number, own.fingerprint));
-        let is_foreign = |(number, fingerprint): &(u64, u64)| match author.recent.get(number) {
-            _ if *number > last => true,
-            Some(own) if *fingerprint == UNKNOWN => !is_ours(*number, own),
-            Some(own) => own.fingerprint != *fingerprint,
-            None => false,
-        };
-        foreign.extend(
-            known
-                .iter()
-                .filter(|entry| is_foreign(entry))
-                .map(|(number, _)| *number),
-        );
-        let (Some(first), Some(end)) = (foreign.first().copied(), foreign.last().copied()) else {
-            return;
-        };
-        // Both histories contain everything up to the last write on which they agree.
-        let agreed = author
-            .recent
-            .range(..first)
-            .rev()
-            .find(|(number, own)| is_ours(**number, own));
-        let diverged = agreed
-            .map_or(0, |(at, _)| *at)
-            .max(if shared < first { shared } else { 0 });
-        let since: Vec<_> = author
-            .recent
-            .range(diverged + 1..)
-            .map(|(at, own)| (*at, own))
-            .collect();
-        let was_present: Vec<_> = since
-            .iter()
-            .map(|(number, own)| {
-                contents.has(
-                    &own.key,
-                    Dot {
-                        writer,
-                        number: *number,
-                    },
-                )
-            })
-            .collect();
-        // These numbers were used by both processes. Replicas that missed the other process's write
-        // may have accepted ours, while the rest would report ours as deleted.
-        let is_taken = |number: u64| number <= end;
-        // Forget these dots, so that other replicas can send their writes.
-        for (number, own) in since.iter().filter(|(number, _)| is_taken(*number)) {
-            let dot = Dot {
-                writer,
-                number: *number,
-            };
-            if contents.remove(&own.key, dot).is_some() {
-                self.persistence.write_changed(&own.key, dot);
-            }
-        }
-        self.seen.forget(writer, diverged + 1..end.min(last) + 1);
-        self.persistence.writer_changed(writer);
-        let abandoned = since.iter().filter(|(number, _)| is_taken(*number));
-        self.identity.abandoned = abandoned
-            .map(|(number, own)| {
-                (
-                    Dot {
-                        writer,
-                        number: *number,
-                    },
-                    short(own.fingerprint),
-                )
-            })
-            .collect();
-        self.identity.matches = 0;
-        for ((number, own), was_present) in since.into_iter().zip(was_present) {
-            let Some(write) = &own.write else { continue };
-            let dot = Dot { writer, number };
-            let is_counter = write.payload.kind() == Some(Kind::Counter);
-            let is_taken = is_taken(number);
-            // This write was removed because another write with this dot was replaced or deleted.
-            let is_displaced = foreign.contains(&number) && write.until == 0;
-            let is_lost = if is_taken {
-                was_present || is_displaced
-            } else {
-                is_counter && was_present
-            };
-            if !is_lost {
-                continue;
-            }
-            let is_elsewhere = !is_taken || is_ours(number, own);
-            let mut replaces: Vec<_> = is_elsewhere.then_some(dot).into_iter().collect();
-            let fingerprints = replaces.iter().map(|_| short(own.fingerprint)).collect();
-            if let Some((number, sum)) = author.base(number, diverged) {
-                replaces.push(Dot { writer, number });
-                if sum != 0 {
-                    self.identity
-                        .double_counted
-                        .insert(Arc::clone(&own.key), (writer, sum));
-                }
-            }
-            let write = Write {
-                dot: self.next_dot(cx),
-                lineage: Lineage::default(),
-                ..write.clone()
-            };
-            let change = Change {
-                key: Arc::clone(&own.key),
-                write: Some(write),
-                replaces,
-                fingerprints,
-            };
-            self.write(cx, contents, change);
-        }
-        // Running sessions have skipped the reused dots.
-        self.abort_sessions();
-        self.restart_comparisons(cx);
-    }
-
-    /// Corrects counters after a writer ID was reused. The subtotal from before the two processes
-    /// diverged is counted under both the old and the new ID, so it is subtracted once.
-    pub(super) fn correct_counters(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents) {
-        if self.identity.double_counted.is_empty() {
-            return;
-        }
-        let double_counted = std::mem::take(&mut self.identity.double_counted);
-        let (found, open) = double_counted
-            .into_iter()
-            .partition(|(key, (writer, _))| has_part(contents, key, *writer));
-        self.identity.double_counted = open;
-        for (key, (_, sum)) in found {
-            // If the counter was deleted meanwhile, there is nothing to correct.
-            if has_part(contents, &key, self.identity.author.writer) {
-                self.perform(
-                    cx,
-                    contents,
-                    &key,
-                    Action::Count(sum.saturating_neg()),
-                    None,
-                );
-            }
         }
     }
 }

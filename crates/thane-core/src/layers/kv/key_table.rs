@@ -16,7 +16,7 @@ use super::legacy::{Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::packed_counter::{PackedCounter, Subtotal};
-use super::write::{Dot, Kind, Payload, Write};
+use super::write::{Dot, Payload, Write};
 use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
 use crate::util::interner::Interner;
@@ -129,11 +129,7 @@ impl<'a> Key<'a> {
         let Some(subtotals) = self.subtotals() else {
             return self.loose();
         };
-        if self
-            .loose()
-            .iter()
-            .all(|write| write.payload.kind() == Some(Kind::Counter))
-        {
+        if self.loose().iter().all(Write::is_subtotal) {
             return self.loose_and(subtotals.iter().next());
         }
         self.loose_and(
@@ -146,10 +142,7 @@ impl<'a> Key<'a> {
     /// Whether there are loose writes, none of which belongs to a counter.
     pub(super) fn is_mixed(self) -> bool {
         let loose = self.loose();
-        !loose.is_empty()
-            && loose
-                .iter()
-                .all(|write| write.payload.kind() != Some(Kind::Counter))
+        !loose.is_empty() && loose.iter().all(|write| !write.is_subtotal())
     }
 
     /// Unlike [`Self::loose`], this copies no value.

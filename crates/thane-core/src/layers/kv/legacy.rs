@@ -19,7 +19,7 @@ use super::key_table::hash_of;
 use super::limits::KEY_BYTES_MAX;
 use super::messages::{Message, Part, WriteRef};
 use super::replica::Replica;
-use super::write::{Dot, Kind, Write};
+use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::membership::capabilities::Capabilities;
@@ -172,8 +172,7 @@ pub(super) fn reported_branches(parts: &[Part]) -> Branches {
 /// Returns the tag of the branch whose parts a fold contains, or `None` if the write is not a fold.
 fn fold_tag(write: &Write) -> Option<u32> {
     let Dot { writer, number } = write.dot;
-    let is_fold =
-        writer >= FOLD_PREFIX && number >> 32 > 0 && write.payload.kind() == Some(Kind::Counter);
+    let is_fold = writer >= FOLD_PREFIX && number >> 32 > 0 && write.is_subtotal();
     is_fold.then_some(number as u32 >> 18)
 }
 

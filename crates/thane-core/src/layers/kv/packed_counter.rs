@@ -379,9 +379,9 @@ mod tests {
         assert_eq!(
             (
                 contents.len(),
-                contents.bytes(),
+                contents.bytes,
                 contents.digest(),
-                contents.conflicts()
+                contents.conflicts
             ),
             (0, 0, 0, 0)
         );

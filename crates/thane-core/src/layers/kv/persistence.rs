@@ -469,7 +469,7 @@ impl Replica {
                     NOTICES.what,
                 )?,
                 Some((&row::BRANCHES, _)) => Flat::<2>::read(r, "branches")
-                    .map(|branches: Vec<_>| _ = self.legacy.horizons.merge(&branches)),
+                    .map(|branches| _ = self.legacy.horizons.merge(&branches)),
                 Some((&row::OVERFLOW, first)) => self.restore_overflow(first, r),
                 Some((&row::SEEN_BLOCK, start)) => self.restore_seen_block(start, r),
                 Some((&row::COUNTER_BLOCK, rest)) => self

@@ -99,6 +99,11 @@ impl Replica {
         self.planted_bug == Some(bug)
     }
 
+    /// This process's writer ID, or 0 before its first write.
+    pub(super) fn writer(&self) -> u64 {
+        self.identity.author.writer
+    }
+
     // ---- time ----
 
     /// The wall clock, in milliseconds since 1970.
@@ -246,8 +251,8 @@ impl Replica {
             bytes_max,
             ..
         } = self.scope.parameters();
-        let is_full = contents.bytes() > 2 * bytes_max || contents.visible_len() > 2 * keys_max;
-        let is_own = dot.writer == self.identity.author.writer;
+        let is_full = contents.bytes > 2 * bytes_max || contents.visible_len() > 2 * keys_max;
+        let is_own = dot.writer == self.writer();
         if (is_full || self.seen.is_exhausted()) && !is_own {
             self.refuse(cx);
             return false;
@@ -547,7 +552,7 @@ impl Replica {
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
-        let header = Message::by(&cx.own_name()).into_bytes();
+        let header = Message::new(cx).into_bytes();
         let copies = self
             .rumors
             .round(cx, header, |Rumor { id, body, .. }, turn, hops| {

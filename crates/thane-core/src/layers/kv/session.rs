@@ -163,7 +163,7 @@ impl Replica {
         if !id.deletes {
             pending.push_back(Step::Want(WriteRef { hash, dot: id.dot }));
         }
-        let first = Message::by(&cx.own_name());
+        let first = Message::new(cx);
         if self.comparisons.sessions.len() < FETCHES_MAX {
             self.open(cx, contents, from, first, pending, Purpose::OneKey);
         }
@@ -365,9 +365,8 @@ impl Replica {
         }
         session.is_paused = self.persistence.is_behind();
         if !session.is_paused {
-            let mut message = Message::by(&cx.own_name());
-            session.write_next(cx, contents, &mut message);
-            cx.answer(stream, &message.into_bytes()).ok()?;
+            cx.answer(stream, &session.next_message(cx, contents))
+                .ok()?;
         }
         self.comparisons.sessions.insert(stream, session);
         Some(())
@@ -380,10 +379,8 @@ impl Replica {
         }
         for (stream, session) in &mut self.comparisons.sessions {
             if std::mem::take(&mut session.is_paused) {
-                let mut message = Message::by(&cx.own_name());
-                session.write_next(cx, contents, &mut message);
                 // If the stream is closed, an event follows.
-                _ = cx.answer(*stream, &message.into_bytes());
+                _ = cx.answer(*stream, &session.next_message(cx, contents));
             }
         }
     }
@@ -441,7 +438,7 @@ impl Replica {
     ) -> Option<Vec<u8>> {
         let (by, parts) = self.receive(cx, contents, received)?;
         self.judge.sender_state(by, &parts);
-        let mut message = Message::by(&cx.own_name());
+        let mut message = Message::new(cx);
         let mut steps = VecDeque::new();
         let mut offers_bulk = false;
         let mut has_copied = false;
@@ -890,5 +887,11 @@ impl Session {
                 _ = wanted.insert(write);
             },
         );
+    }
+
+    fn next_message(&mut self, cx: &LayerContext<'_>, contents: &Contents) -> Vec<u8> {
+        let mut message = Message::new(cx);
+        self.write_next(cx, contents, &mut message);
+        message.into_bytes()
     }
 }

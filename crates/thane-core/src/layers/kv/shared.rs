@@ -12,9 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::Action;
-use super::limits::{BYTES_MAX, KEYS_MAX, VALUE_BYTES_MAX};
-use super::limits::{SHARED_BYTES_MAX, SHARED_KEYS_MAX, SHARED_VALUE_BYTES_MAX};
-use super::limits::{SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX, SYSTEM_VALUE_BYTES_MAX};
+use super::limits::{
+    BYTES_MAX, KEYS_MAX, SHARED_BYTES_MAX, SHARED_KEYS_MAX, SHARED_VALUE_BYTES_MAX,
+    SYSTEM_BYTES_MAX, SYSTEM_KEYS_MAX, SYSTEM_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
+};
 use super::messages::{Change, Digests};
 use super::replica::Replica;
 use super::write::{Dot, Write};

@@ -9,7 +9,7 @@ use super::key_table::Key;
 use super::limits::{CONFLICTS_MAX, LISTED_MAX, TURN_BYTES_MAX};
 use super::messages::{Message, Part, SHORT_HASH_MASK, WriteRef};
 use super::slices::{Slice, Writers};
-use super::write::{Dot, Kind, Write};
+use super::write::{Dot, Write};
 
 /// Larger values are offered before they are sent, since the peer may already have seen them.
 const OFFER_THRESHOLD_BYTES: usize = 16 << 10;
@@ -93,21 +93,28 @@ pub(super) fn offer_successors(contents: &Contents, steps: &mut VecDeque<Step>) 
             continue;
         };
         let writes = key.writes_around(dot.writer);
-        let may_succeed = |write: &&Write| {
-            key.len() <= CONFLICTS_MAX
-                || write.payload.kind() == Some(Kind::Counter) && write.dot.writer == dot.writer
-                || write
-                    .lineage
-                    .ancestors
-                    .iter()
-                    .any(|ancestor| ancestor.dot == dot)
-        };
-        successors.extend(writes.iter().filter(may_succeed).map(|write| WriteRef {
-            hash,
-            dot: write.dot,
-        }));
+
+        successors.extend(
+            writes
+                .iter()
+                .filter(|write| key.len() <= CONFLICTS_MAX || may_replace(write, dot))
+                .map(|write| WriteRef {
+                    hash,
+                    dot: write.dot,
+                }),
+        );
     }
     steps.extend(successors.into_iter().map(Step::Offer));
+}
+
+/// Whether `write` is a later subtotal of the same writer, or names `dot` as an ancestor.
+fn may_replace(write: &Write, dot: Dot) -> bool {
+    write.is_subtotal() && write.dot.writer == dot.writer
+        || write
+            .lineage
+            .ancestors
+            .iter()
+            .any(|ancestor| ancestor.dot == dot)
 }
 
 pub(super) fn refs(contents: &Contents, span: HashRange) -> impl Iterator<Item = WriteRef> {
@@ -125,6 +132,21 @@ pub(super) fn send_key_steps(key: Key<'_>, slicing: Slicing) -> Vec<Step> {
 fn key_refs(key: Key<'_>) -> impl Iterator<Item = WriteRef> {
     let hash = key.hash();
     key.dots().map(move |dot| WriteRef { hash, dot })
+}
+
+fn writes_part(contents: &Contents, key: Key<'_>, writes: Vec<Write>) -> Part {
+    Part::Writes {
+        left: contents.remaining_ms(key, &writes),
+        key: key.name.into(),
+        writes,
+    }
+}
+
+fn encoded_size(writes: &[Write]) -> usize {
+    writes
+        .iter()
+        .map(|write| write.payload.len() + WRITE_BYTES)
+        .sum()
 }
 
 /// Returns the key that has a write.
@@ -185,14 +207,7 @@ pub(super) fn write_steps(
                         offered.push(it);
                         continue;
                     }
-                    Some((key, write)) => {
-                        let writes = vec![write];
-                        Part::Writes {
-                            left: contents.remaining_ms(key, &writes),
-                            key: key.name.into(),
-                            writes,
-                        }
-                    }
+                    Some((key, write)) => writes_part(contents, key, vec![write]),
                     None => continue,
                 }
             }
@@ -337,20 +352,12 @@ pub(super) fn copy(
         let hash = key.hash();
         let writes = key.writes();
         // Many small writes can add up to more than the limit.
-        let size = writes
-            .iter()
-            .map(|write| write.payload.len() + WRITE_BYTES)
-            .sum::<usize>();
+        let size = encoded_size(&writes);
         let is_long = size > TURN_BYTES_MAX;
         let (long, short): (Vec<&Write>, Vec<&Write>) = writes
             .iter()
             .partition(|write| is_long || write.payload.len() > OFFER_THRESHOLD_BYTES);
-        let short: Vec<_> = short.into_iter().cloned().collect();
-        let short = Part::Writes {
-            left: contents.remaining_ms(key, &short),
-            key: key.name.into(),
-            writes: short,
-        };
+        let short = writes_part(contents, key, short.into_iter().cloned().collect());
         if message.is_full() || steps.len() > STEPS_MAX || !message.try_push(&short) {
             let share = (until - hash) as f64 / u64::MAX as f64;
             let keys = (contents.len() as f64 * share).ceil() as u64;
@@ -376,18 +383,12 @@ pub(super) fn copy_in_bulk(contents: &Contents, after: &str, keys: u64, message:
     let mut last = after;
     for (count, key) in contents.from(Bound::Excluded(after)).enumerate() {
         let writes = key.loose();
-        let is_large = key.subtotals().is_some()
-            || writes
-                .iter()
-                .map(|write| write.payload.len() + WRITE_BYTES)
-                .sum::<usize>()
-                > OFFER_THRESHOLD_BYTES;
-        let part = || Part::Writes {
-            left: contents.remaining_ms(key, &writes),
-            key: key.name.into(),
-            writes: writes.to_vec(),
-        };
-        if count > STEPS_MAX || message.is_full() || !is_large && !message.try_push(&part()) {
+        let is_large = key.subtotals().is_some() || encoded_size(&writes) > OFFER_THRESHOLD_BYTES;
+
+        if count > STEPS_MAX
+            || message.is_full()
+            || !is_large && !message.try_push(&writes_part(contents, key, writes.to_vec()))
+        {
             return message.push(&Part::Bulk {
                 after: last.into(),
                 keys: keys.saturating_sub(count as u64),

@@ -2,8 +2,7 @@
 //!
 //! A watch queues keys, not changes. A slow reader gets the latest value of each key, once.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 

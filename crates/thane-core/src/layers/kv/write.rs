@@ -268,6 +268,11 @@ impl Write {
         self.time.max(self.lineage.continued_at)
     }
 
+    /// Whether this is one writer's subtotal of a counter.
+    pub(crate) fn is_subtotal(&self) -> bool {
+        self.payload.kind() == Some(Kind::Counter)
+    }
+
     /// Orders concurrent writes: the last writer wins, on all replicas.
     pub(crate) fn age(&self) -> (u64, Dot) {
         (self.time, self.dot)

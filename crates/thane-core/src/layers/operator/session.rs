@@ -6,8 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
-use thane_wire::wire;
+use thane_wire::{DecodeError, wire};
 
 use super::contents::Contents;
 use super::limits::PAGE_RECORDS_MAX;

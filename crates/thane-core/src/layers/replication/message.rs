@@ -50,6 +50,11 @@ impl<Part: MessagePart> Message<Part> {
         }
     }
 
+    /// Starts a message from this member.
+    pub(crate) fn new(cx: &LayerContext<'_>) -> Self {
+        Self::by(&cx.own_name())
+    }
+
     /// Begins a message from this member with its first part.
     pub(crate) fn of(cx: &LayerContext<'_>, first: &Part) -> Self {
         let mut message = Self::by(&cx.own_name());

@@ -537,7 +537,7 @@ impl Replica {
     ) -> Option<Vec<u8>> {
         let (by, parts) = Message::receive(cx, received)?;
         let state = self.judge.sender_state(by, &parts);
-        let mut reply = Message::by(&cx.own_name());
+        let mut reply = Message::new(cx);
         for part in parts {
             answer_part(contents, part, &mut reply);
         }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::Services;
 use super::command::{OwnRecord, ServicesAnswer, ServicesCommand, Status};
 use super::contents::{Contents, OwnEntry};
@@ -98,21 +100,9 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
         private,
     } in records
     {
-        let of = |what: &str, found: usize, most: usize| {
-            Error::invalid(format!(
-                "{what} of {id:?} has {found} bytes, but the limit is {most}; shorten it"
-            ))
-        };
-        let bytes = record.as_ref().map_or(0, bytes::Bytes::len);
-        if id.len() > ID_BYTES_MAX {
-            return Err(of("the name", id.len(), ID_BYTES_MAX));
-        }
-        if bytes > RECORD_BYTES_MAX {
-            return Err(of("the record", bytes, RECORD_BYTES_MAX));
-        }
-        if private.len() > PRIVATE_BYTES_MAX {
-            return Err(of("the state", private.len(), PRIVATE_BYTES_MAX));
-        }
+        check_size("the name", id, id.len(), ID_BYTES_MAX)?;
+        check_size("the record", id, length(record.as_ref()), RECORD_BYTES_MAX)?;
+        check_size("the state", id, private.len(), PRIVATE_BYTES_MAX)?;
     }
     let written: BTreeSet<_> = records
         .iter()
@@ -130,7 +120,7 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
             contents.own.len()
         )));
     }
-    let length = |record: Option<&bytes::Bytes>| record.map_or(0, bytes::Bytes::len);
+
     let present = contents.published().map_or(0, Owner::bytes);
     let added: usize = records
         .iter()
@@ -150,4 +140,17 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
         )));
     }
     Ok(())
+}
+
+fn check_size(what: &str, id: &str, size: usize, limit: usize) -> Result<(), Error> {
+    if size > limit {
+        return Err(Error::invalid(format!(
+            "{what} of {id:?} has {size} bytes, but the limit is {limit}; shorten it"
+        )));
+    }
+    Ok(())
+}
+
+fn length(record: Option<&Bytes>) -> usize {
+    record.map_or(0, Bytes::len)
 }

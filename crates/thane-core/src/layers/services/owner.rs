@@ -146,15 +146,11 @@ impl Owner {
             .records
             .iter()
             .filter(|(_, record)| wanted.contains(&record.dot));
-        let change = |(id, Record { dot, bytes, .. }): (&Arc<str>, &Record)| {
-            (Arc::clone(id), *dot, bytes.clone())
-        };
         found
-            .map(change)
-            .map(|(id, dot, bytes)| Change {
-                id,
-                dot,
-                record: Some(bytes),
+            .map(|(id, record)| Change {
+                id: Arc::clone(id),
+                dot: record.dot,
+                record: Some(record.bytes.clone()),
             })
             .collect()
     }

@@ -253,7 +253,7 @@ impl Replica {
 
     /// Runs a round of gossip to a few random members.
     pub(super) fn round(&mut self, cx: &mut LayerContext<'_>) {
-        let header = Message::by(&cx.own_name()).into_bytes();
+        let header = Message::new(cx).into_bytes();
         let copies = self
             .rumors
             .round(cx, header, |Rumor { id, body, .. }, turn, hops| {

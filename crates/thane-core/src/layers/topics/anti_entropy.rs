@@ -6,13 +6,12 @@
 //! sends what the other is missing. The core's push/pull exchanges start the same comparison.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::authority::is_group_name;
-use super::batch::{MessageBatch, Sender};
+use super::batch::MessageBatch;
 use super::forgetting::Compared;
 use super::keys::{Claim, ClaimResult, Signed, Trust};
 use super::limits::{
@@ -84,39 +83,29 @@ impl Topics {
             self.sweep(cx);
             self.request_from_publishers(cx);
             match cx.choose(1).first() {
-                Some(other) => send_parts(cx, other, &[Part::Compare(self.digests(cx))]),
+                Some(other) => self.send_digests(cx, other),
                 None => self.schedule.stop(),
             }
         }
         self.schedule.schedule(cx);
     }
 
+    /// Asks a member to compare its digests with this member's.
+    pub(super) fn send_digests(&self, cx: &mut LayerContext<'_>, to: &str) {
+        send_parts(cx, to, &[Part::Compare(self.digests(cx))]);
+    }
+
     /// Requests missing messages from their publishers, which are the most likely to have them.
     fn request_from_publishers(&mut self, cx: &mut LayerContext<'_>) {
-        let missing = |(id, topic): (&u64, &Topic)| {
-            let wanted = |(sender, numbers): (&Sender, Range<u64>)| {
-                (
-                    Arc::clone(&sender.member),
-                    MessageRange {
-                        topic: *id,
-                        sender: sender.short(),
-                        numbers,
-                    },
-                )
-            };
-            topic
-                .log
-                .gaps()
-                .map(wanted)
-                .collect::<Vec<(Arc<str>, MessageRange)>>()
-        };
-        let missing: Vec<_> = self
+        let gaps = self
             .shared()
-            .flat_map(missing)
-            .take(QUERIED_PUBLISHERS_MAX)
-            .collect();
-        for (member, wanted) in missing {
-            send_parts(cx, &member, &[Part::Ask(wanted)]);
+            .flat_map(|(id, topic)| topic.log.gaps().map(move |gap| (*id, gap)));
+        for (id, (sender, numbers)) in gaps.take(QUERIED_PUBLISHERS_MAX) {
+            send_parts(
+                cx,
+                &sender.member,
+                &[Part::Ask(MessageRange::new(id, sender, numbers))],
+            );
         }
     }
 
@@ -539,11 +528,11 @@ impl Topics {
                 .iter()
                 .any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
         let expires_in = topic.log.expires_in(now);
-        wanted.extend(missing.into_iter().map(|(sender, numbers)| MessageRange {
-            topic: id,
-            sender: sender.short(),
-            numbers,
-        }));
+        wanted.extend(
+            missing
+                .into_iter()
+                .map(|(sender, numbers)| MessageRange::new(id, &sender, numbers)),
+        );
         self.persistence.topic_changed(id);
         if has_advanced {
             self.notify_subscribers(id);

@@ -5,28 +5,27 @@
 //! and the batch names the authors of its messages. From there on, gossip, signatures and
 //! anti-entropy work as for any other batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod callers;
+mod discovery;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
-use thane_wire::Error;
 use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
+use thane_wire::{DecodeError, Error};
 
+pub(super) use self::discovery::Discovery;
+use super::Topics;
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
 use super::execute::unknown_topic;
-use super::keys::{Claim, ClaimResult, KeySeed, OwnKey, PublicKey, Signed};
+use super::keys::{KeySeed, OwnKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
-use super::messages::{DO_NOT_FORWARD, Part};
+use super::messages::DO_NOT_FORWARD;
 use super::registry::Definition;
 use super::settings::{Authority, Order, Settings, Shard, Start, Token, Words};
-use super::{Topic, Topics, send_parts};
-use crate::api::member::Member;
 use crate::layer::LayerContext;
 pub use crate::layer::VOTERS_MAX;
 use crate::membership::capabilities::Capabilities;
-use crate::util::time::Time;
 
 /// The first group's name as a publisher and key owner, and the name of the [`Card`] among the
 /// topic definitions. Other groups include their number in the name.
@@ -106,9 +105,9 @@ impl Card {
     }
 
     pub(super) fn from_words(words: &Words) -> Option<Self> {
-        let voters: Vec<String> = words.get("voters")?.split(',').map(str::to_owned).collect();
+        let voters: Vec<_> = words.get("voters")?.split(',').map(str::to_owned).collect();
         let groups = words.get("groups")?.parse().ok()?;
-        let is_valid: bool = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);
+        let is_valid = voters.len() <= VOTERS_MAX && (1..=GROUPS_MAX).contains(&groups);
         is_valid.then_some(Self { voters, groups })
     }
 }
@@ -287,85 +286,6 @@ pub enum Caller {
     False,
 }
 
-/// The domain separation label for signed proofs of identity.
-const CALLER_LABEL: &str = "thane caller 1";
-/// Number of members that must agree about an earlier authority before a new authority starts.
-const AGREEING_MEMBERS_MAX: usize = 32;
-/// Time limit for that agreement. In a busy cluster, two members may never have the same digests.
-const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member that is alone looks for peers first. The two values apply without and with
-/// seed addresses.
-const WAIT_WITHOUT_SEEDS: Duration = Duration::from_secs(1);
-const WAIT_WITH_SEEDS: Duration = Duration::from_secs(5);
-
-/// Maximum number of callers that a voter compares its keys with.
-const CALLERS_MAX: usize = 256;
-/// Time limit for that comparison. Keys are exchanged at its start, even if messages keep
-/// differing.
-const CALLER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The state of the comparison with a member that has called this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Comparison {
-    Due,
-    Since(Time),
-    Done,
-}
-
-/// The state of a voter that started with an empty disk, and is asking its peers whether an
-/// authority already exists.
-#[derive(Debug, Default)]
-pub(super) struct Discovery {
-    /// When the first member was queried.
-    since: Option<Time>,
-    /// Members with the same digests as this node.
-    same: BTreeSet<String>,
-    /// The first key of each of this voter's groups.
-    first_keys: BTreeMap<u32, PublicKey>,
-    callers: BTreeMap<String, Comparison>,
-}
-
-impl Discovery {
-    /// Records that a member has the same digests.
-    pub(super) fn digests_matched(&mut self, member: &str) {
-        if self.since.is_some() && self.same.len() < AGREEING_MEMBERS_MAX {
-            self.same.insert(member.to_owned());
-        }
-        if let Some(comparison) = self.callers.get_mut(member) {
-            *comparison = Comparison::Done;
-        }
-    }
-
-    fn called_by(&mut self, member: &str) {
-        if self.callers.len() < CALLERS_MAX && !self.callers.contains_key(member) {
-            self.callers.insert(member.to_owned(), Comparison::Due);
-        }
-    }
-
-    /// Makes room for new callers by forgetting those that are gone.
-    pub(super) fn retain_callers(&mut self, is_live: impl Fn(&str) -> bool) {
-        if self.callers.len() == CALLERS_MAX {
-            self.callers.retain(|member, _| is_live(member));
-        }
-    }
-
-    /// Returns the callers that may still know of a key that this member does not.
-    fn unconfirmed_callers(&mut self, now: Time) -> Vec<String> {
-        for comparison in self.callers.values_mut() {
-            *comparison = match *comparison {
-                Comparison::Due => Comparison::Since(now),
-                Comparison::Since(since) if now.since(since) >= CALLER_TIMEOUT => Comparison::Done,
-                other => other,
-            };
-        }
-        let unconfirmed = self
-            .callers
-            .iter()
-            .filter(|(_, comparison)| **comparison != Comparison::Done);
-        unconfirmed.map(|(member, _)| member.clone()).collect()
-    }
-}
-
 impl Topics {
     pub(super) fn handle_authority(
         &mut self,
@@ -374,7 +294,7 @@ impl Topics {
     ) -> Result<Reply, Error> {
         match request {
             Request::Routes(names) => {
-                let routes = names.iter().map(|name: &String| self.route(name)).collect();
+                let routes = names.iter().map(|name| self.route(name)).collect();
                 let sender = self.sender(cx);
                 Ok(Reply::Routes {
                     sender,
@@ -407,10 +327,8 @@ impl Topics {
             Request::Past(group) => Ok(Reply::Past(self.past(cx, group))),
             Request::Renew { before, life } => {
                 if self.life == before {
+                    self.renew_publisher();
                     self.life = life;
-                    self.by_id
-                        .values_mut()
-                        .for_each(|topic| (topic.next, topic.last) = (1, Bytes::new()));
                 }
                 Ok(Reply::Done)
             }
@@ -422,138 +340,6 @@ impl Topics {
                 Ok(Reply::Caller(caller.unwrap_or(Caller::False)))
             }
         }
-    }
-
-    // ---- earlier authorities ----
-
-    fn past(&mut self, cx: &mut LayerContext<'_>, group: u32) -> Past {
-        let sender = Sender::authority(group);
-        let ends = self.by_id.values().map(|topic| topic.log.end_of(&sender));
-        let highest = ends.max().map_or(0, |end| end.saturating_sub(1));
-        let (is_certain, has_begun) = match self.discovery.first_keys.get(&group).copied() {
-            Some(ours) => (
-                self.has_consulted_callers(cx),
-                self.members.has_unrelated_key(&sender.member, &ours),
-            ),
-            None => (
-                self.has_consulted_members(cx),
-                self.members.knows(&sender.member),
-            ),
-        };
-        // If identities are required, any member can still announce a key, but no member uses a key
-        // without an endorsement.
-        let is_doubted = !cx.requires_identities() && self.members.is_doubted(&sender.member);
-        Past {
-            is_certain,
-            has_begun,
-            highest,
-            is_doubted,
-        }
-    }
-
-    /// Returns whether this member has compared with every member that has called it, and queries
-    /// the remaining callers.
-    fn has_consulted_callers(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let unconfirmed = self.discovery.unconfirmed_callers(cx.now());
-        for member in unconfirmed.iter().take(AGREEING_MEMBERS_MAX) {
-            send_parts(cx, member, &[Part::Compare(self.digests(cx))]);
-        }
-        unconfirmed.is_empty()
-    }
-
-    /// Returns whether enough members have the same digests, and queries those that have not
-    /// responded.
-    fn has_consulted_members(&mut self, cx: &mut LayerContext<'_>) -> bool {
-        let now = cx.now();
-        let own = cx.own_name();
-        let others: Vec<Member> = cx
-            .members()
-            .into_iter()
-            .filter(|member| member.name != own)
-            .collect();
-        if others.is_empty() {
-            let timeout = if cx.has_seeds() {
-                WAIT_WITH_SEEDS
-            } else {
-                WAIT_WITHOUT_SEEDS
-            };
-            return now.since_start() >= timeout;
-        }
-        let since = *self.discovery.since.get_or_insert(now);
-        if now.since(since) >= AGREEMENT_TIMEOUT {
-            return true;
-        }
-        let open = others
-            .iter()
-            .filter(|member| !self.discovery.same.contains(&*member.name));
-        let open: Vec<_> = open
-            .take(AGREEING_MEMBERS_MAX - self.discovery.same.len())
-            .map(|it| it.name.clone())
-            .collect();
-        for it in &open {
-            send_parts(cx, it, &[Part::Compare(self.digests(cx))]);
-        }
-        open.is_empty()
-    }
-
-    // ---- caller identity ----
-
-    /// Creates a proof of identity. It signs both names, so that the callee cannot replay it to
-    /// another member.
-    fn proof_for(&mut self, cx: &mut LayerContext<'_>, to: &str) -> Bytes {
-        if self.own_key.is_none() {
-            // If the application has set no key, a temporary key for this process is enough.
-            let mut seed = KeySeed::default();
-            seed.as_chunks_mut::<4>()
-                .0
-                .iter_mut()
-                .for_each(|chunk| *chunk = cx.random().to_le_bytes());
-            let made = self.epoch + cx.now().since_start().as_millis() as u64;
-            // If this fails, the callee rejects the call and gives the reason.
-            _ = self.set_own_key(cx, seed, made, false);
-        }
-        let signed = |own: &OwnKey| {
-            (
-                own.sign(&caller_statement(&cx.own_name(), to)),
-                own.claim.clone(),
-            )
-        };
-        let Some((signature, claim)) = self.own_key.as_ref().map(signed) else {
-            return Bytes::new();
-        };
-        let mut out = Vec::new();
-        let mut w = Writer::rpc(&mut out);
-        claim.write(w.array(2).bytes(&signature));
-        out.into()
-    }
-
-    /// Verifies a proof of identity. The proof includes the key, since this member may not know the
-    /// caller's key yet.
-    fn check_caller(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        by: &str,
-        proof: &[u8],
-    ) -> Result<Caller, DecodeError> {
-        let r = &mut Reader::new(proof);
-        if r.array("proof")?.is_none_or(|fields| fields < 2) {
-            return Err(DecodeError::Malformed("a proof has too few fields"));
-        }
-        let signature: [u8; 64] = Wire::read(r, "signature")?;
-        let claim = Claim::read(r, "claim")?;
-        if &*claim.member != by || self.merge_claim(cx, &claim, false) == ClaimResult::False {
-            return Ok(Caller::False);
-        }
-        Ok(
-            match self
-                .members
-                .is_signed(by, &caller_statement(by, &cx.own_name()), &signature)
-            {
-                Signed::Yes => Caller::Proven,
-                Signed::Doubted | Signed::Unknown => Caller::Doubted,
-                Signed::No => Caller::False,
-            },
-        )
     }
 
     pub(super) fn card(&self) -> Option<Card> {
@@ -575,7 +361,7 @@ impl Topics {
         }
         match self.id_to_use(name) {
             Err(problem) => Route::None(problem.to_string()),
-            Ok(id) => match self.by_id.get(&id).map(|topic: &Topic| topic.settings) {
+            Ok(id) => match self.by_id.get(&id).map(|topic| topic.settings) {
                 Some(Settings {
                     order: Order::Total,
                     shard,
@@ -679,7 +465,7 @@ impl Topics {
         let version = self
             .registry
             .find(NAME)
-            .map_or(1, |definition: &Definition| definition.version + 1);
+            .map_or(1, |definition| definition.version + 1);
         let by = cx.own_name().to_string();
         let mut settings = card.to_words();
         settings.extend(log_id.map(|id| (LOG_ID.to_owned(), format!("{id:x}"))));
@@ -752,13 +538,6 @@ impl Topics {
             },
         }
     }
-}
-
-/// Returns the bytes that a caller signs.
-fn caller_statement(by: &str, to: &str) -> Vec<u8> {
-    let mut out = Vec::new();
-    Writer::rpc(&mut out).str(CALLER_LABEL).str(by).str(to);
-    out
 }
 
 wire! {

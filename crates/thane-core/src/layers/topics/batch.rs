@@ -17,6 +17,7 @@ use super::keys::{self, KeyDirectory, OwnKey, PublicKey, Signed};
 use super::limits::{
     BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX,
 };
+use super::messages::expect_fields;
 use super::settings::Token;
 use crate::config;
 use crate::util::digest::mix;
@@ -131,22 +132,14 @@ pub(crate) struct BatchHeader {
 
 impl BatchHeader {
     pub(crate) fn with(self, payloads: Vec<Bytes>) -> MessageBatch {
-        let Self {
-            id,
-            time,
-            previous_digest,
-            origins,
-            proof,
-            ..
-        } = self;
         let content = Content {
-            causal_deps: Vec::new(),
             payloads,
-            previous_digest,
-            origins,
+            previous_digest: self.previous_digest,
+            origins: self.origins,
+            causal_deps: Vec::new(),
         };
-        let body = MessageBatch::body(&id, time, &content);
-        MessageBatch::assemble(id, time, content, &body, &proof)
+        let body = MessageBatch::body(&self.id, self.time, &content);
+        MessageBatch::assemble(self.id, self.time, content, &body, &self.proof)
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -296,10 +289,7 @@ impl MessageBatch {
         let (body, _token) = parts(whole)?;
         let mut r = Reader::new(body);
         // Later releases may add fields.
-        let fields = r.array("batch")?.unwrap_or_default();
-        if fields < 8 {
-            return Err(DecodeError::Malformed("a batch has too few fields"));
-        }
+        let fields = expect_fields(&mut r, "batch", 8, "a batch has too few fields")?;
         let topic = r.u64("topic")?;
         let sender = Sender::read(&mut r, "sender")?;
         let first = r.u64("number")?;
@@ -485,10 +475,8 @@ pub(super) fn messages_of(origins: &[Origin]) -> u64 {
 }
 
 fn parts(whole: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
-    let mut r = Reader::new(whole);
-    if r.array("batch")?.is_none_or(|fields| fields < 2) {
-        return Err(DecodeError::Malformed("a batch has no token"));
-    }
+    let r = &mut Reader::new(whole);
+    expect_fields(r, "batch", 2, "a batch has no token")?;
     Ok((
         r.bytes("batch")?.unwrap_or_default(),
         r.bytes("token")?.unwrap_or_default(),

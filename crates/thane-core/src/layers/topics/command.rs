@@ -383,7 +383,7 @@ impl FromStr for Cursor {
             .map_or((rest, 0), |numbers: &str| (numbers, WITHOUT_HISTORY));
         let numbers: Option<Vec<u64>> = numbers
             .split('.')
-            .map(|number: &str| number.parse().ok())
+            .map(|number| number.parse().ok())
             .collect();
         let Some([log, position, time]) = numbers.as_deref() else {
             return Err(wrong());

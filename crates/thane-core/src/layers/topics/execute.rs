@@ -11,11 +11,11 @@ use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
 use super::limits::{BATCH_MESSAGES_MAX, CAUSAL_DEPS_MAX, MESSAGE_BYTES_MAX};
-use super::log::{Delivery, GapReason, Log, WITHOUT_HISTORY};
+use super::log::{Delivery, Log, WITHOUT_HISTORY};
 use super::registry::Definition;
 use super::settings::{Order, Settings, Token, Words};
 use super::version_vector::PortableCursor;
-use super::{Packet, Part, Topic, Topics, send_parts};
+use super::{Packet, Topic, Topics};
 use crate::api::measure::Measure;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
@@ -126,7 +126,7 @@ impl Topics {
             )));
         }
         let known = self.registry.find(&name);
-        if let Some(known) = known.filter(|it: &&Definition| !it.is_deleted) {
+        if let Some(known) = known.filter(|it| !it.is_deleted) {
             let theirs = self.topic(&name).map_or_else(
                 || known.settings.clone(),
                 |it: &Topic| it.settings.to_words(),
@@ -153,7 +153,7 @@ impl Topics {
                 super::limits::TOPICS_MAX
             )));
         }
-        let version = known.map_or(1, |definition: &Definition| definition.version + 1);
+        let version = known.map_or(1, |definition| definition.version + 1);
         let by = cx.own_name().to_string();
         let definition = Definition {
             name,
@@ -169,7 +169,7 @@ impl Topics {
             // Create it as a draft, since the cluster may already have a topic with this name.
             self.define_draft(cx, &definition);
             for other in &others {
-                send_parts(cx, other, &[Part::Compare(self.digests(cx))]);
+                self.send_digests(cx, other);
             }
         }
         if let Some(topic) = self.by_id.get_mut(&definition.id()) {
@@ -271,38 +271,37 @@ impl Topics {
     }
 
     fn list(&self, now: Time) -> Vec<Summary> {
-        let summary = |definition: &Definition| {
-            let topic = self.by_id.get(&definition.id());
-            let differs = topic.and_then(|topic: &Topic| {
-                Some(now.since(topic.differs?.max(topic.last_arrival)).as_secs())
-            });
-            let (messages, bytes, waiting) =
-                topic.map(|it: &Topic| it.log.held()).unwrap_or_default();
-            Summary {
-                name: definition.name.clone(),
-                by: definition.by.clone(),
-                settings: definition.normalized_settings(),
-                messages,
-                bytes,
-                waiting,
-                differs: differs.unwrap_or_default(),
-            }
-        };
         let is_topic =
             |definition: &&Definition| !definition.is_deleted && definition.name != authority::NAME;
-        let mut all: Vec<Summary> = self
+        let mut all: Vec<_> = self
             .registry
             .all()
             .filter(is_topic)
             .chain(self.archive.all())
-            .map(summary)
+            .map(|definition| self.summary(definition, now))
             .collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
+    fn summary(&self, definition: &Definition, now: Time) -> Summary {
+        let topic = self.by_id.get(&definition.id());
+        let differs = topic
+            .and_then(|topic| Some(now.since(topic.differs?.max(topic.last_arrival)).as_secs()));
+        let (messages, bytes, waiting) = topic.map(|topic| topic.log.held()).unwrap_or_default();
+        Summary {
+            name: definition.name.clone(),
+            by: definition.by.clone(),
+            settings: definition.normalized_settings(),
+            messages,
+            bytes,
+            waiting,
+            differs: differs.unwrap_or_default(),
+        }
+    }
+
     fn order_of(&self, name: &str) -> Option<Order> {
-        self.topic(name).map(|topic: &Topic| topic.settings.order)
+        self.topic(name).map(|topic| topic.settings.order)
     }
 
     fn publish(
@@ -314,7 +313,7 @@ impl Topics {
     ) -> Result<TopicAnswer, Error> {
         if let Some(long) = payloads
             .iter()
-            .find(|payload: &&Bytes| payload.len() > MESSAGE_BYTES_MAX)
+            .find(|payload| payload.len() > MESSAGE_BYTES_MAX)
         {
             return Err(Error::invalid(format!(
                 "a message has {} bytes, but the limit is {MESSAGE_BYTES_MAX}",
@@ -335,9 +334,11 @@ impl Topics {
         if self.is_congested() {
             return Ok(TopicAnswer::Busy);
         }
-        if self.by_id.get(&id).is_some_and(|topic: &Topic| {
-            topic.next + payloads.len() as u64 > u64::from(u32::MAX) / 2
-        }) {
+        if self
+            .by_id
+            .get(&id)
+            .is_some_and(|topic| topic.next + payloads.len() as u64 > u64::from(u32::MAX) / 2)
+        {
             self.renew_publisher();
             return self.publish(cx, name, time, payloads);
         }
@@ -345,7 +346,7 @@ impl Topics {
         if let Some(topic) = self
             .by_id
             .get(&id)
-            .filter(|topic: &&Topic| topic.settings.order == Order::Causal)
+            .filter(|topic| topic.settings.order == Order::Causal)
         {
             causal_deps = topic.log.causal_frontier(&sender);
         }
@@ -356,12 +357,12 @@ impl Topics {
             self.send(cx, &sender, id, time, carried, Vec::new())?;
         }
         cx.measure(Measure::TopicFollows, causal_deps.len() as f64);
-        let first = self.by_id.get(&id).map_or(1, |it: &Topic| it.next);
+        let first = self.by_id.get(&id).map_or(1, |it| it.next);
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
             let mut batched = Vec::new();
             let mut size = 0;
-            while let Some(payload) = rest.next_if(|next: &Bytes| {
+            while let Some(payload) = rest.next_if(|next| {
                 batched.is_empty()
                     || batched.len() < BATCH_MESSAGES_MAX
                         && size + next.len() <= MESSAGE_BYTES_MAX / 2
@@ -552,11 +553,7 @@ impl Topics {
             cursor: generations.cursor(id, position, time),
             read,
         };
-        let trimmed = Delivery::Gap {
-            sender: None,
-            count: missed,
-            why: GapReason::Trimmed,
-        };
+        let trimmed = Delivery::trimmed(missed);
         let mut items =
             Vec::from_iter((missed > 0 && count > 0).then_some((trimmed, start.cursor)));
         let (found, next) =

@@ -5,7 +5,7 @@
 
 use super::command::TopicCommand;
 use super::messages::Part;
-use super::{Topics, send_parts, timer};
+use super::{Topics, timer};
 use crate::api::freshness::Freshness;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Judge, Judged, PeerState, Published};
@@ -65,7 +65,7 @@ impl Topics {
     pub(super) fn freshness_round(&mut self, cx: &mut LayerContext<'_>) {
         let Some(judge) = &mut self.judge else { return };
         for peer in judge.begin_round(cx, false) {
-            send_parts(cx, &peer, &[Part::Compare(self.digests(cx))]);
+            self.send_digests(cx, &peer);
         }
         self.with_judge(|judge, judged| judge.review(cx, judged));
     }

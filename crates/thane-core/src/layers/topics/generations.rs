@@ -121,18 +121,17 @@ impl Generations {
     /// Returns the local generation that issued a cursor.
     pub(super) fn generation_of(&self, cursor: &Cursor, topic: u64) -> Option<u32> {
         let is_first_format = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
-        let has_issued = |generation: &&Generation| {
-            cursor.log
-                == if is_first_format {
-                    generation.number
-                } else {
-                    log(generation.number, topic)
-                }
+        let in_cursor = |number| {
+            if is_first_format {
+                number
+            } else {
+                log(number, topic)
+            }
         };
         self.all
             .iter()
             .rev()
-            .find(has_issued)
+            .find(|generation| in_cursor(generation.number) == cursor.log)
             .map(|generation| generation.ordinal)
     }
 

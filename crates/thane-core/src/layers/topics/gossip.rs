@@ -1,6 +1,7 @@
 //! The gossip of batches: accepting them, forwarding them in rounds, and handling offers and
 //! requests.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -44,6 +45,15 @@ impl Topics {
         }
     }
 
+    /// Whether a batch is in its topic's log, or is held as an early batch.
+    fn has_batch(&self, id: &BatchId, numbers: &Range<u64>) -> bool {
+        self.has_early(id)
+            || self
+                .by_id
+                .get(&id.topic)
+                .is_some_and(|topic| topic.log.has(&id.sender, numbers))
+    }
+
     /// Accepts batches, each with its hop count. Returns the result of verifying each, which is
     /// unknown for duplicates.
     pub(super) fn accept_all(
@@ -53,14 +63,9 @@ impl Topics {
         by: Option<&str>,
         hops: &[u32],
     ) -> Vec<Signed> {
-        let is_present = |batch: &MessageBatch| {
-            let topic = self.by_id.get(&batch.id.topic);
-            topic.is_some_and(|topic| topic.log.has(&batch.id.sender, &batch.numbers()))
-                || self.has_early(&batch.id)
-        };
         // Duplicates are not verified again.
         let proofs = proofs(batches, |batch| {
-            if is_present(batch) {
+            if self.has_batch(&batch.id, &batch.numbers()) {
                 Signed::Unknown
             } else {
                 self.proof(cx, batch)
@@ -251,11 +256,7 @@ impl Topics {
                     batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(
                         &whole,
                     ))?));
-                    all_hops.push(if hops >= DO_NOT_FORWARD {
-                        DO_NOT_FORWARD
-                    } else {
-                        hops + 1
-                    });
+                    all_hops.push(next_hop(hops));
                 }
                 Part::Offer {
                     hops,
@@ -272,11 +273,7 @@ impl Topics {
                     match self.complete(header) {
                         Some(batch) => {
                             batches.push(Arc::new(batch));
-                            all_hops.push(if hops >= DO_NOT_FORWARD {
-                                DO_NOT_FORWARD
-                            } else {
-                                hops + 1
-                            });
+                            all_hops.push(next_hop(hops));
                         }
                         None => self.handle_offer(cx, by, hops, id, count, size as usize),
                     }
@@ -307,11 +304,10 @@ impl Topics {
         size: usize,
     ) {
         let numbers = id.first..id.first.saturating_add(count.max(1).into());
-        let topic = self.by_id.get(&id.topic);
-        if topic.is_none() && self.optimistic_topic(&id).is_none() {
+        if self.token_of(&id).is_none() {
             return;
         }
-        if self.has_early(&id) || topic.is_some_and(|topic| topic.log.has(&id.sender, &numbers)) {
+        if self.has_batch(&id, &numbers) {
             self.rumors.duplicate_received(&id, Some(by));
             return;
         }
@@ -321,17 +317,8 @@ impl Topics {
         } else {
             REQUEST_TIMEOUT
         };
-        let wanted = MessageRange {
-            topic: id.topic,
-            sender: id.sender.short(),
-            numbers,
-        };
-        if !self.rumors.request(
-            id,
-            hops.saturating_add(1).min(DO_NOT_FORWARD),
-            cx.now(),
-            timeout,
-        ) {
+        let wanted = MessageRange::new(id.topic, &id.sender, numbers);
+        if !self.rumors.request(id, next_hop(hops), cx.now(), timeout) {
             return;
         }
         if is_short {
@@ -414,6 +401,10 @@ pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Arc<MessageBatc
         body: Arc::clone(batch),
         size: batch.whole.len(),
     }
+}
+
+fn next_hop(hops: u32) -> u32 {
+    hops.saturating_add(1).min(DO_NOT_FORWARD)
 }
 
 /// Returns a batch as a packet part, or an offer if it does not fit.

@@ -8,7 +8,9 @@ mod anti_entropy;
 pub(crate) mod disk;
 mod eras;
 mod forgotten;
+mod gaps;
 mod read;
+mod retention;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -23,7 +25,7 @@ use self::eras::Eras;
 pub(crate) use self::eras::Stamps;
 pub use self::read::{Delivery, GapReason, SequencedBy};
 use super::batch::{MessageBatch, Sender, ShortId};
-use super::limits::{FRUITLESS_GAP, FRUITLESS_MAX, GAPS_MAX, MESSAGE_COST, WAITING_MAX};
+use super::limits::{GAPS_MAX, MESSAGE_COST, WAITING_MAX};
 use super::settings::{Keep, Order, Settings};
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::{Time, milliseconds};
@@ -220,11 +222,38 @@ impl Entry {
         }
     }
 
-    fn cost(&self) -> u64 {
+    /// The position after the entry.
+    fn end(&self) -> u64 {
+        self.position + self.length()
+    }
+
+    /// The milliseconds until the entry is older than `age`.
+    fn expires_in(&self, now: i64, age: i64) -> i64 {
+        self.arrived
+            .saturating_add(age)
+            .saturating_sub(now)
+            .max(0)
+            .saturating_add(1)
+    }
+
+    /// The batch, whether it was delivered or late.
+    fn batch(&self) -> Option<&Arc<MessageBatch>> {
         match &self.kind {
-            EntryKind::Batch(batch) | EntryKind::Late(batch) => cost(batch),
-            EntryKind::Gap { .. } => MESSAGE_COST,
+            EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
+            EntryKind::Gap { .. } => None,
         }
+    }
+
+    /// The batch, if it was delivered.
+    fn delivered(&self) -> Option<&MessageBatch> {
+        match &self.kind {
+            EntryKind::Batch(batch) => Some(batch),
+            _ => None,
+        }
+    }
+
+    fn cost(&self) -> u64 {
+        self.batch().map_or(MESSAGE_COST, |batch| cost(batch))
     }
 }
 
@@ -271,13 +300,7 @@ impl Log {
 
     /// Returns all batches: the delivered batches in order, then the waiting batches.
     pub(crate) fn into_batches(self) -> Vec<Arc<MessageBatch>> {
-        let delivered = self
-            .entries
-            .into_iter()
-            .filter_map(|entry| match entry.kind {
-                EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
-                EntryKind::Gap { .. } => None,
-            });
+        let delivered = self.entries.iter().filter_map(Entry::batch).cloned();
         delivered
             .chain(
                 self.blocked
@@ -568,239 +591,6 @@ impl Log {
         self.held.0 += entry.cost();
         self.held.1 += entry.length();
         self.entries.push_back(entry);
-    }
-
-    // ---- gaps ----
-
-    /// Gives up on missing messages, so that nothing waits for them any longer.
-    fn give_up(&mut self, sender: &Sender, numbers: Range<u64>, why: GapReason, now: Time) {
-        let count = numbers.end - numbers.start;
-        let short = sender.short();
-        let publisher = self.sender(sender);
-        let is_delivered = publisher.lost.has_all(&numbers);
-        // If this member received earlier messages, it was present when these were published.
-        let has_earlier = publisher
-            .known
-            .ranges()
-            .first()
-            .is_some_and(|range| range.start < numbers.start);
-        let gone = if why == GapReason::Lost {
-            &mut publisher.lost
-        } else {
-            &mut publisher.known
-        };
-        gone.add(numbers.clone());
-        let from = publisher.delivered.min(numbers.start);
-        publisher.skip_given_up();
-        let until = publisher.delivered.max(numbers.end);
-        self.changed(sender);
-        if !is_delivered
-            && (why == GapReason::Lost || self.has_compared || self.is_restored || has_earlier)
-        {
-            self.append(
-                EntryKind::Gap {
-                    sender: Some(sender.clone()),
-                    count,
-                    why,
-                },
-                now,
-            );
-        }
-        for batch in self.unblock(short, &(from..until), now) {
-            self.deliver(&batch, now);
-        }
-    }
-
-    /// Gives up on a publisher's first gap. Returns whether there was a gap.
-    fn give_up_first_gap(&mut self, sender: &Sender, now: Time) -> bool {
-        let gap = self.senders.get(sender).and_then(PublisherState::first_gap);
-        if let Some(gap) = gap.clone() {
-            self.give_up(sender, gap, GapReason::Lost, now);
-        }
-        gap.is_some()
-    }
-
-    /// Gives up on all missing messages, and delivers the batches that were waiting for them.
-    fn give_up_all(&mut self, now: Time) {
-        let senders: Vec<_> = self.senders.keys().cloned().collect();
-        for sender in &senders {
-            while self.give_up_first_gap(sender, now) {}
-        }
-        // The remaining batches depend on unknown publishers, or on each other in a cycle, which
-        // only a forger can create.
-        while let Some(missing) = self
-            .blocked
-            .keys()
-            .find(|id| !self.is_present(**id))
-            .or_else(|| self.blocked.keys().next())
-            .copied()
-        {
-            self.lost_deps.insert(missing);
-            self.append(
-                EntryKind::Gap {
-                    sender: None,
-                    count: 1,
-                    why: GapReason::Lost,
-                },
-                now,
-            );
-            let last = missing.number;
-            for batch in self.unblock(missing.sender, &(last..last + 1), now) {
-                self.deliver(&batch, now);
-            }
-        }
-        while self.lost_deps.len() > GAPS_MAX {
-            self.lost_deps.pop_first();
-        }
-    }
-
-    pub(crate) fn is_incomplete(&self) -> bool {
-        self.waiting > 0 || self.gaps().next().is_some()
-    }
-
-    pub(crate) fn gaps(&self) -> impl Iterator<Item = (&Sender, Range<u64>)> {
-        self.senders
-            .iter()
-            .filter_map(|(sender, publisher)| Some((sender, publisher.first_gap()?)))
-    }
-
-    /// Counts a finished comparison. Returns true if it was the last attempt and messages were
-    /// declared lost.
-    pub(crate) fn compared(&mut self, now: Time) -> bool {
-        self.has_compared = true;
-        if !self.is_incomplete() {
-            self.failed_comparisons = 0;
-            return false;
-        }
-        // Several comparisons may finish at once while the only member with the messages is briefly
-        // away, so count only comparisons that are far enough apart.
-        if self
-            .counted
-            .is_some_and(|last| now.since(last) < FRUITLESS_GAP)
-        {
-            return false;
-        }
-        self.counted = Some(now);
-        self.failed_comparisons += 1;
-        if self.failed_comparisons < FRUITLESS_MAX {
-            return false;
-        }
-        self.failed_comparisons = 0;
-        self.give_up_all(now);
-        self.trim(now);
-        true
-    }
-
-    // ---- retention ----
-
-    /// Trims messages that exceed the topic's limits, and returns whether anything was removed. Age
-    /// is measured from local arrival, since publishers' clocks may be wrong. If a single batch
-    /// exceeds the message limit, new subscribers get only [its last
-    /// messages](Log::first_position).
-    pub(crate) fn trim(&mut self, now: Time) -> bool {
-        let now = self.clock(now).cast_signed();
-        let Keep {
-            messages, bytes, ..
-        } = self.keep;
-        let age = self.age();
-        while let Some(oldest) = self.entries.get(self.lingering)
-            && (now.saturating_sub(oldest.arrived) > age
-                || self.lingering + 1 < self.entries.len()
-                    && (self.held.1 - oldest.length() >= messages.max(1) || self.held.0 > bytes))
-        {
-            self.linger_oldest();
-        }
-        let before = self.first;
-        while self.lingering > 0
-            && let Some(oldest) = self.entries.front()
-            && (now.saturating_sub(oldest.arrived) > age.min(LINGER.as_millis() as i64)
-                || self.lingering_bytes > bytes)
-        {
-            self.remove_oldest();
-        }
-        self.first > before
-    }
-
-    /// Hides the oldest entry of the history from new subscribers.
-    fn linger_oldest(&mut self) {
-        let Some(oldest) = self.entries.get(self.lingering) else {
-            return;
-        };
-        self.lingering += 1;
-        self.lingering_bytes += oldest.cost();
-        self.held.0 -= oldest.cost();
-        self.held.1 -= oldest.length();
-    }
-
-    /// Removes the oldest lingering entry. Returns its publisher if that was one of the publisher's
-    /// retained batches.
-    fn remove_oldest(&mut self) -> Option<Sender> {
-        let entry = self.entries.pop_front()?;
-        self.first += 1;
-        self.lingering -= 1;
-        self.lingering_bytes -= entry.cost();
-        if entry.is_history {
-            self.trimmed_history
-                .add(entry.position..entry.position + entry.length());
-            if self.trimmed_history.ranges().len() > HISTORY_MAX {
-                self.trimmed_history.remove_first();
-            }
-        }
-        match &entry.kind {
-            EntryKind::Batch(batch) | EntryKind::Late(batch) => {
-                let batches = &mut self.senders.get_mut(&batch.id.sender)?.batches;
-                batches
-                    .get(&batch.id.first)
-                    .filter(|retained| Arc::ptr_eq(retained, batch))?;
-                batches.remove(&batch.id.first);
-                if batches.is_empty() {
-                    // An emptied map keeps its last node, which is larger than the rest of the
-                    // publisher's state.
-                    *batches = BTreeMap::new();
-                }
-                Some(batch.id.sender.clone())
-            }
-            EntryKind::Gap {
-                sender: Some(sender),
-                why: GapReason::Lost,
-                ..
-            } => {
-                self.expire_rejected(sender);
-                None
-            }
-            EntryKind::Gap { .. } => None,
-        }
-    }
-
-    /// How long messages are kept, in milliseconds.
-    fn age(&self) -> i64 {
-        i64::try_from(self.keep.age.as_millis()).unwrap_or(i64::MAX)
-    }
-
-    /// The time until the next message expires.
-    pub(crate) fn expires_in(&self, now: Time) -> Option<Duration> {
-        let now = self.clock(now).cast_signed();
-        let left = |entry: &Entry, age: i64| {
-            entry
-                .arrived
-                .saturating_add(age)
-                .saturating_sub(now)
-                .max(0)
-                .saturating_add(1)
-        };
-        let oldest = left(
-            self.entries.front()?,
-            if self.lingering > 0 {
-                LINGER.as_millis() as i64
-            } else {
-                i64::MAX - 1
-            },
-        );
-        let retained = self
-            .entries
-            .get(self.lingering)
-            .map_or(oldest, |entry| left(entry, self.age().min(i64::MAX - 1)));
-        Some(Duration::from_millis(oldest.min(retained).cast_unsigned()))
     }
 
     // ---- for publishers ----

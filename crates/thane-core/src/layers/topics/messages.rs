@@ -8,10 +8,9 @@ use bytes::Bytes;
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Last, Maybe, Most, Nested, Plain, Reader, Wire, Writer, wire};
 
-use super::batch::{BatchHeader, BatchId};
+use super::batch::{BatchHeader, BatchId, Sender};
 use super::endorsements::Endorsement;
-use super::keys::Claim;
-use super::keys::PublicKey;
+use super::keys::{Claim, PublicKey};
 use super::limits::{
     CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
 };
@@ -82,6 +81,28 @@ pub(crate) struct MessageRange {
     /// [`Sender::short`].
     pub(crate) sender: u32,
     pub(crate) numbers: Range<u64>,
+}
+
+impl MessageRange {
+    pub(crate) fn new(topic: u64, sender: &Sender, numbers: Range<u64>) -> Self {
+        Self {
+            topic,
+            sender: sender.short(),
+            numbers,
+        }
+    }
+}
+
+/// Reads the header of an array with at least `min` fields, and returns their number.
+pub(super) fn expect_fields(
+    r: &mut Reader<'_>,
+    name: &'static str,
+    min: usize,
+    problem: &'static str,
+) -> Result<usize, DecodeError> {
+    r.array(name)?
+        .filter(|fields| *fields >= min)
+        .ok_or(DecodeError::Malformed(problem))
 }
 
 mod kind {

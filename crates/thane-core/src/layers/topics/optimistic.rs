@@ -84,7 +84,7 @@ impl Topics {
         let Some(token) = self.optimistic_topic(&id).map(|it| it.settings.token) else {
             return Reply::Ahead(0);
         };
-        let time = self.epoch + cx.now().since_start().as_millis() as u64;
+        let time = self.clock(cx.now());
         let proof = Proof {
             token,
             keyring: cx.keyring(),
@@ -141,8 +141,8 @@ impl Topics {
         if let Some(it) = self.by_id.get(topic) {
             return it.log.batches_of(*sender, numbers);
         }
-        let first = |topic: u64| BatchId {
-            topic,
+        let first = BatchId {
+            topic: *topic,
             sender: Sender {
                 member: "".into(),
                 life: 0,
@@ -158,7 +158,7 @@ impl Topics {
         let of_topic = self
             .early
             .batches
-            .range(first(*topic)..)
+            .range(first..)
             .take_while(|(id, _)| id.topic == *topic);
         of_topic
             .map(|(_, batch)| batch)

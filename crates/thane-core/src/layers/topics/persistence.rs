@@ -12,7 +12,7 @@ use thane_wire::{DecodeError, Error};
 use super::command::ON_DISK;
 use super::keys::OwnKey;
 use super::limits::TOPICS_MAX;
-use super::log::disk::{self, ENTRY, ERA, FORGOTTEN, NEXT, SENDER};
+use super::log::disk::{self, ENTRY, ERA, FORGOTTEN, LogRow, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics, archive};
@@ -287,6 +287,27 @@ impl Topics {
         self.archive.restore(definition);
     }
 
+    /// Restores a row of a topic's log, unless the topic is gone. `key` excludes the row's kind.
+    fn restore_log_row(&mut self, kind: u8, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+        let (id, row) = LogRow::read(kind, key).ok_or(DecodeError::Truncated)?;
+        let Some(Topic { log, .. }) = self.by_id.get_mut(&id) else {
+            return Ok(());
+        };
+        let damaged = &mut self.persistence.damaged;
+        match row {
+            LogRow::Entry(index) => log
+                .restore(index, value)
+                .inspect_err(|_| _ = damaged.insert(id)),
+            // This row would mark dropped messages as known. Skip it, so that they are fetched from
+            // other members.
+            LogRow::Sender(_) if damaged.contains(&id) => Ok(()),
+            LogRow::Sender(sender) => log.restore_sender(&sender, value),
+            LogRow::Forgotten(digest) => log.restore_forgotten(digest, value),
+            LogRow::Era => log.restore_era(value),
+            LogRow::Next => log.restore_next(value),
+        }
+    }
+
     /// Restores a row.
     pub(super) fn restore(
         &mut self,
@@ -298,75 +319,33 @@ impl Topics {
             return Ok(());
         };
         let r = &mut Reader::new(value);
-        let restored =
-            match *kind {
-                VERSION_ROW => self
-                    .persistence
-                    .journal
-                    .restore_version(value, NOTICES.what)?,
-                row::CURSOR_NUMBER => r
-                    .u32("places")
-                    .map(|places| self.generations.restore_first_format(places)),
-                row::GENERATIONS => self.generations.restore(r),
-                row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
-                row::ARCHIVED => Definition::read(r, "definition")
-                    .map(|definition| self.restore_archived(cx, definition)),
-                row::DRAFT => Definition::read(r, "definition").map(|draft| {
-                    self.registry
-                        .mark_draft(&draft.name, r.u32("first version").unwrap_or(draft.version));
-                }),
-                row::OWN_KEY => {
-                    OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key))
-                }
-                row::DEFINITION => Definition::read(r, "definition")
-                    .map(|definition| _ = self.define(cx, &definition, false)),
-                row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
-                ENTRY => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(
-                    |(topic, number)| {
-                        let Some(it) = self.by_id.get_mut(&topic) else {
-                            return Ok(());
-                        };
-                        it.log
-                            .restore(number, value)
-                            .inspect_err(|_damage| _ = self.persistence.damaged.insert(topic))
-                    },
-                ),
-                SENDER => disk::sender_of(name)
-                    .ok_or(DecodeError::Truncated)
-                    .and_then(|(topic, sender)| {
-                        // This row would mark dropped messages as known. Skip it, so that they are
-                        // fetched from other members.
-                        let it = self
-                            .by_id
-                            .get_mut(&topic)
-                            .filter(|_| !self.persistence.damaged.contains(&topic));
-                        it.map_or(Ok(()), |topic| topic.log.restore_sender(&sender, value))
-                    }),
-                FORGOTTEN => disk::entry_of(name).ok_or(DecodeError::Truncated).and_then(
-                    |(topic, digest)| {
-                        self.by_id
-                            .get_mut(&topic)
-                            .map_or(Ok(()), |topic| topic.log.restore_forgotten(digest, value))
-                    },
-                ),
-                ERA => disk::topic_of(name)
-                    .ok_or(DecodeError::Truncated)
-                    .and_then(|topic| {
-                        self.by_id
-                            .get_mut(&topic)
-                            .map_or(Ok(()), |topic| topic.log.restore_era(value))
-                    }),
-                NEXT => disk::topic_of(name)
-                    .ok_or(DecodeError::Truncated)
-                    .and_then(|topic| {
-                        self.by_id
-                            .get_mut(&topic)
-                            .map_or(Ok(()), |topic| topic.log.restore_next(value))
-                    }),
-                // Ignore unknown rows, since later releases still write every row that this release
-                // reads.
-                _ => Ok(()),
-            };
+        let restored = match *kind {
+            VERSION_ROW => self
+                .persistence
+                .journal
+                .restore_version(value, NOTICES.what)?,
+            row::CURSOR_NUMBER => r
+                .u32("places")
+                .map(|places| self.generations.restore_first_format(places)),
+            row::GENERATIONS => self.generations.restore(r),
+            row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
+            row::ARCHIVED => Definition::read(r, "definition")
+                .map(|definition| self.restore_archived(cx, definition)),
+            row::DRAFT => Definition::read(r, "definition").map(|draft| {
+                self.registry
+                    .mark_draft(&draft.name, r.u32("first version").unwrap_or(draft.version));
+            }),
+            row::OWN_KEY => {
+                OwnKey::read(r, &cx.own_name()).map(|own_key| self.own_key = Some(own_key))
+            }
+            row::DEFINITION => Definition::read(r, "definition")
+                .map(|definition| _ = self.define(cx, &definition, false)),
+            row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
+            ENTRY | SENDER | FORGOTTEN | ERA | NEXT => self.restore_log_row(*kind, name, value),
+            // Ignore unknown rows, since later releases still write every row that this release
+            // reads.
+            _ => Ok(()),
+        };
         let Err(error) = restored else { return Ok(()) };
         let row = String::from_utf8_lossy(key).into_owned();
         if matches!(*kind, VERSION_ROW | row::OWN_KEY) {

@@ -55,11 +55,7 @@ impl Topics {
         self.renew_publisher();
         self.begin_generation(cx);
         let numbers = next.saturating_sub(COMPARED_MESSAGES).max(1)..next;
-        (!numbers.is_empty()).then(|| MessageRange {
-            topic: id,
-            sender: sender.short(),
-            numbers,
-        })
+        (!numbers.is_empty()).then(|| MessageRange::new(id, sender, numbers))
     }
 
     /// Compares a duplicate with the stored batch, to detect a publisher that has used a number

@@ -135,15 +135,7 @@ impl Topics {
                             )
                         });
                     }
-                    fetch(
-                        cx,
-                        publisher,
-                        MessageRange {
-                            topic,
-                            sender: sender.short(),
-                            numbers,
-                        },
-                    );
+                    fetch(cx, publisher, MessageRange::new(topic, &sender, numbers));
                 }
                 Step::GiveUp { is_first } => {
                     has_given_up |= self.give_up_unendorsed(cx, topic, &sender, numbers, is_first);

@@ -350,7 +350,7 @@ impl FromStr for PortableCursor {
             .strip_prefix(VERSION)
             .or(text.strip_prefix(VERSION_WITH_ERA))
         else {
-            return text.parse().map(|cursor: Cursor| cursor.into());
+            return text.parse::<Cursor>().map(Self::from);
         };
         let mut parts = rest.split('_');
         let cursor = format!("v1.{}", parts.next().unwrap_or_default())

@@ -77,6 +77,21 @@ impl Holder {
             meta: meta.map(Bytes::copy_from_slice),
         }
     }
+
+    /// Appends the holder's record for a state exchange.
+    fn encode(&self, name: &str, state: NodeStateKind, versions: &[u8], out: &mut Vec<u8>) {
+        let (ip, len) = ip_bytes(self.addr.ip());
+        NodeState {
+            name,
+            addr: &ip[..len],
+            port: self.addr.port(),
+            meta: self.meta.as_deref(),
+            incarnation: self.incarnation,
+            state,
+            versions,
+        }
+        .encode(out);
+    }
 }
 
 /// A check of whether the holder is still running at its address.
@@ -483,47 +498,20 @@ impl FailureDetector {
         let own = &cx.table[cx.own];
         let unsigned = own.identity().version_bytes();
         let mut records = Vec::new();
-        let mut count = 0;
-        let mut list =
-            |addr: SocketAddr, incarnation, state, meta: Option<&[u8]>, versions: &[u8]| {
-                let (ip, len) = ip_bytes(addr.ip());
-                let name: &str = &own.name;
-                NodeState {
-                    name,
-                    addr: &ip[..len],
-                    port: addr.port(),
-                    meta,
-                    incarnation,
-                    state,
-                    versions,
-                }
-                .encode(&mut records);
-                count += 1;
-            };
+        let mut count = 1;
         if let Some(Takeover { from, .. }) = &self.claims.takeover {
-            let meta = from.meta.as_deref();
-            list(
-                from.addr,
-                from.incarnation,
-                NodeStateKind::Alive,
-                meta,
-                &unsigned,
-            );
-            list(
-                from.addr,
-                from.incarnation,
-                NodeStateKind::Left,
-                meta,
-                &unsigned,
-            );
+            for state in [NodeStateKind::Alive, NodeStateKind::Left] {
+                from.encode(&own.name, state, &unsigned, &mut records);
+                count += 1;
+            }
         }
         let meta = (!own.meta.is_empty()).then_some(&own.meta[..]);
-        list(
-            own.addr(),
-            own.incarnation,
+        let current = Holder::new(own.addr(), own.incarnation, meta);
+        current.encode(
+            &own.name,
             NodeStateKind::Alive,
-            meta,
             &cx.announced_versions(cx.own),
+            &mut records,
         );
         encoded(|out| PushPull::encode(false, count, &records, &[], out))
     }

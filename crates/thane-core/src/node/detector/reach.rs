@@ -42,13 +42,11 @@ impl Reach {
         if self.is_reached || from == cx.config.advertise {
             return;
         }
-        let is_reply_to_source = |message: &Message<'_>| match message {
-            Message::ShortAck(_) => true,
-            // With several networks, pings name no reply address.
-            Message::Ack(_) => !cx.config.networks.is_empty(),
-            _ => false,
-        };
-        self.is_reached = !messages.iter().flatten().any(is_reply_to_source)
+
+        self.is_reached = !messages
+            .iter()
+            .flatten()
+            .any(|message| is_reply_to_source(cx, message))
             && messages
                 .iter()
                 .flatten()
@@ -101,5 +99,15 @@ impl FailureDetector {
         }
         self.reach.unacked_probes += 1;
         self.withholds_suspicion(cx, None)
+    }
+}
+
+/// Whether a peer has sent this message to the source of an earlier packet.
+fn is_reply_to_source(cx: &Context, message: &Message<'_>) -> bool {
+    match message {
+        Message::ShortAck(_) => true,
+        // With several networks, pings name no reply address.
+        Message::Ack(_) => !cx.config.networks.is_empty(),
+        _ => false,
     }
 }

@@ -38,6 +38,24 @@ pub(super) struct Axis {
     pub(super) max: Option<f64>,
 }
 
+impl Axis {
+    pub(super) fn new(label: &'static str, unit: &'static str) -> Self {
+        Self {
+            label,
+            unit,
+            max: None,
+        }
+    }
+
+    pub(super) fn share(label: &'static str) -> Self {
+        Self {
+            label,
+            unit: "share",
+            max: Some(1.0),
+        }
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct Series {
     pub(super) name: String,
@@ -84,7 +102,7 @@ fn named(study: &str, what: &str) -> String {
 /// Downsamples to every nth point, always keeping the last point.
 fn thinned<T: Copy>(points: &[T]) -> Vec<T> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
-    let mut thin: Vec<T> = points.iter().step_by(step).copied().collect();
+    let mut thin: Vec<_> = points.iter().step_by(step).copied().collect();
     if points.len() % step != 1 && step > 1 {
         thin.extend(points.last());
     }
@@ -109,7 +127,7 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
             .iter()
             .flat_map(|report| &report.crashes)
             .collect();
-        let mut all: Vec<f32> = crashes
+        let mut all: Vec<_> = crashes
             .iter()
             .flat_map(|crash| &crash.delays)
             .copied()
@@ -117,14 +135,14 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
         let pairs = all.len() + crashes.iter().map(|crash| crash.unaware).sum::<usize>();
         all.sort_by(f32::total_cmp);
         let curve = |sorted: &[f32], of: usize| {
-            let points: Vec<[f64; 2]> = sorted
+            let points: Vec<_> = sorted
                 .iter()
                 .enumerate()
                 .map(|(index, delay)| [f64::from(*delay), (index + 1) as f64 / of.max(1) as f64])
                 .collect();
             thinned(&points)
         };
-        let mut first: Vec<f32> = crashes
+        let mut first: Vec<_> = crashes
             .iter()
             .filter_map(|crash| crash.delays.first())
             .copied()
@@ -159,16 +177,8 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
                 members that know of a crash. If a curve does not reach the top, some members \
                 never learned of a crash."
             .to_owned(),
-        x: Axis {
-            label: "time since the crash",
-            unit: "s",
-            max: None,
-        },
-        y: Axis {
-            label: "share",
-            unit: "share",
-            max: Some(1.0),
-        },
+        x: Axis::new("time since the crash", "s"),
+        y: Axis::share("share"),
         series,
         marks: Vec::new(),
     }
@@ -177,7 +187,7 @@ fn detection(studies: &[(&str, &Study)]) -> Chart {
 fn spreading(studies: &[(&str, &Study)]) -> Chart {
     let mut series = Vec::new();
     for (number, (name, study)) in studies.iter().enumerate() {
-        let events: Vec<&Spread> = study
+        let events: Vec<_> = study
             .reports
             .iter()
             .flat_map(|report| &report.events)
@@ -190,7 +200,7 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
                 let needed = (share * event.members as f64).ceil() as usize;
                 event.delays.get(needed.max(1) - 1).copied()
             };
-            let mut times: Vec<f32> = events.iter().filter_map(reached).collect();
+            let mut times: Vec<_> = events.iter().filter_map(reached).collect();
             // There is no median if fewer than half of the events reached this many members.
             if times.is_empty() || times.len() * 2 < events.len() {
                 break;
@@ -216,16 +226,8 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
             "The share of members that have received an event, by time since it was sent. The line \
              is the median event, and the band covers 90 % of events."
                 .to_owned(),
-        x: Axis {
-            label: "time since it was sent",
-            unit: "s",
-            max: None,
-        },
-        y: Axis {
-            label: "members",
-            unit: "share",
-            max: Some(1.0),
-        },
+        x: Axis::new("time since it was sent", "s"),
+        y: Axis::share("members"),
         series,
         marks: Vec::new(),
     }
@@ -297,13 +299,9 @@ fn views(studies: &[(&str, &Study)]) -> Chart {
         "views",
         "Members with an incorrect member list",
         "The number of members that list an absent member or omit a running one.",
-        Axis {
-            label: "members",
-            unit: "count",
-            max: None,
-        },
+        Axis::new("members", "count"),
         |report| {
-            let curve: Vec<[f64; 2]> = Sample::merged(&report.samples, POINTS_MAX)
+            let curve: Vec<_> = Sample::merged(&report.samples, POINTS_MAX)
                 .iter()
                 .map(|sample| [sample.at, sample.differing as f64])
                 .collect();
@@ -319,11 +317,7 @@ fn alarms(studies: &[(&str, &Study)]) -> Chart {
         "Suspicions and false alarms",
         "For each interval, the number of new suspicions, and the number of times a healthy, \
          reachable member was declared failed.",
-        Axis {
-            label: "number",
-            unit: "count",
-            max: None,
-        },
+        Axis::new("number", "count"),
         |report| {
             let bins = Sample::merged(&report.samples, BINS_MAX);
             let curve =
@@ -350,11 +344,7 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
         "traffic",
         "Traffic per member",
         "Average bytes per second sent by a member, excluding UDP, TCP and IP headers.",
-        Axis {
-            label: "per member per second",
-            unit: "bytes",
-            max: None,
-        },
+        Axis::new("per member per second", "bytes"),
         |report| {
             let bins = Sample::merged(&report.samples, BINS_MAX);
             let mut before = 0.0;

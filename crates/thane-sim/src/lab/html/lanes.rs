@@ -70,7 +70,7 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
     let room = ((last - first) * 0.05).max(0.5);
     let from = (first - room).max(0.0);
     let until = (last + room).min(report.seconds.max(last));
-    let mut order: Vec<&str> = vec![&timeline.member];
+    let mut order = vec![timeline.member.as_str()];
     let mut by_lane: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
     for entry in &timeline.entries {
         let name = entry.seen_by.as_str();
@@ -103,7 +103,7 @@ fn lane(name: &str, is_own: bool, entries: &[&Entry], from: f64, until: f64) -> 
         name: name.to_owned(),
         ..Lane::default()
     };
-    let mut open: Option<Bar> = is_own.then(|| Bar {
+    let mut open = is_own.then(|| Bar {
         from,
         until,
         what: "up",

@@ -4,12 +4,12 @@ use std::fmt::Write;
 
 use super::charts::{Axis, Chart, Series};
 use super::{Drawings, places, plain, whole};
-use crate::rumour::{Compared, Costs};
+use crate::rumour::Compared;
 
 /// Renders the page for a comparison of rules. `command` is the command that reproduces it.
 pub fn rules_page(compared: &Compared, command: &str) -> String {
     const TITLE: &str = "Comparison of gossip stop rules";
-    let mut body: String = String::new();
+    let mut body = String::new();
     let Compared {
         nodes, bytes, runs, ..
     } = compared;
@@ -17,7 +17,7 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
         body,
         "<header>\n<p class=\"brand\">thane sim</p>\n<h1>{TITLE}</h1>"
     );
-    let loss: f64 = compared.lost_percent();
+    let loss = compared.lost_percent();
     _ = writeln!(
         body,
         "<p class=\"setup\"><b>{nodes} nodes</b>, {loss} % of packets lost, a message of {bytes} \
@@ -29,7 +29,7 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
         plain(command)
     );
     table(&mut body, compared);
-    let drawings: Drawings = Drawings {
+    let drawings = Drawings {
         charts: vec![chart(compared)],
         lanes: Vec::new(),
     };
@@ -40,14 +40,14 @@ pub fn rules_page(compared: &Compared, command: &str) -> String {
 fn table(page: &mut String, compared: &Compared) {
     _ = writeln!(page, "<section>\n<div class=\"wide\"><table>");
     let [first, others @ ..] = Compared::COLUMNS;
-    let heads: String = others
-        .map(|head: &str| format!("<th class=\"n\">{head}</th>"))
+    let heads = others
+        .map(|head| format!("<th class=\"n\">{head}</th>"))
         .concat();
     _ = writeln!(page, "<tr><th>{first}</th>{heads}</tr>");
     for costs in &compared.rules {
         let [rule, others @ ..] = costs.cells();
-        let cells: String = others
-            .map(|cell: String| format!("<td class=\"n\">{cell}</td>"))
+        let cells = others
+            .map(|cell| format!("<td class=\"n\">{cell}</td>"))
             .concat();
         _ = writeln!(page, "<tr><td>{rule}</td>{cells}</tr>");
     }
@@ -62,13 +62,11 @@ fn chart(compared: &Compared) -> Chart {
     let gossip = compared
         .rules
         .iter()
-        .filter(|costs: &&Costs| costs.figures.reached.len() > 1);
-    let series = gossip.enumerate().map(|(colour, costs): (usize, &Costs)| {
+        .filter(|costs| costs.figures.reached.len() > 1);
+    let series = gossip.enumerate().map(|(colour, costs)| {
         let points = (0_u32..)
             .zip(&costs.figures.reached)
-            .map(|(round, share): (u32, &f64)| {
-                [f64::from(round) * compared.gossip_interval, *share]
-            });
+            .map(|(round, share)| [f64::from(round) * compared.gossip_interval, *share]);
         Series {
             name: costs.figures.rule.to_owned(),
             colour,
@@ -84,16 +82,8 @@ fn chart(compared: &Compared) -> Chart {
             "The average share of members that have the message after each round. If a curve ends \
              below the top, anti-entropy delivers the message to the rest."
                 .to_owned(),
-        x: Axis {
-            label: "time since it was sent",
-            unit: "s",
-            max: None,
-        },
-        y: Axis {
-            label: "members",
-            unit: "share",
-            max: Some(1.0),
-        },
+        x: Axis::new("time since it was sent", "s"),
+        y: Axis::share("members"),
         series: series.collect(),
         marks: Vec::new(),
     }

@@ -48,13 +48,13 @@ impl<'a> Play<'a> {
             samples: Vec::new(),
             joined: 0,
             liars: Vec::new(),
-            pitch: SLICE,
+            sample_interval: SLICE,
             next_sample: Time::ZERO + SLICE,
             next_second: Time::ZERO + Duration::from_secs(1),
             bytes_before: 0,
             peak_bytes: 0.0,
             sizes: BTreeSet::new(),
-            for_good: false,
+            has_permanent_fault: false,
             tags_set: 0,
             member_seconds: 0.0,
             payload,
@@ -99,33 +99,15 @@ impl<'a> Play<'a> {
         match self.setup.start {
             Start::Formed => self.form_before(progress),
             Start::Together => {
-                self.plan(
-                    Time::ZERO,
-                    Step::Start {
-                        host: HostId(0),
-                        is_return: false,
-                    },
-                );
+                self.plan_start(Time::ZERO, HostId(0));
                 for host in self.world.hosts().skip(1) {
-                    let at = Time::ZERO + self.rng.span(Duration::ZERO, Duration::from_secs(1));
-                    self.plan(
-                        at,
-                        Step::Start {
-                            host,
-                            is_return: false,
-                        },
-                    );
+                    let at = Time::ZERO + self.rng.up_to(Duration::from_secs(1));
+                    self.plan_start(at, host);
                 }
             }
             Start::OneByOne(every) => {
                 for host in self.world.hosts() {
-                    self.plan(
-                        Time::ZERO + every * host.0,
-                        Step::Start {
-                            host,
-                            is_return: false,
-                        },
-                    );
+                    self.plan_start(Time::ZERO + every * host.0, host);
                 }
             }
         }
@@ -140,6 +122,16 @@ impl<'a> Play<'a> {
         self.again(load.churn, Step::Churn { graceful: false });
     }
 
+    fn plan_start(&mut self, at: Time, host: HostId) {
+        self.plan(
+            at,
+            Step::Start {
+                host,
+                is_return: false,
+            },
+        );
+    }
+
     /// Forms the cluster on a healthy network, then starts the clock.
     fn form_before(&mut self, progress: &mut dyn FnMut(&Progress) -> bool) {
         let latency = self.setup.quality.latency;
@@ -147,19 +139,19 @@ impl<'a> Play<'a> {
             latency,
             ..Quality::good()
         };
-        let hosts: Vec<HostId> = self.world.hosts().collect();
+        let hosts: Vec<_> = self.world.hosts().collect();
         self.world.start_as_cluster(&hosts);
         if self.setup.load.messages > 0.0 {
             self.define_topic(HostId(0));
         }
         // Let the initial gossip die down, so that it is not measured.
-        let mut go_on = progress(&self.how_far(true));
+        let mut go_on = progress(&self.progress(true));
         while go_on
             && !self.world.observer().halted()
             && self.world.now() < Time::ZERO + FORMING_MAX
         {
             self.world.run_for(Duration::from_secs(1));
-            go_on = progress(&self.how_far(true));
+            go_on = progress(&self.progress(true));
             let is_quiet = |host: &HostId| {
                 self.world
                     .node(*host)
@@ -173,13 +165,13 @@ impl<'a> Play<'a> {
         while go_on && !self.world.observer().halted() && self.world.now() < grown {
             self.world
                 .run_to((self.world.now() + Duration::from_secs(1)).min(grown));
-            go_on = progress(&self.how_far(true));
+            go_on = progress(&self.progress(true));
         }
         self.interrupted = !go_on;
         let now = self.world.now();
         self.formed_before = Some(now.since_start());
         self.zero = now;
-        self.next_sample = now + self.pitch;
+        self.next_sample = now + self.sample_interval;
         self.next_second = now + Duration::from_secs(1);
         self.world.network_mut().quality = self.setup.quality.clone();
         self.meter().reset();
@@ -205,7 +197,7 @@ impl<'a> Play<'a> {
                 };
                 self.meter().changed(fault.title(), now);
                 for host in hosts {
-                    self.take_away(host, fault.kind == FaultKind::Leave, crash, fault.lasting);
+                    self.stop_host(host, fault.kind == FaultKind::Leave, crash, fault.lasting);
                     if fault.kind == FaultKind::Remove {
                         self.world.remove_address(host, ADDRESS_LINGERS);
                     }
@@ -227,7 +219,7 @@ impl<'a> Play<'a> {
             | FaultKind::Block
             | FaultKind::DiskFull
             | FaultKind::DiskFailing => {
-                self.burden(number, hosts);
+                self.overload(number, hosts);
             }
             FaultKind::RollingRestart => {
                 let mut left = hosts;
@@ -245,7 +237,9 @@ impl<'a> Play<'a> {
                     self.start(host, false);
                 }
             }
-            FaultKind::Byzantine { lies, has_key } => self.let_lie(number, lies, has_key),
+            FaultKind::Byzantine { lies, has_key } => {
+                self.add_byzantine_peers(number, lies, has_key);
+            }
             FaultKind::Partition
             | FaultKind::Flapping
             | FaultKind::Deaf
@@ -259,7 +253,7 @@ impl<'a> Play<'a> {
     }
 
     /// Adds the hosts of byzantine peers.
-    fn let_lie(&mut self, number: usize, lies: Lies, has_key: bool) {
+    fn add_byzantine_peers(&mut self, number: usize, lies: Lies, has_key: bool) {
         let fault = &self.setup.faults[number];
         // A member's number is its host's index, so first add the hosts of the members that will
         // join later.
@@ -324,15 +318,13 @@ impl<'a> Play<'a> {
         } else {
             hosts
         };
-        for host in &impaired {
-            self.meter().seats[host.index()].impairments += 1;
-        }
+        self.count_impaired(&impaired);
         let link = self.world.begin_fault(link);
         self.repair_later(number, impaired, Some(link));
     }
 
     /// Starts a fault on these machines.
-    fn burden(&mut self, number: usize, hosts: Vec<HostId>) {
+    fn overload(&mut self, number: usize, hosts: Vec<HostId>) {
         let fault = &self.setup.faults[number];
         let span = fault.lasting.unwrap_or(self.setup.duration);
         for &host in &hosts {
@@ -350,10 +342,14 @@ impl<'a> Play<'a> {
         } else {
             hosts
         };
-        for host in &impaired {
+        self.count_impaired(&impaired);
+        self.repair_later(number, impaired, None);
+    }
+
+    fn count_impaired(&mut self, hosts: &[HostId]) {
+        for host in hosts {
             self.meter().seats[host.index()].impairments += 1;
         }
-        self.repair_later(number, impaired, None);
     }
 
     fn repair_later(&mut self, number: usize, hosts: Vec<HostId>, link: Option<FaultId>) {
@@ -369,7 +365,7 @@ impl<'a> Play<'a> {
                     },
                 );
             }
-            None => self.for_good = true,
+            None => self.has_permanent_fault = true,
         }
     }
 
@@ -380,7 +376,7 @@ impl<'a> Play<'a> {
         let Some(host) = left.pop() else { return };
         if self.meter().seats[host.index()].is_up {
             self.meter().changed("a restart".to_owned(), now);
-            self.take_away(host, true, Crash::Process, fault.lasting);
+            self.stop_host(host, true, Crash::Process, fault.lasting);
         }
         if !left.is_empty() {
             let every = fault.every.unwrap_or(Duration::from_secs(1));

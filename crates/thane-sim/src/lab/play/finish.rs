@@ -1,6 +1,6 @@
 //! The report of a run.
 
-use thane_core::{Counters, Node, Time};
+use thane_core::{Node, Time};
 
 use super::Play;
 use crate::lab::meter::{CrashRecord, MessageRecord, Meter};
@@ -55,7 +55,7 @@ impl Play<'_> {
         let queries = queries(meter);
         let views_wrong_at_end = meter.differing();
         let wronged = std::mem::take(&mut meter.wronged_members);
-        let crashed: Vec<u32> = meter.crashes.iter().map(|crash| crash.member).collect();
+        let crashed: Vec<_> = meter.crashes.iter().map(|crash| crash.member).collect();
         // Prefer a member that was wrongly declared failed, since its timeline is the most
         // interesting, and otherwise a member that crashed.
         let prefer = |member: u32| {
@@ -91,10 +91,9 @@ impl Play<'_> {
     /// Computes gossip statistics from the members that are running at the end.
     fn gossip(&self) -> Option<Gossip> {
         let sent = self.world.observer().messages_sent;
-        let counters: Vec<Counters> = self
+        let counters: Vec<_> = self
             .world
-            .hosts()
-            .filter_map(|host| self.world.node(host))
+            .nodes_on(self.world.hosts())
             .map(Node::counters)
             .collect();
         (sent > 0).then(|| Gossip {
@@ -239,9 +238,9 @@ fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
             at: at.since(zero).as_secs_f64(),
             silent,
             suspected: suspected.map(|moment| moment.since(at).as_secs_f64()),
-            first: delays.first().map(|delay| f64::from(*delay)),
-            half: half.map(|delay| f64::from(*delay)),
-            last: last.map(|delay| f64::from(*delay)),
+            first: delays.first().copied().map(f64::from),
+            half: half.copied().map(f64::from),
+            last: last.copied().map(f64::from),
             aware,
             unaware,
             delays,
@@ -256,7 +255,8 @@ fn spread(at: f64, members: usize, delays: Vec<f32>) -> Spread {
         needed
             .checked_sub(1)
             .and_then(|index| delays.get(index))
-            .map(|delay| f64::from(*delay))
+            .copied()
+            .map(f64::from)
     };
     Spread {
         at,
@@ -270,7 +270,7 @@ fn spread(at: f64, members: usize, delays: Vec<f32>) -> Spread {
 }
 
 fn queries(meter: &Meter) -> Queries {
-    let mut last: Vec<f64> = meter
+    let mut last: Vec<_> = meter
         .queries
         .iter()
         .filter_map(|query| query.last)

@@ -72,8 +72,7 @@ impl Play<'_> {
             .watch
             .map_or(HostId(0), |number| HostId(number as u32 - 1));
         let hosts = [wanted].into_iter().chain(self.world.hosts());
-        let is_there =
-            |host: &HostId| self.world.node(*host).is_some() && !self.world.is_paused(*host);
+        let is_there = |host: &HostId| self.world.is_running(*host) && !self.world.is_paused(*host);
         let Some(host) = hosts.into_iter().find(is_there) else {
             return true;
         };

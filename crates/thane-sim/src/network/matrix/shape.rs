@@ -41,30 +41,30 @@ impl Shape {
             titles += 1;
             match Self::below(table, titles) {
                 // Without a header, the first data row could be mistaken for a title.
-                Ok((shape, has_heading))
-                    if has_heading || shape.columns.first() == Some(&Some(0)) =>
+                Ok(shape)
+                    if shape.first_row > titles || shape.columns.first() == Some(&Some(0)) =>
                 {
-                    found = Ok((shape, has_heading));
+                    found = Ok(shape);
                 }
                 Ok(_) => {}
                 Err(wrong) => found = Err(wrong),
             }
         }
-        found.map(|(shape, _)| shape)
+        found
     }
 
-    /// Detects the layout of the rows from `top` onward, and whether the first of them is a header.
-    fn below(table: &Table<'_>, top: usize) -> Result<(Self, bool), Error> {
+    /// Detects the layout of the rows from `top` onward.
+    fn below(table: &Table<'_>, top: usize) -> Result<Self, Error> {
         let rows = table.rows.len() - top;
         let width = table.width;
         if rows < 2 || width < 2 {
             return Err(wrong_size(rows.min(width)));
         }
         let corner = table.rows[top].cell(0);
-        let heading: Vec<&str> = (1..width)
+        let heading: Vec<_> = (1..width)
             .map(|column| table.rows[top].cell(column))
             .collect();
-        let names: Vec<&str> = (top + 1..top + rows)
+        let names: Vec<_> = (top + 1..top + rows)
             .map(|row| table.rows[row].cell(0))
             .collect();
         let in_order = |first_row, first_column| {
@@ -86,29 +86,26 @@ impl Shape {
             names * 2 > cells.len() || (names > 0 && (corner.is_empty() || is_name(corner)))
         };
         match (are_names(&heading), are_names(&names)) {
-            (true, true) => by_name(table, top, &heading, &names).map(|shape| (shape, true)),
             // The rows are unlabeled, or labeled only with their numbers.
-            (true, false) if rows == width + 1 => in_order(top + 1, 0).map(|shape| (shape, true)),
-            (true, false) if rows == width && is_count(&names) => {
-                in_order(top + 1, 1).map(|shape| (shape, true))
-            }
-            (true, false) => by_name(table, top, &heading, &names).map(|shape| (shape, true)),
+            (true, false) if rows == width + 1 => in_order(top + 1, 0),
+            (true, false) if rows == width && is_count(&names) => in_order(top + 1, 1),
+            (true, _) => by_name(table, top, &heading, &names),
             (false, true) if rows == width && !is_mark(table, top) => {
-                by_name(table, top, &heading, &names).map(|shape| (shape, true))
+                by_name(table, top, &heading, &names)
             }
-            (false, true) => in_order(top, 1).map(|shape| (shape, false)),
+            (false, true) => in_order(top, 1),
             (false, false) if are_numbered(table, top, &heading, &names)? => {
-                by_name(table, top, &heading, &names).map(|shape| (shape, true))
+                by_name(table, top, &heading, &names)
             }
             (false, false)
                 if rows == width + 1 && is_count(&[&[corner], &heading[..]].concat()) =>
             {
-                in_order(top + 1, 0).map(|shape| (shape, true))
+                in_order(top + 1, 0)
             }
             (false, false) if rows + 1 == width && is_count(&[&[corner], &names[..]].concat()) => {
-                in_order(top, 1).map(|shape| (shape, false))
+                in_order(top, 1)
             }
-            (false, false) => in_order(top, 0).map(|shape| (shape, false)),
+            (false, false) => in_order(top, 0),
         }
     }
 }
@@ -278,7 +275,7 @@ fn by_name(
             )));
         }
     }
-    let columns: Vec<Option<usize>> = names
+    let columns: Vec<_> = names
         .iter()
         .map(|name| places.get(&key(name)).copied())
         .collect();
@@ -294,13 +291,13 @@ fn by_name(
     let has_times = |column: usize| {
         (first_row..table.rows.len()).any(|row| is_time(table.rows[row].cell(column)))
     };
-    let lost: Vec<(usize, &str)> = heading
+    let lost: Vec<_> = heading
         .iter()
         .enumerate()
         .map(|(index, name)| (index + 1, *name))
         .filter(|(column, name)| !rows.contains_key(&key(name)) && has_times(*column))
         .collect();
-    let strangers: Vec<(usize, &str)> = names
+    let strangers: Vec<_> = names
         .iter()
         .copied()
         .enumerate()

@@ -70,7 +70,7 @@ impl Row {
     }
 
     /// Inserts an empty cell at the start of the row.
-    pub(super) fn indent(&mut self) {
+    fn indent(&mut self) {
         self.cells = std::iter::once("").chain(self.cells.iter()).collect();
     }
 }

@@ -191,7 +191,7 @@ impl Collected {
     }
 
     fn false_for(&self, share: f64) -> Option<f64> {
-        let all: Vec<f64> = self
+        let all: Vec<_> = self
             .interval
             .iter()
             .flat_map(|run| run.outcome.false_for.iter().copied())
@@ -223,17 +223,15 @@ pub fn collect(
     progress: &Progress<'_>,
 ) -> Vec<Collected> {
     let threshold = grid.threshold.iter().map(|fault| (*fault, 1));
-    let cells: Vec<(Fault, u32)> = grid.interval.iter().copied().chain(threshold).collect();
+    let cells: Vec<_> = grid.interval.iter().copied().chain(threshold).collect();
     let repeats = options.repeats.max(1);
     let seeds = seeds(options.base, cells.len() * repeats);
-    let runs: Vec<(usize, (Fault, u32), u64)> = (0..rules.len())
-        .flat_map(|rule| {
-            let seeds = &seeds;
-            cells.iter().enumerate().flat_map(move |(at, cell)| {
-                (0..repeats).map(move |repeat| (rule, *cell, seeds[at * repeats + repeat]))
-            })
-        })
-        .collect();
+    let mut runs = Vec::new();
+    for rule in 0..rules.len() {
+        for (index, seed) in seeds.iter().enumerate() {
+            runs.push((rule, cells[index / repeats], *seed));
+        }
+    }
     let outcomes = for_each(
         &runs,
         options.threads,
@@ -387,7 +385,7 @@ fn false_positive_table(collected: &[Collected], runs: &str) -> PaperTable {
 }
 
 fn by_members_table(collected: &[Collected], runs: &str) -> PaperTable {
-    let mut members: Vec<usize> = collected[0]
+    let mut members: Vec<_> = collected[0]
         .interval
         .iter()
         .map(|run| run.fault.members)

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use thane_core::{Config, Detector, Event, Output, Time};
 
-use crate::network::{Latency, Quality};
-use crate::papers::number;
+use crate::network::Quality;
+use crate::papers::{LOOPBACK, number};
 use crate::rng::SimRng;
 use crate::world::{HostId, Observer, ProcessId, World};
 
@@ -17,10 +17,10 @@ const QUIESCE: Duration = Duration::from_secs(15);
 /// Members start one after another within this time, so that their 30 s timers are staggered.
 const STARTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long anomalies are repeated, and how long a single anomaly is observed.
-pub(super) const WATCHED: Duration = Duration::from_secs(120);
+const WATCHED: Duration = Duration::from_secs(120);
 /// The time to read, decompress and decode one buffered packet after a block, on an otherwise idle
 /// core.
-pub(super) const CATCH_UP: Duration = Duration::from_micros(40);
+const CATCH_UP: Duration = Duration::from_micros(40);
 /// Members that share a core while catching up. The paper pins 8 agents to each of 16 cores.
 const MEMBERS_A_CORE: usize = 8;
 
@@ -171,10 +171,7 @@ impl Observer for Watch {
 /// All 128 members on one machine, with 50 to 200 µs of latency and no loss.
 fn loopback() -> Quality {
     Quality {
-        latency: Latency::Uniform {
-            from: Duration::from_micros(50),
-            to: Duration::from_micros(200),
-        },
+        latency: LOOPBACK,
         stream_splits: 0.0,
         ..Quality::good()
     }

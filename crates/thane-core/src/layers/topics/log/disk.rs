@@ -13,6 +13,7 @@ use thane_wire::wire::{Reader, Wire, Writer};
 use super::{Entry, EntryKind, GapReason, Log, Order, PublisherState};
 use crate::layer::rows::Changes;
 use crate::layers::topics::batch::{MessageBatch, Sender};
+use crate::layers::topics::messages::expect_fields;
 use crate::util::interval_set::IntervalSet;
 use crate::util::time::Time;
 
@@ -55,10 +56,6 @@ pub(in crate::layers::topics) const FORGOTTEN: u8 = b'h';
 /// The row that holds an empty log's next position.
 pub(in crate::layers::topics) const NEXT: u8 = b'n';
 
-fn entry_key(topic: u64, number: u64) -> Vec<u8> {
-    [&[ENTRY][..], &topic.to_be_bytes(), &number.to_be_bytes()].concat()
-}
-
 fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
     [
         &[SENDER][..],
@@ -69,17 +66,13 @@ fn sender_key(topic: u64, Sender { member, life }: &Sender) -> Vec<u8> {
     .concat()
 }
 
-fn forgotten_key(topic: u64, digest: u64) -> Vec<u8> {
-    [
-        &[FORGOTTEN][..],
-        &topic.to_be_bytes(),
-        &digest.to_be_bytes(),
-    ]
-    .concat()
-}
-
 fn topic_key(kind: u8, topic: u64) -> Vec<u8> {
     [&[kind][..], &topic.to_be_bytes()].concat()
+}
+
+/// The key of one of a topic's entries or forgotten publishers.
+fn numbered_key(kind: u8, topic: u64, number: u64) -> Vec<u8> {
+    [&[kind][..], &topic.to_be_bytes(), &number.to_be_bytes()].concat()
 }
 
 /// Deletes all rows of a topic.
@@ -92,7 +85,7 @@ pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
 /// Deletes a topic's messages. Positions are not reset, so that an old cursor cannot point into
 /// later messages.
 pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], changes: &mut Changes) {
-    let entries = entry_key(topic, 0)..=entry_key(topic, u64::MAX);
+    let entries = numbered_key(ENTRY, topic, 0)..=numbered_key(ENTRY, topic, u64::MAX);
     let next = topic_key(NEXT, topic);
     let last = rows
         .iter()
@@ -100,7 +93,7 @@ pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], chan
         .find(|(key, _)| entries.start()[..] <= key[..] && key[..] <= entries.end()[..]);
     let end = last
         .and_then(|(_, value)| Entry::read(value).ok())
-        .map(|entry| entry.position + entry.length());
+        .map(|entry| entry.end());
     let stored = rows.iter().find(|(key, _)| *key == next);
     let stored = stored.and_then(|(_, value)| Reader::new(value).u64("position").ok());
     forget(topic, changes);
@@ -139,12 +132,7 @@ impl Entry {
 
     fn read(value: &Bytes) -> Result<Self, DecodeError> {
         let r = &mut Reader::new(value);
-        let fields = r.array("entry")?.unwrap_or_default();
-        if fields < 5 {
-            return Err(DecodeError::Malformed(
-                "an entry of a topic has too few fields",
-            ));
-        }
+        let fields = expect_fields(r, "entry", 5, "an entry of a topic has too few fields")?;
         let kind = r.u8("kind")?;
         let position = r.u64("position")?;
         let at = r.u64("at")?;
@@ -234,25 +222,23 @@ impl Log {
 
     /// Marks the whole log to be rewritten.
     pub(in crate::layers::topics) fn rewrite(&mut self) {
-        let Self {
-            disk,
-            senders,
-            eras,
-            first,
-            ..
-        } = self;
-        disk.has = *first;
-        disk.submitted = *first;
-        disk.removed = *first;
-        disk.is_era_changed = true;
-        disk.forgotten = eras.forgotten.publishers().collect();
-        disk.changed = senders.keys().cloned().collect();
+        self.disk.has = self.first;
+        self.disk.removed = self.first;
+        self.resubmit();
     }
 
     pub(super) fn changed(&mut self, sender: &Sender) {
         if self.disk.is_enabled && !self.disk.changed.contains(sender) {
             self.disk.changed.insert(sender.clone());
         }
+    }
+
+    /// Marks the unpersisted entries, the era and all publishers to be written.
+    fn resubmit(&mut self) {
+        self.disk.submitted = self.disk.has;
+        self.disk.is_era_changed = true;
+        self.disk.forgotten = self.eras.forgotten.publishers().collect();
+        self.disk.changed = self.senders.keys().cloned().collect();
     }
 
     /// Keeps the numbers of a publisher that is no longer compared.
@@ -297,7 +283,10 @@ impl Log {
         room: usize,
     ) -> bool {
         if self.disk.removed < self.first {
-            changes.remove(&entry_key(topic, 0), &entry_key(topic, self.first));
+            changes.remove(
+                &numbered_key(ENTRY, topic, 0),
+                &numbered_key(ENTRY, topic, self.first),
+            );
             self.disk.removed = self.first;
         }
         self.disk.submitted = self.disk.submitted.max(self.first);
@@ -309,7 +298,9 @@ impl Log {
             if changes.len() >= room {
                 return false;
             }
-            changes.put_with(&entry_key(topic, self.disk.submitted), |w| entry.write(w));
+            changes.put_with(&numbered_key(ENTRY, topic, self.disk.submitted), |w| {
+                entry.write(w);
+            });
             self.disk.submitted += 1;
         }
         // A publisher's state may refer to these entries, so write it together with the last entry.
@@ -328,7 +319,7 @@ impl Log {
         }
         for digest in std::mem::take(&mut self.disk.forgotten) {
             let known = self.eras.forgotten.get(digest).unwrap_or_default();
-            changes.put_with(&forgotten_key(topic, digest), |w| known.write(w));
+            changes.put_with(&numbered_key(FORGOTTEN, topic, digest), |w| known.write(w));
         }
         true
     }
@@ -344,10 +335,10 @@ impl Log {
             self.entries.len()
         };
         let unread = self.entries.range(persisted..);
-        let first = unread.filter_map(|entry| match &entry.kind {
-            EntryKind::Batch(batch) if batch.id.sender == *sender => Some(batch.id.first),
-            _ => None,
-        });
+        let first = unread
+            .filter_map(Entry::delivered)
+            .filter(|batch| batch.id.sender == *sender)
+            .map(|batch| batch.id.first);
         first.min().unwrap_or_else(|| self.delivered_until(sender))
     }
 
@@ -361,18 +352,9 @@ impl Log {
 
     /// Notes that the last record failed, so that subscribers stop waiting for the disk.
     pub(in crate::layers::topics) fn not_written(&mut self) {
-        let Self {
-            disk,
-            senders,
-            eras,
-            ..
-        } = self;
-        disk.submitted = disk.has;
-        disk.removed = 0;
-        disk.is_awaited = false;
-        disk.is_era_changed = true;
-        disk.forgotten = eras.forgotten.publishers().collect();
-        disk.changed = senders.keys().cloned().collect();
+        self.disk.removed = 0;
+        self.disk.is_awaited = false;
+        self.resubmit();
     }
 
     /// Restores an entry. Entries must be restored in order.
@@ -389,10 +371,10 @@ impl Log {
                 "the entries of a topic are not consecutive",
             ));
         }
-        self.next = entry.position + entry.length();
+        self.next = entry.end();
         self.held.0 += entry.cost();
         self.held.1 += entry.length();
-        if let EntryKind::Batch(batch) | EntryKind::Late(batch) = &entry.kind {
+        if let Some(batch) = entry.batch() {
             let publisher = self.sender(&batch.id.sender);
             publisher.known.add(batch.numbers());
             publisher.newest = publisher.newest.max(batch.time);
@@ -486,12 +468,7 @@ impl Log {
         value: &Bytes,
     ) -> Result<(), DecodeError> {
         let r = &mut Reader::new(value);
-        let fields = r.array("sender")?.unwrap_or_default();
-        if fields < 4 {
-            return Err(DecodeError::Malformed(
-                "a sender of a topic has too few fields",
-            ));
-        }
+        let fields = expect_fields(r, "sender", 4, "a sender of a topic has too few fields")?;
         let visible = r.u64("told")?;
         let newest = r.u64("newest")?;
         let [known, lost] = [
@@ -530,31 +507,34 @@ impl Log {
     }
 }
 
-/// Reads the topic from a key without its first byte.
-pub(in crate::layers::topics) fn topic_of(key: &[u8]) -> Option<u64> {
-    key.try_into().ok().map(u64::from_be_bytes)
+/// The part of a log that a row holds.
+pub(in crate::layers::topics) enum LogRow {
+    Entry(u64),
+    Sender(Sender),
+    Forgotten(u64),
+    Era,
+    Next,
 }
 
-/// Reads the topic and the publisher from a key without its first byte.
-pub(in crate::layers::topics) fn sender_of(key: &[u8]) -> Option<(u64, Sender)> {
-    let (topic, rest) = key.split_first_chunk()?;
-    let (life, member) = rest.split_first_chunk()?;
-    let member = std::str::from_utf8(member).ok()?;
-    Some((
-        u64::from_be_bytes(*topic),
-        Sender {
-            member: member.into(),
-            life: u32::from_be_bytes(*life),
-        },
-    ))
-}
-
-/// Reads the topic, and the index of an entry or the digest of a publisher, from a key without its
-/// first byte.
-pub(in crate::layers::topics) fn entry_of(key: &[u8]) -> Option<(u64, u64)> {
-    let (topic, number) = key.split_first_chunk()?;
-    Some((
-        u64::from_be_bytes(*topic),
-        u64::from_be_bytes(number.try_into().ok()?),
-    ))
+impl LogRow {
+    /// Reads the topic and the part from a key without its first byte, which is `kind`.
+    pub(in crate::layers::topics) fn read(kind: u8, key: &[u8]) -> Option<(u64, Self)> {
+        let (topic, rest) = key.split_first_chunk()?;
+        let number = rest.try_into().ok().map(u64::from_be_bytes);
+        let row = match (kind, rest) {
+            (ENTRY, _) => Self::Entry(number?),
+            (FORGOTTEN, _) => Self::Forgotten(number?),
+            (SENDER, _) => {
+                let (life, member) = rest.split_first_chunk()?;
+                Self::Sender(Sender {
+                    member: str::from_utf8(member).ok()?.into(),
+                    life: u32::from_be_bytes(*life),
+                })
+            }
+            (ERA, []) => Self::Era,
+            (NEXT, []) => Self::Next,
+            _ => return None,
+        };
+        Some((u64::from_be_bytes(*topic), row))
+    }
 }

@@ -318,10 +318,7 @@ impl Log {
             .entries
             .iter()
             .filter(|entry| !entry.is_history)
-            .filter_map(|entry| match &entry.kind {
-                EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch.id.sender.clone()),
-                EntryKind::Gap { .. } => None,
-            });
+            .filter_map(|entry| Some(entry.batch()?.id.sender.clone()));
         let mut unseen: BTreeSet<_> = live.collect();
         for (sender, first) in &self.eras.unshared {
             if let Some(publisher) = self

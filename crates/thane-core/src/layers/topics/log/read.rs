@@ -41,6 +41,17 @@ pub enum Delivery {
     },
 }
 
+impl Delivery {
+    /// A gap for messages that are no longer retained.
+    pub(crate) fn trimmed(count: u64) -> Self {
+        Self::Gap {
+            sender: None,
+            count,
+            why: GapReason::Trimmed,
+        }
+    }
+}
+
 /// The source of a message's sequence number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SequencedBy {
@@ -106,11 +117,10 @@ impl Log {
     /// The starting position for a subscriber from another member that has read up to this time and
     /// has no version vector.
     pub(crate) fn position_of_time(&self, time: u64) -> u64 {
-        let is_message = |entry: &&Entry| matches!(&entry.kind, EntryKind::Batch(batch) if !batch.payloads.is_empty());
         let entry = self
             .entries
             .iter()
-            .filter(is_message)
+            .filter(|entry| entry.length() > 0)
             .find(|entry| entry.is_since(time));
         entry.map_or(self.next, |entry| entry.position)
     }
@@ -118,17 +128,12 @@ impl Log {
     /// When the newest of these messages was written, capped at its arrival time because
     /// publishers' clocks may be ahead.
     pub(crate) fn latest_time(&self, positions: &Range<u64>) -> Option<u64> {
-        let start = self
-            .entries
-            .partition_point(|entry| entry.position + entry.length() <= positions.start);
+        let start = self.index_of(positions.start);
         let entries = self
             .entries
             .range(start..)
             .take_while(|entry| entry.position < positions.end);
-        let times = entries.filter_map(|entry| match &entry.kind {
-            EntryKind::Batch(batch) => Some(batch.time.min(entry.at)),
-            EntryKind::Late(_) | EntryKind::Gap { .. } => None,
-        });
+        let times = entries.filter_map(|entry| Some(entry.delivered()?.time.min(entry.at)));
         times.max()
     }
 
@@ -159,6 +164,12 @@ impl Log {
             .map_or(self.next, |entry| entry.position)
     }
 
+    /// The index of the first entry that ends after this position.
+    fn index_of(&self, position: u64) -> usize {
+        self.entries
+            .partition_point(|entry| entry.end() <= position)
+    }
+
     /// Reads up to `count` items and `bytes` bytes, although the first item may exceed `bytes`.
     /// Also returns the next position.
     pub(crate) fn read(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
@@ -175,30 +186,18 @@ impl Log {
                 .map(|range| range.end - range.start)
                 .sum();
             if missed > 0 {
-                let gap = Delivery::Gap {
-                    sender: None,
-                    count: missed,
-                    why: GapReason::Trimmed,
-                };
-                return (vec![gap], first | WITHOUT_HISTORY);
+                return (vec![Delivery::trimmed(missed)], first | WITHOUT_HISTORY);
             }
             at = first;
         }
-        let start = self
-            .entries
-            .partition_point(|entry| entry.position + entry.length() <= at);
+        let start = self.index_of(at);
         let history = self
             .entries
             .range(start..)
             .take_while(|entry| entry.is_history);
-        at = history
-            .map(|entry| entry.position + entry.length())
-            .max()
-            .unwrap_or(at);
+        at = history.map(Entry::end).max().unwrap_or(at);
         // Stop before the next run of history.
-        let after = self
-            .entries
-            .partition_point(|entry| entry.position + entry.length() <= at);
+        let after = self.index_of(at);
         let until = self
             .entries
             .range(after..)
@@ -281,21 +280,11 @@ impl Log {
         let mut taken = 0;
         let first = self.front();
         if at < first {
-            take(
-                Delivery::Gap {
-                    sender: None,
-                    count: first - at,
-                    why: GapReason::Trimmed,
-                },
-                first,
-                0,
-            );
+            take(Delivery::trimmed(first - at), first, 0);
             at = first;
             taken = 1;
         }
-        let start = self
-            .entries
-            .partition_point(|entry| entry.position + entry.length() <= at);
+        let start = self.index_of(at);
         let readable = self.readable();
         for entry in self.entries.range(start.min(readable)..readable) {
             match &entry.kind {
@@ -382,9 +371,7 @@ impl Log {
         let era = earlier.map(|earlier| earlier.era().unwrap_or_default().max(self.era()));
         let is_ordered = self.order != Order::None;
         let mut unread = BTreeMap::<&Sender, IntervalSet>::new();
-        let start = self
-            .entries
-            .partition_point(|entry| entry.position + entry.length() <= position);
+        let start = self.index_of(position);
         for entry in self.entries.range(start..) {
             if let EntryKind::Batch(batch) = &entry.kind {
                 let first = batch.id.first + position.saturating_sub(entry.position);

@@ -7,6 +7,7 @@ use super::*;
 use crate::layer::rows::Changes;
 use crate::layers::topics::batch::{BatchId, Content, Proof};
 use crate::layers::topics::forgetting::Compared;
+use crate::layers::topics::limits::{FRUITLESS_GAP, FRUITLESS_MAX};
 use crate::layers::topics::settings::Token;
 
 fn sender(name: &str) -> Sender {

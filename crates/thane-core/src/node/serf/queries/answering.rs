@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::gossip::ip_from_bytes;
-use thane_wire::serf::Relay;
-use thane_wire::serf::{Query, QueryResponse, SerfMessage};
+use thane_wire::serf::{Query, QueryResponse, Relay, SerfMessage};
 
 use super::Queries;
 use crate::api::event::Event;

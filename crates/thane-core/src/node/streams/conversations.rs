@@ -1,0 +1,178 @@
+//! Streams on which two members' layers take turns to send messages.
+
+use bytes::Bytes;
+use thane_wire::exchange::{Body, Turn};
+use thane_wire::secure::says_identities_required;
+use thane_wire::stream::{self, Role, StreamError, TUNNEL_LAYER};
+
+use super::completion::is_key_mismatch;
+use crate::api::output::{ExchangeError, StreamId};
+use crate::context::fleet::StreamFault;
+use crate::context::streams::{Conversation, Purpose, Stream};
+use crate::layer::Talk;
+use crate::layer::limits::TURNS_MAX;
+use crate::node::Node;
+use crate::node::anti_entropy::digests::Move;
+
+impl Node {
+    /// Handles one message of a conversation.
+    pub(super) fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
+        let Some(stream) = self.cx.streams.get_mut(&id) else {
+            return;
+        };
+        let begins = stream.talk.is_none();
+        let is_complete = layer != 0;
+        let talk = stream.talk.get_or_insert(Conversation {
+            layer,
+            turns: 0,
+            is_complete,
+        });
+        talk.turns += 1;
+        let is_theirs = talk.layer == layer;
+        let turns = talk.turns;
+        let peer = stream.peer;
+        let is_inbound = stream.purpose == Purpose::Inbound;
+        if !is_theirs || begins && !is_inbound {
+            return self.conversation_failed(id, ExchangeError::Unexpected);
+        }
+        self.cx.rearm(id, self.cx.config.tcp_timeout);
+        if layer == TUNNEL_LAYER && is_inbound {
+            return self.tunneled_packet_arrived(id, message);
+        }
+        if layer != 0 {
+            return self
+                .layers
+                .talk(&mut self.cx, layer, id, Talk::Said(message));
+        }
+        let turn = match Turn::decode(message) {
+            Ok(turn) if turns <= TURNS_MAX => turn,
+            Ok(_) => return self.conversation_failed(id, ExchangeError::Unexpected),
+            Err(error) => return self.conversation_failed(id, StreamError::from(error).into()),
+        };
+        let is_for_another = is_inbound && !turn.is_for(&self.cx.own_name());
+        let is_from_other_cell = is_inbound && self.is_from_other_cell(&turn);
+        let next = if is_for_another {
+            Ok(self.end_misdirected_exchange(peer))
+        } else if is_from_other_cell {
+            // In a full exchange, the peer learns that this member has left its cell.
+            Ok(Move::Last(Body::Whole))
+        } else if is_inbound {
+            self.respond_to_turn(peer, turn.body)
+        } else {
+            self.continue_comparison(peer, turn.body)
+        };
+        let (body, is_complete) = match next {
+            Ok(Move::Send(body)) => (Some(body), false),
+            Ok(Move::Last(body)) => (Some(body), true),
+            Ok(Move::Over) => (None, true),
+            Err(error) => return self.conversation_failed(id, error),
+        };
+        let received = if is_for_another || is_from_other_cell {
+            &[][..]
+        } else {
+            &turn.sections
+        };
+        let sections = self.layers.answer_sections(&mut self.cx, received);
+        if let Some(talk) = self
+            .cx
+            .streams
+            .get_mut(&id)
+            .and_then(|stream| stream.talk.as_mut())
+        {
+            talk.is_complete = is_complete;
+        }
+        let is_over = sections.is_empty() && is_complete;
+        if body.is_some() || !sections.is_empty() {
+            self.send_records_first(id);
+            let turn = Turn {
+                body: body.unwrap_or(Body::Nothing),
+                sections,
+            };
+            self.cx
+                .write_records(id, Role::Acceptor, &framed_turn(&turn));
+        }
+        if is_over {
+            self.end_conversation(id);
+        }
+    }
+
+    fn conversation_failed(&mut self, id: StreamId, error: ExchangeError) {
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
+        self.cx.close(id);
+        self.conversation_ended(id, &stream, Err(error));
+    }
+
+    /// Ends a conversation from this side, treating it as complete.
+    pub(in crate::node) fn end_conversation(&mut self, id: StreamId) {
+        let Some(stream) = self.cx.take_stream(id) else {
+            return;
+        };
+        self.cx.close(id);
+        if stream.compares() {
+            self.exchange_finished(&stream, None, Ok(()));
+        }
+    }
+
+    /// Handles the end of a conversation that this node did not end itself.
+    pub(super) fn conversation_ended(
+        &mut self,
+        id: StreamId,
+        stream: &Stream,
+        result: Result<(), ExchangeError>,
+    ) {
+        match (&stream.talk, result) {
+            // Packets may be lost, and probes find out whether the member is gone.
+            (
+                Some(Conversation {
+                    layer: TUNNEL_LAYER,
+                    ..
+                }),
+                _,
+            ) => {}
+            (
+                Some(Conversation {
+                    layer: layer @ 1.., ..
+                }),
+                result,
+            ) => {
+                // A layer that dials a member that has just gone simply tries another member. That
+                // is not a network failure.
+                self.cx.counters.streams_failed += u64::from(result.is_err() && stream.connected);
+                match &result {
+                    Err(error) if is_key_mismatch(error) => {
+                        self.note_fault(id, StreamFault::WrongKey);
+                    }
+                    Err(ExchangeError::Refused(_) | ExchangeError::Untrusted(_)) => {
+                        self.note_fault(id, StreamFault::IdentityRefused);
+                    }
+                    Err(ExchangeError::Remote(text))
+                        if says_identities_required(text.as_bytes()) =>
+                    {
+                        self.note_fault(id, StreamFault::IdentityRefused);
+                    }
+                    Err(ExchangeError::TimedOut(_)) => self.note_fault(id, StreamFault::Silent),
+                    _ => {}
+                }
+                let what = if stream.connected {
+                    Talk::Over
+                } else {
+                    Talk::Unreached
+                };
+                self.layers.talk(&mut self.cx, *layer, id, what);
+            }
+            (_, result) if stream.compares() => self.exchange_finished(stream, None, result),
+            (_, Err(error)) => self.exchange_failed(stream.peer, &error),
+            (_, Ok(())) => {}
+        }
+    }
+}
+
+pub(super) fn framed_turn(turn: &Turn) -> Vec<u8> {
+    let mut message = Vec::new();
+    let mut framed = Vec::new();
+    turn.encode(&mut message);
+    stream::encode_talk(0, &message, &mut framed);
+    framed
+}
