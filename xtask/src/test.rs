@@ -247,9 +247,6 @@ fn test_job(options: &Options, test: &Test<'_>) -> Job {
     let mut job = Job::new(&test.full_name(), Kind::Test, command);
     job.may_retry = test.depends_on_timing();
     job.is_background = test.lane() == Lane::Deterministic;
-    if options.peers == Peers::Skip && test.needs_serf() {
-        job.skip_reason = Some("needs `serf`".to_owned());
-    }
     job
 }
 
@@ -300,16 +297,9 @@ fn client_jobs<'a>(options: &Options, tests: impl Iterator<Item = &'a Test<'a>>)
         });
     }
     let missing = clients::missing();
-    let names: Vec<_> = missing.iter().map(|missing| missing.client).collect();
     for test in tests {
         let mut job = test_job(options, test);
-        job.command.env(WITHOUT_CLIENTS, names.join(","));
-        if let Some(missing) = missing.iter().find(|missing| missing.test == test.name) {
-            job.skip_reason = Some(format!(
-                "the client `{}` could not be installed",
-                missing.client
-            ));
-        }
+        job.command.env(WITHOUT_CLIENTS, missing.join(","));
         jobs.push(job);
     }
     jobs
@@ -331,11 +321,12 @@ fn run_cargo_commands(options: &Options, runner: &Runner) {
     }
     for (name, arguments) in CARGO_CHECKS {
         if options.tier == Tier::All && options.selects(name) {
+            if name == SMALL_LIBRARY && options.peers == Peers::Skip {
+                runner.record_skip(name, "`serf` is required");
+                continue;
+            }
             let mut job = cargo_job(name, Kind::Check, arguments);
             job.command.env("RUSTDOCFLAGS", "-D warnings");
-            if name == SMALL_LIBRARY && options.peers == Peers::Skip {
-                job.skip_reason = Some("needs `serf`".to_owned());
-            }
             runner.run(job);
         }
     }

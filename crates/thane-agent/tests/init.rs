@@ -19,6 +19,7 @@ use own_host::OwnHost;
 use rustix::process::{Pid, Signal, kill_process_group};
 use support::manual::{blocks, with_transcripts};
 use support::{Answer, Reaped, get, loopback, program, thane, wait_for};
+use thane_test_support::skip;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_thane");
 const TUTORIAL: &str = include_str!("../../../docs/tutorials/production-cluster.md");
@@ -114,7 +115,7 @@ impl Drop for Directory {
 /// without namespaces.
 fn on_hosts(name: &str, script: &str) -> Option<String> {
     let Some(machine) = OwnHost::possible() else {
-        eprintln!("skipped: this machine cannot create namespaces");
+        skip("this machine cannot create namespaces");
         return None;
     };
     let directory = Directory::new(name);

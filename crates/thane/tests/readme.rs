@@ -6,6 +6,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use thane_test_support::skip;
 
 /// The code blocks of the README that begin with this line.
 fn blocks(fence: &str) -> Vec<&'static str> {
@@ -96,7 +97,7 @@ fn the_sample_runs_without_its_seed_reports_errors_and_exits_promptly_on_sigterm
         "{errors}"
     );
     if !is_up {
-        println!("not run: {}", first.errors());
+        skip(&format!("the sample did not start: {}", first.errors()));
         return;
     }
     let told = Instant::now();

@@ -26,6 +26,9 @@ const CARGO_NICENESS: &str = "10";
 /// other and often use only one core, so that there are still tests to fill the other cores.
 const TEST_NICENESS: &str = "19";
 
+/// The text that `thane_test_support::skip` prints before the reason.
+const SKIP_MARKER: &str = "TEST SKIPPED: ";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Exactly one test of a test binary.
@@ -47,8 +50,6 @@ pub(super) struct Job {
     pub(super) is_background: bool,
     /// Whether a stalled machine can explain a failure.
     pub(super) may_retry: bool,
-    /// Set if the test is known to return early, so that it does not count as passed.
-    pub(super) skip_reason: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +75,6 @@ impl Job {
             command,
             is_background: false,
             may_retry: false,
-            skip_reason: None,
         }
     }
 
@@ -159,12 +159,21 @@ impl Job {
             // libtest also exits with status 0 if no test has this name, or if the test exits the
             // process.
             Verdict::Failed("the binary did not report that this test passed".to_owned())
+        } else if self.kind == Kind::Test
+            && let Some(reason) = skip_reason(output)
+        {
+            Verdict::Skipped(reason.to_owned())
         } else {
-            self.skip_reason
-                .clone()
-                .map_or(Verdict::Passed, Verdict::Skipped)
+            Verdict::Passed
         }
     }
+}
+
+/// The first reason that a test gave for skipping itself. libtest may have started the line with
+/// the test's name.
+fn skip_reason(output: &str) -> Option<&str> {
+    let (_, rest) = output.split_once(SKIP_MARKER)?;
+    rest.lines().next()
 }
 
 /// The number of passed tests in each of libtest's summary lines.
@@ -178,6 +187,7 @@ pub(super) fn passed_counts(output: &str) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use tempfile::tempdir;
 
     pub(in crate::test) const PASS: &str = "echo 'test result: ok. 1 passed; 0 failed; 0 ignored'";
 
@@ -189,7 +199,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_test_passes_only_if_it_ran_and_its_binary_exited_cleanly() {
-        let log = std::env::temp_dir().join(format!("thane-xtask-job-{}", std::process::id()));
+        let directory = tempdir().unwrap();
+        let log = directory.path().join("log");
         let passes =
             |script: &str| shell("a", Kind::Test, script).run(&log).verdict == Verdict::Passed;
         assert!(passes(PASS));
@@ -214,6 +225,34 @@ pub(super) mod tests {
         };
         background.command.env("WORD", "kept").current_dir("/");
         assert_eq!(background.run(&log).output, "kept\n/\n");
-        fs::remove_file(log).unwrap();
+    }
+
+    /// Runs this test again as a job, in which it skips itself and then passes or fails.
+    #[test]
+    fn a_test_that_skips_itself_is_skipped_unless_it_fails() {
+        const ENDING: &str = "THANE_TEST_ENDING";
+        if let Ok(ending) = std::env::var(ENDING) {
+            thane_test_support::skip("no\nIPv6");
+            assert_eq!(ending, "pass");
+            return;
+        }
+
+        let directory = tempdir().unwrap();
+        let [passed, failed] = ["pass", "fail"].map(|ending| {
+            let mut command = Command::new(std::env::current_exe().unwrap());
+            // With one thread, libtest prints the test's name on the line of the reason.
+            command
+                .args([
+                    "--test-threads=1",
+                    "--exact",
+                    thread::current().name().unwrap(),
+                ])
+                .env(ENDING, ending);
+            Job::new("a", Kind::Test, command)
+                .run(&directory.path().join(ending))
+                .verdict
+        });
+        assert_eq!(passed, Verdict::Skipped("no IPv6".to_owned()));
+        assert!(matches!(failed, Verdict::Failed(_)), "{failed:?}");
     }
 }

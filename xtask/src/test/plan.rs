@@ -101,10 +101,6 @@ impl Test<'_> {
         !self.is_in(&DETERMINISTIC) && !self.is_in(&NEVER_RETRIED)
     }
 
-    pub(super) fn needs_serf(&self) -> bool {
-        self.binary.name() == PEERS
-    }
-
     fn is_in(&self, prefixes: &[&str]) -> bool {
         let binary = self.binary.name();
         prefixes.iter().any(|prefix| binary.starts_with(prefix))

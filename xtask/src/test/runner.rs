@@ -117,6 +117,13 @@ impl Runner {
         });
     }
 
+    /// Records a check that cannot be started.
+    pub(super) fn record_skip(&self, name: &str, reason: &str) {
+        let mut state = self.state();
+        let names = state.tally.skipped.entry(reason.to_owned()).or_default();
+        names.push(name.to_owned());
+    }
+
     /// Runs the jobs, at most `slots` at a time. Those that took longest in the last run start
     /// first.
     pub(super) fn run_all(&self, mut jobs: Vec<Job>, slots: usize) {
@@ -280,17 +287,17 @@ fn clock(duration: Duration) -> String {
 mod tests {
     use super::*;
     use crate::test::job::tests::{PASS, shell};
+    use tempfile::tempdir;
+    use thane_test_support::SKIP_MARKER;
 
     /// Runs `scenario` with a runner in a temporary directory. Returns the outcome and the summary.
-    fn run(name: &str, scenario: impl FnOnce(&Runner)) -> (Outcome, String) {
-        let directory =
-            std::env::temp_dir().join(format!("thane-xtask-{name}-{}", std::process::id()));
-        let runner = Runner::in_directory(directory.clone()).unwrap();
+    fn run(scenario: impl FnOnce(&Runner)) -> (Outcome, String) {
+        let directory = tempdir().unwrap();
+        let runner = Runner::in_directory(directory.path().to_owned()).unwrap();
         scenario(&runner);
         runner.retry_failures();
         let summary = runner.state().tally.summary();
         let outcome = runner.finish();
-        fs::remove_dir_all(directory).unwrap();
         (outcome, summary)
     }
 
@@ -306,7 +313,7 @@ mod tests {
 
     #[test]
     fn every_failure_is_reported_with_its_output() {
-        let (outcome, summary) = run("failures", |runner| {
+        let (outcome, summary) = run(|runner| {
             runner.record_check("tidy", Ok(vec!["a broken link".to_owned()]));
             let scripts = [
                 ("a", "echo first; exit 1"),
@@ -333,23 +340,21 @@ mod tests {
 
     #[test]
     fn a_test_that_never_starts_fails_the_run() {
-        let (outcome, summary) = run("pending", |runner| {
+        let (outcome, summary) = run(|runner| {
             runner.expect(["a", "forgotten"].map(str::to_owned).into_iter());
             runner.run(shell("a", Kind::Test, PASS));
         });
         assert_eq!(outcome, Outcome::Failed);
         assert!(summary.contains("never started: forgotten"), "{summary}");
-        assert_eq!(run("empty", |_runner| {}).0, Outcome::Failed);
+        assert_eq!(run(|_runner| {}).0, Outcome::Failed);
     }
 
     #[test]
     fn skipped_tests_and_failed_installations_do_not_fail_the_run() {
-        let (outcome, summary) = run("skipped", |runner| {
+        let (outcome, summary) = run(|runner| {
             runner.run(shell("install", Kind::Setup, "exit 1"));
-            runner.run(Job {
-                skip_reason: Some("no client".to_owned()),
-                ..shell("a", Kind::Test, PASS)
-            });
+            let skips = format!("echo '{SKIP_MARKER}no client'; {PASS}");
+            runner.run(shell("a", Kind::Test, &skips));
             runner.run(shell(
                 "doc tests",
                 Kind::DocTests,
@@ -369,7 +374,7 @@ mod tests {
             (RETRIES_MAX, Outcome::Held),
             (RETRIES_MAX + 1, Outcome::Failed),
         ] {
-            let (outcome, summary) = run("retries", |runner| {
+            let (outcome, summary) = run(|runner| {
                 runner.run_all(
                     (0..count)
                         .map(|number| flaky(runner, &format!("t{number}")))
@@ -388,6 +393,6 @@ mod tests {
                 ..flaky(runner, "a")
             });
         };
-        assert_eq!(run("no-retry", deterministic).0, Outcome::Failed);
+        assert_eq!(run(deterministic).0, Outcome::Failed);
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Tally {
     /// The first attempts of the tests that passed on a retry.
     pub(super) flaky: Vec<Failure>,
     /// The names of the skipped jobs, by reason.
-    skipped: BTreeMap<String, Vec<String>>,
+    pub(super) skipped: BTreeMap<String, Vec<String>>,
     /// The tests that must still report a result. Any that remain at the end fail the run.
     pub(super) pending: BTreeSet<String>,
     pub(super) notes: Vec<String>,

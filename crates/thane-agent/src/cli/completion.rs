@@ -325,8 +325,9 @@ mod tests {
             .arg(&folder)
             .output();
         fs::remove_dir_all(&folder).unwrap();
-        // Skip the check if zsh is not installed.
-        let Ok(output) = output else { return };
+        let Ok(output) = output else {
+            return thane_test_support::skip("`zsh` is not installed");
+        };
         let words = String::from_utf8(output.stdout).unwrap();
         assert!(
             words.lines().any(|line| line.starts_with("query:")),

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use crate::harness::Agent;
 use crate::voters::Folders;
+use thane_test_support::skip;
 
 #[test]
 fn a_data_directory_remembers_the_members() {
@@ -133,7 +134,7 @@ fn ambiguous_numeric_addresses_are_rejected() {
 #[cfg(target_os = "linux")]
 fn an_agent_starts_without_proc_on_an_address_with_a_label() {
     let Some(host) = crate::own_host::OwnHost::possible() else {
-        eprintln!("skipped: this machine cannot create network namespaces with interfaces");
+        skip("this machine cannot create network namespaces with interfaces");
         return;
     };
     let script =

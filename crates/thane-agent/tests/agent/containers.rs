@@ -6,6 +6,7 @@ use std::io::{BufRead as _, BufReader, read_to_string};
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use thane_test_support::skip;
 
 use crate::harness::Agent;
 use crate::own_host::OwnHost;
@@ -29,7 +30,7 @@ fn unshare(flags: &[&str], agent: &Agent) -> Option<Command> {
         .status()
         .is_ok_and(|status| status.success());
     if !works {
-        eprintln!("skipped: this machine cannot create namespaces");
+        skip("this machine cannot create namespaces");
     }
     works.then(command)
 }
@@ -129,7 +130,7 @@ fn without_proc_no_process_of_a_job_outlives_its_lock() {
 #[test]
 fn an_agent_with_only_ipv6_listens_at_the_address_that_it_advertises() {
     let Some(host) = OwnHost::possible() else {
-        eprintln!("skipped: this machine cannot create network namespaces with interfaces");
+        skip("this machine cannot create network namespaces with interfaces");
         return;
     };
     for flag in [

@@ -15,6 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use thane_test_support::skip;
 
 use crate::harness::{Agent, DEADLINE};
 use crate::own_host::{self, OwnHost};
@@ -258,10 +259,9 @@ fn agents_match_the_serf_recordings() {
     let listed = DIFFERENT.len();
     let same = cases - listed - left_out;
     if left_out > 0 {
-        eprintln!(
-            "this machine cannot create network namespaces with interfaces, so {left_out} \
-             recordings were skipped"
-        );
+        skip(&format!(
+            "{left_out} recordings need network namespaces with interfaces"
+        ));
     }
     eprintln!("compat: agent start and signals | cases={cases} same={same} listed={listed}");
 }

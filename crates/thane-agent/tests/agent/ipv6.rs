@@ -5,12 +5,13 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use crate::harness::Agent;
+use thane_test_support::skip;
 
 /// Whether this machine supports IPv6. If it does not, the test reports that it was skipped.
 fn has_ipv6() -> bool {
     let has = TcpListener::bind("[::1]:0").is_ok();
     if !has {
-        eprintln!("skipped: this machine has no IPv6 loopback address");
+        skip("this machine has no IPv6 loopback address");
     }
     has
 }
@@ -111,7 +112,7 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
 fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
     use crate::own_host::OwnHost;
     let Some(host) = OwnHost::possible() else {
-        eprintln!("skipped: this machine cannot create network namespaces with interfaces");
+        skip("this machine cannot create network namespaces with interfaces");
         return;
     };
     let flags = |node: &str, bind: &str, rpc: &str, more: &[&str]| {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::handlers::{Hang, Scratch, event};
 use crate::harness::{Agent, DEADLINE};
+use thane_test_support::skip;
 
 /// The file, the scripts that maintain it, and a log of their actions.
 struct Balancer {
@@ -263,7 +264,7 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
         .output()
         .is_ok_and(|output| output.status.success())
     {
-        eprintln!("skipped: this machine does not allow PID namespaces (unshare --pid)");
+        skip("this machine does not allow PID namespaces (unshare --pid)");
         return;
     }
     let file = Scratch::new("orphans");

@@ -11,6 +11,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::harness::{Agent, DEADLINE};
+use thane_test_support::skip;
 
 /// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service
 /// scores 96.
@@ -107,7 +108,7 @@ fn every_setting_in_the_example_exists() {
     }
 }
 
-/// Runs a `systemd-analyze` command on the unit. Returns `None` if systemd is not installed.
+/// Runs a `systemd-analyze` command on the unit. Skips the test if systemd is not installed.
 fn analyze(arguments: &[&str]) {
     let directory = Directory::new(arguments[0]);
     // The binary need not be installed.
@@ -118,7 +119,7 @@ fn analyze(arguments: &[&str]) {
         .arg(&file)
         .output()
     else {
-        return eprintln!("systemd-analyze is not installed");
+        return skip("`systemd-analyze` is not installed");
     };
     let complaints = String::from_utf8_lossy(&output.stderr);
     // Ignore messages about this machine's other units.
@@ -233,7 +234,7 @@ fn the_unit_reloads_only_a_valid_configuration() {
 #[test]
 fn dpkg_upgrades_without_a_prompt_and_keeps_the_configuration() {
     if Command::new("dpkg").arg("--version").output().is_err() {
-        return eprintln!("dpkg is not installed");
+        return skip("`dpkg` is not installed");
     }
     let directory = Directory::new("upgrade");
     let mut script = Command::new("sh");

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use serde_json::json;
+use thane_test_support::skip;
 use thane_wire::rpc::Request;
 
 use crate::harness::Agent;
@@ -215,7 +216,7 @@ fn retries_to_join_end_the_agent_when_they_are_used_up() {
 #[test]
 fn an_ipv6_agent_shows_sixteen_address_bytes() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
-        eprintln!("skipped: this machine has no IPv6");
+        skip("this machine has no IPv6");
         return;
     }
     let agent = Agent::start(&["-node=six", "-bind=[::1]:0"]);

@@ -7,6 +7,7 @@ use thane::MemberFilter;
 use thane_api::client::Client;
 use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
+use thane_test_support::skip;
 use thane_wire::rpc::{Diagnose, EventName, Explain, Record};
 
 use crate::handlers::Scratch;
@@ -44,7 +45,7 @@ fn next_event(client: &mut Client) -> EventName {
 fn the_mark_reaches_only_those_who_ask_for_it() {
     let has_nft = Command::new("nft").arg("--version").output().is_ok();
     let Some(host) = OwnHost::possible().filter(|_| has_nft) else {
-        eprintln!("skipped: this needs network namespaces and nft");
+        skip("network namespaces and `nft` are required");
         return;
     };
     let sockets = ["mark-1", "mark-2", "mark-3"].map(Scratch::new);

@@ -12,6 +12,7 @@ use std::process::Command;
 use crate::served::{Agent, Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{program, thane, wait_for};
+use thane_test_support::{forward_skips, skip};
 
 /// Set for a test that runs inside its namespace.
 const INSIDE: &str = "THANE_TEST_NAMESPACE";
@@ -142,7 +143,7 @@ fn run_again_in_namespace() {
             .status()
     };
     if !is_root() || !has_firewall().is_ok_and(|status| status.success()) {
-        return eprintln!("{test} does not run: it requires root, network namespaces and `nft`");
+        return skip("root, network namespaces and `nft` are required");
     }
     let mut command = Command::new("unshare");
     command.arg("--net").arg(std::env::current_exe().unwrap());
@@ -156,6 +157,7 @@ fn run_again_in_namespace() {
         output.status.success() && text.contains("1 passed"),
         "{text}"
     );
+    forward_skips(&text);
 }
 
 fn run(command: &mut Command) {

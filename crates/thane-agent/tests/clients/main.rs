@@ -29,6 +29,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
+use thane_test_support::skip;
 
 use served::{Agent, Site};
 use support::loopback::Block;
@@ -42,7 +43,7 @@ const WITHOUT_CLIENTS: &str = "THANE_WITHOUT_CLIENTS";
 fn installed(client: &str) -> Option<PathBuf> {
     let without = std::env::var(WITHOUT_CLIENTS).unwrap_or_default();
     if without.split(',').any(|name| name == client) {
-        eprintln!("{client} could not be installed; skipping its test");
+        skip(&format!("the client `{client}` could not be installed"));
         return None;
     }
     let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))

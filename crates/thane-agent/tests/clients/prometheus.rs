@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use thane_test_support::skip;
 
 use crate::acl::Enforcing;
 use crate::installed;
@@ -68,7 +69,7 @@ fn prometheus_finds_targets_by_consuls_api_by_http_and_by_dns() {
         let names = "names: [web.service.consul], type: SRV, refresh_interval: 1s";
         jobs.push(("dns", format!("dns_sd_configs: [{{{names}}}]")));
     } else {
-        eprintln!("skipped discovery by DNS, which requires root");
+        skip("the part that tests discovery by DNS requires root");
     }
     let scrape: Vec<_> = jobs
         .iter()

@@ -13,6 +13,7 @@ use domain::base::name::ParsedName;
 use domain::base::{Message, MessageBuilder};
 use domain::rdata::AllRecordData;
 use serde_json::Value;
+use thane_test_support::skip;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -432,7 +433,7 @@ async fn agents_find_each_other_over_ipv6_alone() {
     };
     if let Err(error) = sent {
         // With only loopback, there is no route for IPv6 multicast unless one is configured.
-        println!("skipped: this machine cannot send IPv6 multicast: {error}");
+        skip(&format!("this machine cannot send IPv6 multicast: {error}"));
         return;
     }
     let v6_only = |node: &str, advertise: &str| MdnsConfig {
@@ -587,7 +588,7 @@ impl Drop for Killed {
 async fn serf_and_thane_find_each_other() {
     const ROUNDS: Duration = Duration::from_secs(150);
     if env::var_os("THANE_WITHOUT_PEERS").is_some() {
-        return;
+        return skip("`serf` is required, and THANE_WITHOUT_PEERS is set");
     }
     // Use a unique address, because a port that was free a moment ago may be taken by the time Serf
     // binds it.

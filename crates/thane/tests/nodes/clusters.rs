@@ -4,6 +4,7 @@ use thane::{
     Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError,
     Status, Tags,
 };
+use thane_test_support::skip;
 
 use super::{
     Network, builder, cluster, cluster_on, event, eventually, start, status, wait_for_status,
@@ -81,8 +82,9 @@ async fn several_addresses_are_all_tried_and_one_is_enough() {
 async fn sf_684_members_meet_over_ipv6() {
     let a = match builder("a").bind("[::1]:0").start().await {
         Ok(node) => node,
-        // A machine without IPv6 has nothing to test here.
-        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => return,
+        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => {
+            return skip("this machine has no IPv6");
+        }
         Err(error) => panic!("{error}"),
     };
     let b = builder("b").bind("[::1]:0");

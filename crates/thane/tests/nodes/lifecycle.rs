@@ -6,6 +6,7 @@ use thane::{
     Coalesce, CommandError, EVENT_QUEUE_MAX, Event, JoinError, Key, LeaveError, Node, StartError,
     Status, Stopped,
 };
+use thane_test_support::skip;
 
 use super::{builder, cluster, event, eventually, in_time, own_address, start, wait_for_status};
 
@@ -110,8 +111,9 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
         .await;
     let a = match a {
         Ok(node) => node,
-        // A machine without IPv6 has nothing to test here.
-        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => return,
+        Err(StartError::Listen { error, .. }) if error.raw_os_error().is_some() => {
+            return skip("this machine has no IPv6");
+        }
         Err(error) => panic!("{error}"),
     };
     let b = start("b").await;

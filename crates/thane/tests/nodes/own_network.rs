@@ -1,10 +1,11 @@
 //! A private network for one test, with its own interfaces, routes and `/etc/resolv.conf`.
 //!
 //! The test runs its binary again in new Linux namespaces, selecting only itself. Root can create
-//! namespaces, and on many machines so can any user. If they cannot be created, the test reports
-//! that.
+//! namespaces, and on many machines so can any user. If they cannot be created, the test is
+//! skipped.
 
 use std::process::Command;
+use thane_test_support::{forward_skips, skip};
 
 /// Marks the child process as running in the new network.
 const MARK: &str = "THANE_TEST_IN_OWN_NETWORK";
@@ -32,7 +33,7 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
     };
     let works = |way: &&&[&str]| unshare(way, &["true"]).is_ok_and(|made| made.status.success());
     let Some(way) = WAYS.iter().find(works) else {
-        eprintln!("skipped: this machine cannot create namespaces");
+        skip("this machine cannot create namespaces");
         return false;
     };
     // The first segment is the crate, which test names omit.
@@ -53,6 +54,7 @@ pub(crate) fn entered(module: &str, test: &str) -> bool {
         ran.status.success() && said.contains("1 passed"),
         "{name} in its private network:\n{said}"
     );
+    forward_skips(&said);
     false
 }
 

@@ -10,6 +10,7 @@ use std::{
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
+use thane_test_support::skip;
 
 /// The timeout for an `ip` command.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(20);
@@ -24,15 +25,14 @@ pub(crate) struct Halves {
 }
 
 impl Halves {
-    /// Creates the namespaces. Many systems do not allow this, in which case the reason is printed
-    /// on standard error.
+    /// Creates the namespaces. Many systems do not allow this, in which case the test is skipped.
     pub(crate) fn make() -> Option<Self> {
         let programs = ["unshare", "nsenter", "ip"];
         if let Some(missing) = programs
             .into_iter()
             .find(|program| !found(Path::new(program)))
         {
-            eprintln!("skipped: `{missing}` is needed to partition the network");
+            skip(&format!("`{missing}` is needed to partition the network"));
             return None;
         }
         // A user namespace lets an unprivileged user create a network namespace.
@@ -44,7 +44,7 @@ impl Halves {
                 return Some(halves);
             }
         }
-        eprintln!("skipped: this user cannot create network namespaces");
+        skip("this user cannot create network namespaces");
         None
     }
 

@@ -10,6 +10,7 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
+use thane_test_support::skip;
 
 /// The timeout for one command. Serf's slowest command, a force-leave with pruning, takes about 6
 /// s. The rest allows for a busy machine.
@@ -214,10 +215,7 @@ pub(crate) fn wait_until(child: &mut Child, deadline: Instant) -> Option<ExitSta
 #[track_caller]
 pub(crate) fn with_programs(story: impl FnOnce()) {
     if env::var_os("THANE_WITHOUT_PEERS").is_some_and(|value| value != "0" && !value.is_empty()) {
-        eprintln!(
-            "skipped: THANE_WITHOUT_PEERS is set; unset it and run `cargo xtask test` to test \
-             against Serf"
-        );
+        skip("`serf` is required, and THANE_WITHOUT_PEERS is set");
         return;
     }
     for kind in BOTH {
