@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use thane_test_support::poll;
 
 use crate::served::Folder;
 use crate::support::Reaped;
@@ -171,18 +172,19 @@ impl Browser {
     /// Waits until an expression is true. On timeout, the failure message includes the value of
     /// `shown`.
     pub(crate) fn wait(&mut self, expression: &str, shown: &str) {
-        let deadline = Instant::now() + PATIENCE;
         let params = json!({ "expression": format!("!!({expression})"), "returnByValue": true });
         // An evaluation fails if the page navigates meanwhile, which counts as "not yet".
-        while self.request("Runtime.evaluate", params.clone())["result"]["result"]["value"] != true
-        {
-            assert!(
-                Instant::now() < deadline,
-                "{expression} never became true: {}",
-                self.js(shown)
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let outcome = poll(PATIENCE, || {
+            let response = self.request("Runtime.evaluate", params.clone());
+            (response["result"]["result"]["value"] == true)
+                .then_some(())
+                .ok_or(())
+        });
+        assert!(
+            outcome.is_ok(),
+            "{expression} never became true: {}",
+            self.js(shown)
+        );
     }
 
     pub(crate) fn press(&mut self, key: &str, code: u32, text: &str) {
@@ -209,7 +211,11 @@ impl Browser {
             Some("Runtime.exceptionThrown") => {
                 Some(event["params"]["exceptionDetails"].to_string())
             }
-            Some("Log.entryAdded") => Some(event["params"]["entry"]["text"].to_string()),
+            Some("Log.entryAdded") => {
+                let entry = &event["params"]["entry"];
+                let url = entry["url"].as_str().unwrap_or_default();
+                Some(format!("{url}: {}", entry["text"]))
+            }
             _ => None,
         };
         self.events.iter().filter_map(text).collect()

@@ -103,13 +103,38 @@ fn keys_are_edited_with_compare_and_set_on_a_narrow_screen() {
         replace_json(&mut browser, place, &keys);
         create_and_delete(&mut browser, place, &keys);
     }
-    // The page may still be reloading a key when the key is deleted.
-    let is_expected = |text: &String| text.contains("409") || text.contains("404");
+    check_failed_requests(&mut browser, &agent);
+}
+
+/// Checks that the only errors are the three conflicts that the test provokes in each key space.
+fn check_failed_requests(browser: &mut Browser, agent: &Agent) {
+    let api = format!("http://{}/v1/thane", agent.http());
+    let is_failure = |complaint: &str, path: &str, status: u16| {
+        complaint.starts_with(&format!("{api}/{path}: "))
+            && complaint.contains(&format!("status of {status}"))
+    };
+    let mut complaints = browser.complaints();
+
+    // The page may still be reloading the key that it has just deleted.
+    let deleted = browser.js(&format!(
+        "encodeURIComponent({})",
+        Value::from(created_key())
+    ));
+    for route in ["consistent", "key"] {
+        let reload = format!("ui/{route}/{}", deleted.as_str().unwrap());
+        complaints.retain(|complaint| !is_failure(complaint, &reload, 404));
+    }
     assert!(
-        browser.complaints().iter().all(is_expected),
-        "{:?}",
-        browser.complaints()
+        complaints.len() == 6
+            && complaints
+                .iter()
+                .all(|complaint| is_failure(complaint, "replace-keys", 409)),
+        "{complaints:#?}"
     );
+}
+
+fn created_key() -> String {
+    format!("new/../{ODD_NAME}")
 }
 
 fn edit_during_another_change(browser: &mut Browser, place: &str, keys: &Keys<'_>, axe: &str) {
@@ -168,7 +193,7 @@ fn replace_json(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
 }
 
 fn create_and_delete(browser: &mut Browser, place: &str, keys: &Keys<'_>) {
-    let name = format!("new/../{ODD_NAME}");
+    let name = created_key();
     click(browser, place, "New key");
     enter(browser, "input", "app/logo");
     enter(browser, "textarea", ODD_NAME);
