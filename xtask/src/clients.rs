@@ -111,8 +111,6 @@ const CLIENTS: [Client; 13] = [
     },
 ];
 
-const GUIDE: &str = "migration::guide::no_request_fails_while_a_cluster_follows_the_guide";
-
 /// Clients that are too slow to test with every change.
 const MORE: [Client; 8] = [
     Client {

@@ -8,6 +8,8 @@ mod support;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use tempfile::tempdir;
+
 use socket2::{Domain, Socket, Type};
 use support::{check_stderr, check_stream, goldens, tell_compat, thane};
 
@@ -295,7 +297,8 @@ fn two_keys_are_never_the_same() {
 
 #[test]
 fn definition_files_are_valid_that_an_agent_takes() {
-    let file = std::env::temp_dir().join(format!("thane-validate-{}.hcl", std::process::id()));
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("web.hcl");
     let service = |more: &str| format!("service {{\n  name = \"web\"\n{more}}}\n");
     let skipped = format!("server = false\n{}", service(""));
     for (text, exit_code, says) in [
@@ -317,7 +320,6 @@ fn definition_files_are_valid_that_an_agent_takes() {
             "{text}: {answer:?}"
         );
     }
-    std::fs::remove_file(&file).unwrap();
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 
 use support::fake_agent::{Reply, agent, ask};
 use support::{Answer, program, thane};
+use tempfile::tempdir;
 use thane_wire::rpc::{Message, Published, Request, ResponseBody, TopicPart, Written};
 
 /// The writes that an agent received, as `TOPIC or KEY: PAYLOAD or VALUE`.
@@ -305,10 +306,9 @@ fn lines_that_were_not_sent_are_named() {
 /// from the same file.
 #[test]
 fn a_cursor_file_serves_at_agents_of_both_versions() {
-    let folder = std::env::temp_dir().join(format!("thane-cursor-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).unwrap();
-    let file = folder.join("c");
-    let vector = folder.join("c.read");
+    let folder = tempdir().unwrap();
+    let file = folder.path().join("c");
+    let vector = folder.path().join("c.read");
     std::fs::write(&file, "v1.7.3.9\n").unwrap();
     std::fs::write(&vector, "v2.7.3.9_o0_1f.4\n").unwrap();
     let log = Log::default();
@@ -353,5 +353,4 @@ fn a_cursor_file_serves_at_agents_of_both_versions() {
     // The vector belongs to the previous position, so the second command does not use it.
     assert_eq!(taken(&log), ["v2.7.3.9_o0_1f.4", "v1.7.3.9", "v1.8.1.10"]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "v1.8.1.10\n");
-    std::fs::remove_dir_all(&folder).unwrap();
 }

@@ -19,24 +19,23 @@ use own_host::OwnHost;
 use rustix::process::{Pid, Signal, kill_process_group};
 use support::manual::{blocks, with_transcripts};
 use support::{Answer, Reaped, get, loopback, program, thane, wait_for};
+use tempfile::TempDir;
 use thane_test_support::skip;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_thane");
 const TUTORIAL: &str = include_str!("../../../docs/tutorials/production-cluster.md");
 
 /// A temporary directory that is removed on drop.
-struct Directory(PathBuf);
+struct Directory(TempDir);
 
 impl Directory {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-init-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(TempDir::with_prefix(format!("thane-init-{name}-")).unwrap())
     }
 
     /// The path of a file in the cluster's directory, whose name needs quotes in a shell.
     fn file(&self, name: &str) -> PathBuf {
-        self.0.join("it's $prod").join(name)
+        self.0.path().join("it's $prod").join(name)
     }
 
     fn init(&self, flags: &[&str]) -> Answer {
@@ -92,7 +91,7 @@ impl Directory {
             .arg("-config-file")
             .arg(self.file(file))
             .arg("-data-dir")
-            .arg(self.0.join(host));
+            .arg(self.0.path().join(host));
         for (flag, port) in [
             ("bind", 7946),
             ("rpc-addr", 7373),
@@ -105,12 +104,6 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// Runs a script on the operator's machine of `hosts.sh`, and returns its output. Returns `None`
 /// without namespaces.
 fn on_hosts(name: &str, script: &str) -> Option<String> {
@@ -119,22 +112,22 @@ fn on_hosts(name: &str, script: &str) -> Option<String> {
         return None;
     };
     let directory = Directory::new(name);
-    let read = |file: &str| fs::read_to_string(directory.0.join(file)).unwrap_or_default();
-    fs::create_dir(directory.0.join("bin")).unwrap();
-    symlink(BINARY, directory.0.join("bin/thane")).unwrap();
+    let read = |file: &str| fs::read_to_string(directory.0.path().join(file)).unwrap_or_default();
+    fs::create_dir(directory.0.path().join("bin")).unwrap();
+    symlink(BINARY, directory.0.path().join("bin/thane")).unwrap();
     fs::write(
-        directory.0.join("script"),
+        directory.0.path().join("script"),
         [include_str!("init/hosts.sh"), script].concat(),
     )
     .unwrap();
-    let log = File::create(directory.0.join("log")).unwrap();
+    let log = File::create(directory.0.path().join("log")).unwrap();
     let mut shell = machine.start("", "sh", &["script".to_owned()]);
     shell.current_dir(&directory.0).env_clear();
     shell.env(
         "PATH",
         format!(
             "{}/bin:{}",
-            directory.0.display(),
+            directory.0.path().display(),
             std::env::var("PATH").unwrap()
         ),
     );

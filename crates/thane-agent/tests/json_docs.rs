@@ -15,6 +15,7 @@ use std::process::Stdio;
 use serde_json::Value;
 use support::manual::own_host;
 use support::{Answer, Reaped, program, thane, wait_for};
+use tempfile::tempdir;
 
 const KEY: &str = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
 
@@ -94,12 +95,11 @@ fn ask(arguments: &[String]) -> Answer {
         _ => "127.0.0.1:7373",
     };
     let env = BTreeMap::from([("SERF_RPC_ADDR".to_owned(), here(agent))]);
-    let file = std::env::temp_dir().join(format!("thane-json-{}.backup", std::process::id()));
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("nightly.backup");
     let local =
         |argument: &String| here(argument).replace("/tmp/nightly.backup", file.to_str().unwrap());
-    let answer = thane(&arguments.iter().map(local).collect::<Vec<_>>(), &env);
-    drop(std::fs::remove_file(file));
-    answer
+    thane(&arguments.iter().map(local).collect::<Vec<_>>(), &env)
 }
 
 /// Returns the first log line that a monitor prints, and the user event that is sent next. Events
@@ -198,17 +198,17 @@ fn try_example(command: &[String], shown: &[Value]) -> Result<String, String> {
 fn examples_are_what_the_commands_print() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/json.md");
     let text = std::fs::read_to_string(&path).unwrap();
-    let data = std::env::temp_dir().join(format!("thane-json-{}", std::process::id()));
+    let data = tempdir().unwrap();
     let _a = start(
         "a",
         "127.0.0.1",
         &[
             "-services",
             "-order-voters=a",
-            &format!("-data-dir={}", data.display()),
+            &format!("-data-dir={}", data.path().join("a").display()),
         ],
     );
-    let _c = start_with_identity(&data.with_extension("c"));
+    let _c = start_with_identity(&data.path().join("c"));
     let _b = start(
         "b",
         "127.0.0.2",
@@ -255,8 +255,6 @@ fn examples_are_what_the_commands_print() {
             &outcome.unwrap_or_else(|difference| panic!("{difference}")),
         ));
     }
-    drop(std::fs::remove_dir_all(&data));
-    drop(std::fs::remove_dir_all(data.with_extension("c")));
     if std::env::var_os("THANE_BLESS").is_some() {
         let mut blessed = text.clone();
         for ((_, place), output) in examples.iter().zip(&outputs).rev() {

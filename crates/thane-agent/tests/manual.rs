@@ -11,8 +11,10 @@ use std::fs::{self, File};
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
+
+use tempfile::{TempDir, tempdir};
 
 use support::manual::{blocks, own_host, with_transcripts};
 use support::{thane, wait_for};
@@ -77,18 +79,17 @@ thane ready -wait=1m
 /// A shell with its agents and its directory, all of which are cleaned up on drop.
 struct Session {
     host: String,
-    folder: PathBuf,
+    folder: TempDir,
     shell: Option<Child>,
 }
 
 impl Session {
     fn new(number: u8) -> Self {
         let host = own_host(number);
-        let folder =
-            std::env::temp_dir().join(format!("thane-manual-{}-{number}", std::process::id()));
-        fs::create_dir_all(folder.join("bin")).unwrap();
-        fs::create_dir_all(folder.join("etc/thane.d")).unwrap();
-        symlink(env!("CARGO_BIN_EXE_thane"), folder.join("bin/thane")).unwrap();
+        let folder = tempdir().unwrap();
+        fs::create_dir_all(folder.path().join("bin")).unwrap();
+        fs::create_dir_all(folder.path().join("etc/thane.d")).unwrap();
+        symlink(env!("CARGO_BIN_EXE_thane"), folder.path().join("bin/thane")).unwrap();
         Self {
             host,
             folder,
@@ -98,7 +99,7 @@ impl Session {
 
     /// Rewrites text from the manual to use this session's addresses and directories.
     fn here(&self, text: &str) -> String {
-        let folder = self.folder.display();
+        let folder = self.folder.path().display();
         text.replace("127.0.0.1", &self.host)
             .replace("seed.example.com", &format!("{}:8001", self.host))
             .replace("/var/lib/", &format!("{folder}/var/lib/"))
@@ -108,7 +109,7 @@ impl Session {
     fn path(&self) -> String {
         format!(
             "{}/bin:{}",
-            self.folder.display(),
+            self.folder.path().display(),
             std::env::var("PATH").unwrap()
         )
     }
@@ -118,7 +119,7 @@ impl Session {
         command
             .current_dir(&self.folder)
             .env("PATH", self.path())
-            .env("HOME", &self.folder);
+            .env("HOME", self.folder.path());
         command
             .env("HOST", &self.host)
             .env("THANE_RPC_ADDR", format!("{}:7373", self.host));
@@ -132,8 +133,8 @@ impl Session {
 
     /// Starts a shell that runs this script.
     fn start(&mut self, script: &str) {
-        fs::write(self.folder.join("script"), script).unwrap();
-        let log = File::create(self.folder.join("log")).unwrap();
+        fs::write(self.folder.path().join("script"), script).unwrap();
+        let log = File::create(self.folder.path().join("log")).unwrap();
         let mut shell = self.command("sh");
         // Background agents belong to the shell's process group, and are killed with it.
         shell
@@ -145,7 +146,7 @@ impl Session {
     }
 
     fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.join("log")).unwrap()).into_owned()
+        String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).unwrap()).into_owned()
     }
 
     /// Runs a script, and checks that it exits successfully.
@@ -175,7 +176,6 @@ impl Drop for Session {
             _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
             _ = shell.wait();
         }
-        _ = fs::remove_dir_all(&self.folder);
     }
 }
 
@@ -295,7 +295,7 @@ fn services_are_found_as_printed() {
         log.contains("\nweb  1 of 1 passing  v1\n") && log.contains(r#""ServiceName":"web""#),
         "{log}"
     );
-    let rendered = fs::read_to_string(session.folder.join("web.conf")).unwrap();
+    let rendered = fs::read_to_string(session.folder.path().join("web.conf")).unwrap();
     assert_eq!(rendered, format!("server {}:8080;\n", session.host));
 }
 
@@ -518,7 +518,7 @@ fn an_agent_starts_with_the_files_of_the_manual() {
     for language in ["toml", "json"] {
         let file = &blocks(&page, language)[0];
         fs::write(
-            session.folder.join(format!("thane.{language}")),
+            session.folder.path().join(format!("thane.{language}")),
             session.here(file),
         )
         .unwrap();
@@ -554,7 +554,7 @@ fn with_scripts(session: &mut Session, flags: &str) {
         let mut all = blocks(&page(name), "sh").into_iter();
         all.find(|block| block.contains(text)).unwrap()
     };
-    let upstreams = session.folder.display().to_string();
+    let upstreams = session.folder.path().display().to_string();
     let backends = find("docs/how-to/load-balancers.md", "#!/bin/sh")
         .replace("/etc/nginx/upstreams", &upstreams);
     let follow = find("docs/how-to/topics.md", "-reconnect");
@@ -563,7 +563,7 @@ fn with_scripts(session: &mut Session, flags: &str) {
         ("handle.sh", "#!/bin/sh\ncat >> handled\n"),
         ("bin/nginx", "#!/bin/sh\n"),
     ] {
-        let path = session.folder.join(name);
+        let path = session.folder.path().join(name);
         fs::write(&path, script).unwrap();
         fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
     }
@@ -575,7 +575,7 @@ fn with_scripts(session: &mut Session, flags: &str) {
     ready.push_str("until thane topics create deploys; do sleep 0.1; done\ntouch ready\n");
     ready.push_str(&follow);
     session.start(&ready);
-    let ready = session.folder.join("ready");
+    let ready = session.folder.path().join("ready");
     wait_for("an agent with a topic", || {
         ready.exists().then_some(()).ok_or_else(|| session.log())
     });
@@ -598,7 +598,8 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
     };
     let handled = |wanted: &str| {
         wait_for("messages to be handled", || {
-            let found = fs::read_to_string(session.folder.join("handled")).unwrap_or_default();
+            let found =
+                fs::read_to_string(session.folder.path().join("handled")).unwrap_or_default();
             if found == wanted {
                 Ok(())
             } else {
@@ -634,7 +635,7 @@ fn a_subscriber_gets_each_message_over_restarts_of_its_agent() {
 fn a_balancer_has_the_live_members() {
     let mut session = Session::new(5);
     with_scripts(&mut session, "-event-handler=member-join=backends");
-    let list = session.folder.join("web.conf");
+    let list = session.folder.path().join("web.conf");
     let wanted = format!("server {}:8080;\n", session.host);
     wait_for(
         "the load balancer's server list",

@@ -8,31 +8,14 @@ mod support;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use ::thane::Time;
 use ::thane::recording::{End, Entry, Node, Recorder, Recording};
 use serde_json::Value;
 use support::{Answer, Reaped, get, program, thane, wait_for};
-
-/// A temporary directory that is removed on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new() -> Self {
-        let path = std::env::temp_dir().join(format!("thane-replay-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
+use tempfile::{TempDir, tempdir};
 
 /// A loopback address that no other run of this test uses.
 fn address(number: usize) -> String {
@@ -99,8 +82,8 @@ fn evidence(explanation: &Value) -> Vec<Value> {
 
 #[test]
 fn a_replay_explains_why_a_member_was_declared_failed() {
-    let directory = Directory::new();
-    let recording = directory.0.join("n1.rec");
+    let directory = tempdir().unwrap();
+    let recording = directory.path().join("n1.rec");
     let path = recording.to_str().unwrap();
     let mut agents = start(&recording);
     agents[2].0.kill().unwrap();
@@ -301,8 +284,8 @@ fn the_page_shows_it(path: &str) {
     );
 }
 
-fn a_damaged_file_is_told(directory: &Directory, whole: &[u8]) {
-    let path = directory.0.join("damaged.rec");
+fn a_damaged_file_is_told(directory: &TempDir, whole: &[u8]) {
+    let path = directory.path().join("damaged.rec");
     let replayed = |bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
         run(&["sim", "replay", path.to_str().unwrap()])
@@ -420,7 +403,8 @@ fn a_diverging_replay_shows_the_recorded_outcomes() {
     }
     recorder.settle(&mut file);
     recorder.end(End::Stopped, &mut file);
-    let path = std::env::temp_dir().join(format!("thane-told-{}.rec", std::process::id()));
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("diverging.rec");
     fs::write(&path, &file).unwrap();
     let answer = run(&["sim", "replay", path.to_str().unwrap()]);
     let then = run(&[
@@ -430,7 +414,6 @@ fn a_diverging_replay_shows_the_recorded_outcomes() {
         "-member=b",
         path.to_str().unwrap(),
     ]);
-    fs::remove_file(&path).unwrap();
     let told = unwrapped(&answer.stdout);
     assert_eq!(answer.exit_code, Some(0), "{answer:?}");
     for part in [

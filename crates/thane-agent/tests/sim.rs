@@ -5,33 +5,14 @@
 mod support;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+
+use tempfile::tempdir;
+use thane_test_support::TempDirExt as _;
 
 use support::{Answer, thane};
 
 fn sim(arguments: &[&str]) -> Answer {
     thane(&[&["sim"], arguments].concat(), &BTreeMap::new())
-}
-
-/// A temporary directory that is removed on drop.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-sim-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn file(&self, name: &str) -> String {
-        self.0.join(name).to_str().unwrap().to_owned()
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        let _gone = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 #[test]
@@ -91,7 +72,7 @@ fn a_run_prints_its_seed_first_and_last_and_is_reproducible() {
 
 #[test]
 fn files_reports_and_several_seeds() {
-    let folder = Folder::new("files");
+    let folder = tempdir().unwrap();
     let setup = folder.file("cluster.toml");
     let page = folder.file("report.html");
     std::fs::write(
@@ -136,7 +117,7 @@ fn files_reports_and_several_seeds() {
 
 #[test]
 fn a_matrix_next_to_the_scenario_is_found_from_any_directory() {
-    let folder = Folder::new("beside");
+    let folder = tempdir().unwrap();
     let setup = folder.file("far.toml");
     let matrix = folder.file("rtt.csv");
     std::fs::write(
@@ -306,7 +287,7 @@ fn settings_are_validated_once_all_are_known() {
         "{answer:?}"
     );
     // An invalid setup does not overwrite an existing report.
-    let folder = Folder::new("judged");
+    let folder = tempdir().unwrap();
     let page = folder.file("report.html");
     std::fs::write(&page, "of yesterday").unwrap();
     let answer = sim(&["-set", "other.detector=serf", "-html", &page]);
@@ -522,7 +503,7 @@ fn each_command_explains_itself() {
 
 #[test]
 fn stop_rules_are_compared_side_by_side() {
-    let folder = Folder::new("rules");
+    let folder = tempdir().unwrap();
     let page = folder.file("rules.html");
     let line = [
         "rules",

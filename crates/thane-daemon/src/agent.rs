@@ -30,8 +30,6 @@ mod signals;
 mod start;
 mod supervise;
 mod tags_file;
-#[cfg(test)]
-mod test_directory;
 pub mod validation;
 
 /// The agent's parsers, for the fuzzer.

@@ -16,6 +16,7 @@ use replay::client::{Request, ask};
 use serde_json::{Value, json};
 use thane::calls::{CATALOG_SERVICE, FORMER_CATALOG_SERVICE};
 use thane::services::{NodeRecord, Record, RecordId, Write};
+use thane_test_support::{ensure, wait_for_async};
 
 async fn pair() -> (Agent, Agent) {
     let a = Agent::start("a").await;
@@ -31,18 +32,12 @@ async fn put(agent: &Agent, path: &str, body: &Value) -> (u16, String) {
 
 /// Waits until an agent returns this response.
 async fn until(agent: &Agent, path: &str, what: impl Fn(&Value) -> bool) {
-    let begun = Instant::now();
-    loop {
+    wait_for_async(path, async || {
         let answer = ask(agent.http, &Request::get(path)).await.json();
-        if what(&answer) {
-            return;
-        }
-        assert!(
-            begun.elapsed() < Duration::from_secs(20),
-            "{path} is still {answer}"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+        ensure!(what(&answer), "{answer}");
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]

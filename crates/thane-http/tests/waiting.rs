@@ -160,10 +160,7 @@ async fn an_answer_is_kept_until_it_changes() {
 
 #[tokio::test]
 async fn readers_of_the_same_keys_share_one_body_in_every_encoding() {
-    for agent in [
-        Agent::start("a").await,
-        Agent::start_with_voter("a", "shared-body").await,
-    ] {
+    for agent in [Agent::start("a").await, Agent::start_with_voter("a").await] {
         let put = async |seed: u64| {
             let value: Vec<_> = (0..4000)
                 .map(|number: u64| (number * seed % 10_007).to_string())

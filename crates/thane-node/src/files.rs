@@ -202,8 +202,9 @@ pub(crate) fn set_mode(_options: &mut OpenOptions, _mode: u32) {}
 mod tests {
     use std::process::{Command, Stdio};
 
-    use super::*;
     use tempfile::tempdir;
+
+    use super::*;
 
     const OVERWRITTEN: &str = "THANE_TEST_OVERWRITTEN";
 

@@ -543,6 +543,7 @@ fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &M
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
     use thane_sim::SimRng;
 
     use super::*;
@@ -552,11 +553,10 @@ mod tests {
     /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]
     fn any_sequence_of_log_operations_survives_a_restart() {
-        let folder = std::env::temp_dir().join(format!("thane-order-life-{}", std::process::id()));
         for seed in 0..5 {
-            std::fs::create_dir_all(&folder).unwrap();
+            let folder = tempdir().unwrap();
             let mut rng = SimRng::new(seed, "log", 0);
-            let mut file = File::open(&folder).unwrap();
+            let mut file = File::open(folder.path()).unwrap();
             let mut expected = Content::default();
             let mut logs = [0..0, 0..0];
             for step in 0..300 {
@@ -614,12 +614,11 @@ mod tests {
                 }
                 if rng.chance(0.05) {
                     drop(file);
-                    file = File::open(&folder).unwrap();
+                    file = File::open(folder.path()).unwrap();
                     assert_eq!(file.read().unwrap(), expected, "seed {seed}, step {step}");
                 }
             }
             drop(file);
-            std::fs::remove_dir_all(&folder).unwrap();
         }
     }
 
@@ -660,8 +659,7 @@ mod tests {
 
     #[test]
     fn a_file_has_what_was_written_in_order() {
-        let folder = std::env::temp_dir().join(format!("thane-order-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let folder = tempdir().unwrap();
         let entry = |index| Write::Entry {
             group: 1,
             index,
@@ -699,12 +697,15 @@ mod tests {
             expected.apply(write);
         }
         assert_eq!(expected.log.len(), 2);
-        let mut file = File::open(&folder).unwrap();
+        let mut file = File::open(folder.path()).unwrap();
         assert_eq!(file.read().unwrap(), Content::default());
         file.commit(&writes).unwrap();
-        assert!(matches!(File::open(&folder), Err(DiskError::InUse(_))));
+        assert!(matches!(
+            File::open(folder.path()),
+            Err(DiskError::InUse(_))
+        ));
         drop(file);
-        let mut file = File::open(&folder).unwrap();
+        let mut file = File::open(folder.path()).unwrap();
         assert_eq!(file.read().unwrap(), expected);
         // A truncation may remove the whole log.
         let remove = |until| Write::Remove {
@@ -718,6 +719,5 @@ mod tests {
             expected.apply(&write);
         }
         assert_eq!(file.read().unwrap(), expected);
-        std::fs::remove_dir_all(&folder).unwrap();
     }
 }

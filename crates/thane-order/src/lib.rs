@@ -12,7 +12,8 @@
 //! use thane::topics::{Delivery, StartAt};
 //! use thane_order::Order;
 //!
-//! # let dir = std::env::temp_dir().join(format!("thane-order-doc-{}", std::process::id()));
+//! # let temporary = tempfile::tempdir()?;
+//! # let dir = temporary.path().to_owned();
 //! let builder = thane::Node::builder().name("web").bind("127.0.0.1:0");
 //! let (node, order) = Order::voters(["web"]).data_dir(&dir).start_node(builder).await?;
 //! node.create_topic("ledger", [("order", "total")]).await?;
@@ -23,7 +24,6 @@
 //! assert_eq!((number, &payload[..]), (1, &b"first"[..]));
 //! order.stop().await;
 //! # node.shutdown().await;
-//! # std::fs::remove_dir_all(&dir)?;
 //! # Ok(())
 //! # }
 //! ```

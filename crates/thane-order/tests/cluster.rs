@@ -10,14 +10,14 @@ mod members;
 
 use std::time::Duration;
 
-use members::{Member, PATIENCE, three};
-use thane::Node;
+use members::{Member, PATIENCE, three, until};
 use thane::testing::Network;
 use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
 use thane::topics::limits::TOPICS_MAX;
 use thane::topics::{Delivery, SequencedBy, StartAt};
+use thane::{Node, Status};
 use thane_order::{Order, Settings, StartError, recover};
-use tokio::time::Instant;
+use thane_test_support::{poll_async, wait_until_async};
 
 impl Member {
     async fn read(&self, topic: &str, count: usize) -> Vec<(u64, String)> {
@@ -47,15 +47,11 @@ impl Member {
     }
 
     async fn wait_for(&self, holds: impl Fn(&VoterStatus) -> bool) {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let status = self.status().await;
-            if status.as_ref().is_some_and(&holds) {
-                return;
-            }
-            assert!(Instant::now() < until, "{status:?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let outcome = poll_async(PATIENCE, async || match self.status().await {
+            Some(status) if holds(&status) => Ok(()),
+            other => Err(other),
+        });
+        outcome.await.expect("the status is reached in time");
     }
 
     /// The status that this member itself reports, rather than the leader's.
@@ -74,38 +70,34 @@ impl Member {
 
     /// Waits until this member itself reports that it has a vote.
     async fn takes_part(&self) {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            if let Some(status) = self.own_status().await {
-                let own = status
-                    .voters
-                    .iter()
-                    .filter(|voter| voter.name == self.node.name());
-                if status.decided > 0 && own.map(|it| it.has_vote).eq([true]) {
-                    return;
-                }
-            }
-            assert!(
-                Instant::now() < until,
-                "{} did not become a voter",
-                self.node.name()
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let name = self.node.name();
+        until(&format!("{name} to become a voter"), async || {
+            self.own_status().await.is_some_and(|status| {
+                let own = status.voters.iter().filter(|voter| voter.name == name);
+                status.decided > 0 && own.map(|voter| voter.has_vote).eq([true])
+            })
+        })
+        .await;
     }
 
     async fn knows(&self, topic: &str) {
-        while self
-            .node
-            .topics()
-            .await
-            .unwrap()
-            .iter()
-            .all(|known| known.name != topic)
-        {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        until(&format!("topic {topic}"), async || {
+            let topics = self.node.topics().await.unwrap();
+            topics.iter().any(|known| known.name == topic)
+        })
+        .await;
     }
+}
+
+/// Lets the leaders announce the identities of their logs. Only a join would show that they have,
+/// and a join that comes too early merges the clusters.
+async fn allow_for_log_ids() {
+    tokio::time::sleep(Duration::from_secs(10)).await;
+}
+
+/// Lets time pass on the paused clock, before a test checks that something has not happened.
+async fn allow_for_side_effects() {
+    tokio::time::sleep(PATIENCE).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -327,19 +319,11 @@ async fn reinstalled_voters_discard_their_new_log_when_a_member_remembers_the_ol
     for voter in &voters {
         voter.knows("ledger").await;
         assert_eq!(voter.read("ledger", 1).await, [(1, "old".into())]);
-        let until = Instant::now() + PATIENCE;
-        while !voter
-            .node
-            .held_authority()
-            .is_some_and(|why| why.contains("-above="))
-        {
-            assert!(
-                Instant::now() < until,
-                "{} reports no recovery advice",
-                voter.node.name()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("advice on the recovery", async || {
+            let reason = voter.node.held_authority();
+            reason.is_some_and(|reason| reason.contains("-above="))
+        })
+        .await;
     }
     for member in voters.into_iter().chain([witness]) {
         member.stop().await;
@@ -363,20 +347,11 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
         .await
         .unwrap();
     witness.knows("jobs").await;
-    let until = Instant::now() + PATIENCE;
-    while witness
-        .node
-        .member_keys()
-        .await
-        .unwrap()
-        .iter()
-        .filter(|key| key.member == "(order)")
-        .count()
-        < 2
-    {
-        assert!(Instant::now() < until, "the new key did not arrive");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until("the new key", async || {
+        let keys = witness.node.member_keys().await.unwrap();
+        keys.iter().filter(|key| key.member == "(order)").count() >= 2
+    })
+    .await;
     let error = witness
         .node
         .topic("ledger")
@@ -419,11 +394,10 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     for member in &members {
         decided = decided.max(member.own_status().await.unwrap().decided);
     }
-    let until = Instant::now() + PATIENCE;
-    while members[2].own_status().await.unwrap().decided < decided {
-        assert!(Instant::now() < until, "c did not receive entry {decided}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until(&format!("entry {decided} at c"), async || {
+        members[2].own_status().await.unwrap().decided >= decided
+    })
+    .await;
     for member in members {
         member.stop().await;
     }
@@ -436,21 +410,12 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
         Member::start(&net, "a", &settings, Some(&c.node)).await,
         Member::start(&net, "b", &settings, Some(&c.node)).await,
     ];
-    let until = Instant::now() + PATIENCE;
     for member in &old {
-        while member
-            .own_status()
-            .await
-            .and_then(|it| it.problem)
-            .is_none_or(|it| !it.contains("obsolete"))
-        {
-            assert!(
-                Instant::now() < until,
-                "{} did not notice the recovery",
-                member.node.name()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("an old voter to notice the recovery", async || {
+            let problem = member.own_status().await.and_then(|status| status.problem);
+            problem.is_some_and(|problem| problem.contains("obsolete"))
+        })
+        .await;
     }
     for member in old {
         member.stop().await;
@@ -690,7 +655,7 @@ async fn a_topic_that_a_single_member_deleted_survives_in_the_cluster_that_it_jo
         }
         member.stop().await;
         member = Member::start(&net, "a", &settings, Some(&other)).await;
-        tokio::time::sleep(PATIENCE).await;
+        allow_for_side_effects().await;
         for node in [&other, &witness] {
             let mut messages = node.topic("batch").subscribe(StartAt::Oldest);
             let next = tokio::time::timeout(PATIENCE, messages.next())
@@ -719,7 +684,7 @@ async fn two_clusters_with_voters_do_not_merge() {
         .start()
         .await
         .unwrap();
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    allow_for_log_ids().await;
 
     // A member without topics learns of its cluster's log from the exchange alone.
     plain.join(x.node.local_addr()).await.unwrap();
@@ -731,14 +696,22 @@ async fn two_clusters_with_voters_do_not_merge() {
         let error = from.join(to.local_addr()).await.unwrap_err().to_string();
         assert!(error.contains("each with its own voters"), "{error}");
     }
-    tokio::time::sleep(PATIENCE).await;
+    allow_for_side_effects().await;
     assert_eq!(one[0].node.members().await.len(), 3);
     assert_eq!(x.node.members().await.len(), 3);
 
     // Once its voters are gone, nothing speaks against the other cluster.
     x.stop().await;
     y.stop().await;
-    tokio::time::sleep(Duration::from_secs(120)).await;
+    for name in ["x", "y"] {
+        wait_until_async(&format!("{name} to fail"), async || {
+            plain
+                .member(name)
+                .await
+                .is_some_and(|member| member.status == Status::Failed)
+        })
+        .await;
+    }
     plain.join(one[0].node.local_addr()).await.unwrap();
 }
 
@@ -756,7 +729,7 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
         .put("origin", "x")
         .await
         .unwrap();
-    tokio::time::sleep(Duration::from_secs(10)).await;
+    allow_for_log_ids().await;
 
     let newcomer = Node::builder()
         .name("new")
@@ -770,7 +743,7 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
         .await
         .unwrap();
     assert_eq!(report.contacted, 1, "{report:?}");
-    tokio::time::sleep(PATIENCE).await;
+    allow_for_side_effects().await;
     let sizes = [
         one[0].node.members().await.len(),
         other.node.members().await.len(),
@@ -801,14 +774,11 @@ async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_jo
             .join(members[0].node.local_addr())
             .await
             .unwrap();
-        let until = Instant::now() + PATIENCE;
-        while stranger.node.held_authority().is_none() {
-            assert!(
-                Instant::now() < until,
-                "seed {seed}: both sets of voters are still serving"
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        until(
+            &format!("the stranger to yield with seed {seed}"),
+            async || stranger.node.held_authority().is_some(),
+        )
+        .await;
         for member in members.iter().cycle().take(12) {
             tokio::time::sleep(Duration::from_millis(300)).await;
             assert_eq!(
@@ -845,7 +815,7 @@ async fn a_single_voter_keeps_serving_when_another_with_a_longer_log_joins() {
         }
     }
     stranger.node.join(voter.node.local_addr()).await.unwrap();
-    tokio::time::sleep(PATIENCE).await;
+    allow_for_side_effects().await;
     assert_eq!(voter.node.held_authority(), None);
     stranger.stop().await;
     voter.stop().await;

@@ -14,7 +14,7 @@ mod members;
 
 use std::time::Duration;
 
-use members::{Member, PATIENCE, three};
+use members::{Member, PATIENCE, three, until};
 use thane::Node;
 use thane::consistent::{
     ConsistentError, ConsistentStore, Election, Lock, LockOptions, OnEnd, Position, Session, Step,
@@ -38,14 +38,6 @@ async fn other(net: &Network, name: &str, seed: &Node) -> Node {
         .unwrap();
     node.join(seed.local_addr()).await.unwrap();
     node
-}
-
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +106,7 @@ async fn waiters_get_the_lock_in_order_with_four_commands_each() {
             lock.release().await.unwrap();
             fence
         }));
-        until("the next waiter", || {
+        until("the next waiter", async || {
             kv.read(|store| waiters(store, &lock_key("job")).len()) > number
         })
         .await;
@@ -172,7 +164,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
         .await
         .unwrap();
     let mut second = Election::new(&c, "reports").await.unwrap();
-    until("the first leader", || {
+    until("the first leader", async || {
         second.leader().is_some_and(|leader| leader.value == "b")
     })
     .await;
@@ -197,7 +189,7 @@ async fn a_leader_that_dies_is_replaced_once_its_lease_is_over() {
         .unwrap();
     assert!(next.fence() > leads.fence());
     leads.lost().await;
-    until("the second leader", || {
+    until("the second leader", async || {
         second.leader().is_some_and(|leader| leader.value == "c")
     })
     .await;
@@ -329,7 +321,7 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
     };
     kv.transact(vec![acquire(of_b)]).await.unwrap();
     b.shutdown().await;
-    until("the end of the session", || {
+    until("the end of the session", async || {
         kv.read(|store| store.session(of_b).is_none())
     })
     .await;
@@ -340,7 +332,7 @@ async fn a_session_ends_with_its_member_and_its_locks_are_delayed() {
             .refusal(),
         Some(Why::Delayed)
     );
-    until("the end of the delay", || {
+    until("the end of the delay", async || {
         kv.read(|store| !store.is_delayed("key"))
     })
     .await;
@@ -446,7 +438,7 @@ async fn nobody_writes_to_consistent_keys_by_hand() {
         lock.fence()
     );
     drop(lock);
-    until("the end of a lock that was dropped", || {
+    until("the end of a lock that was dropped", async || {
         kv.get(&lock_key("backup")).is_none()
     })
     .await;

@@ -6,8 +6,9 @@
 )]
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use tempfile::tempdir;
 use thane::Node;
 use thane::topics::{Delivery, PublicKey, StartAt};
 use thane_order::{Order, StartError, recover};
@@ -21,20 +22,14 @@ const KEY: PublicKey = [
     233, 206, 50, 244, 189, 190, 172, 81, 33, 102, 106, 168,
 ];
 
-fn folder(test: &str) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("thane-order-{test}-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    folder
-}
-
 fn start(folder: &Path, node: &Node) -> Result<Order, StartError> {
     Order::voters(["first"]).data_dir(folder).start(node)
 }
 
 #[tokio::test]
 async fn the_first_versions_file_opens_and_numbering_continues() {
-    let folder = folder("first-version");
-    fs::write(folder.join("order.redb"), FIRST).unwrap();
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("order.redb"), FIRST).unwrap();
     let node = Node::builder()
         .name("first")
         .bind("127.0.0.1:0")
@@ -42,7 +37,7 @@ async fn the_first_versions_file_opens_and_numbering_continues() {
         .start()
         .await
         .unwrap();
-    let order = start(&folder, &node).unwrap();
+    let order = start(folder.path(), &node).unwrap();
     node.create_topic(
         "ledger",
         [("order", "total"), ("keep-seconds", "3000000000")],
@@ -66,13 +61,12 @@ async fn the_first_versions_file_opens_and_numbering_continues() {
     let keys = node.member_keys().await.unwrap();
     assert!(keys.iter().any(|key| key.key == KEY), "{keys:?}");
     order.stop().await;
-    assert!(recover(&folder, "first", true).unwrap().last[0] >= 6);
-    fs::remove_dir_all(&folder).unwrap();
+    assert!(recover(folder.path(), "first", true).unwrap().last[0] >= 6);
 }
 
 #[tokio::test]
 async fn an_invalid_file_is_left_unchanged() {
-    let folder = folder("no-file");
+    let folder = tempdir().unwrap();
     let node = Node::builder()
         .name("first")
         .bind("127.0.0.1:0")
@@ -80,13 +74,12 @@ async fn an_invalid_file_is_left_unchanged() {
         .start()
         .await
         .unwrap();
-    fs::write(folder.join("order.redb"), "something else").unwrap();
-    let refused = start(&folder, &node).unwrap_err().to_string();
+    fs::write(folder.path().join("order.redb"), "something else").unwrap();
+    let refused = start(folder.path(), &node).unwrap_err().to_string();
     assert!(refused.contains("order.redb cannot be read"), "{refused}");
     assert_eq!(
-        fs::read(folder.join("order.redb")).unwrap(),
+        fs::read(folder.path().join("order.redb")).unwrap(),
         b"something else"
     );
-    assert!(recover(&folder, "first", true).is_err());
-    fs::remove_dir_all(&folder).unwrap();
+    assert!(recover(folder.path(), "first", true).is_err());
 }

@@ -1,5 +1,6 @@
 //! Starting a node with its storage and its voter.
 
+use tempfile::tempdir;
 use thane::consistent::Lock;
 use thane::{Builder, ErrorKind, Node};
 use thane_order::Order;
@@ -10,10 +11,10 @@ fn builder(name: &str) -> Builder {
 
 #[tokio::test]
 async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
-    let dir = std::env::temp_dir().join(format!("thane-start-{}", std::process::id()));
+    let dir = tempdir().unwrap();
     let start = async |voters: &[&str]| {
         Order::voters(voters.to_vec())
-            .data_dir(&dir)
+            .data_dir(dir.path())
             .start_node(builder("a"))
             .await
     };
@@ -65,7 +66,6 @@ async fn one_directory_persists_the_node_and_its_voter_and_errors_are_typed() {
     );
     order.stop().await;
     node.shutdown().await;
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]

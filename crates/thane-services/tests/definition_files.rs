@@ -4,44 +4,36 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
 use thane::services::Health;
 use thane_services::definition::files::{self, Definitions, Problem, validate};
 use thane_services::definition::{Located, ServiceDefinition};
 use thane_services::document::{self, Format};
 
 /// A temporary directory that is removed on drop.
-struct Folder(PathBuf);
+struct Folder(TempDir);
 
 impl Folder {
-    fn new<'a>(name: &str, files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
-        let path =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap();
+    fn new<'a>(files: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Self {
+        let directory = tempdir().unwrap();
         for (name, text) in files {
-            fs::write(path.join(name), text).unwrap();
+            fs::write(directory.path().join(name), text).unwrap();
         }
-        Self(path)
+        Self(directory)
     }
 
     /// Returns the problems found in the directory, with paths reduced to file names.
     fn problems(&self) -> Vec<String> {
-        let folder = format!("{}/", self.0.display());
-        let shown = validate(&self.0)
+        let folder = format!("{}/", self.0.path().display());
+        let shown = validate(self.0.path())
             .into_iter()
             .map(|problem| problem.to_string().replace(&folder, ""));
         shown.collect()
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -170,11 +162,11 @@ const STRICTER: [&str; 3] = [
 #[test]
 fn wrong_files_are_refused_with_their_place_as_by_consul() {
     let recorded: Value = serde_json::from_str(include_str!("vectors/refused.json")).unwrap();
-    for (number, case) in recorded["files"].as_array().unwrap().iter().enumerate() {
+    for case in recorded["files"].as_array().unwrap() {
         let file = case["file"].as_str().unwrap();
         let text = case["text"].as_str().unwrap();
-        let folder = Folder::new(&format!("refused{number}"), [(file, text.as_bytes())]);
-        let errors: Vec<_> = validate(&folder.0)
+        let folder = Folder::new([(file, text.as_bytes())]);
+        let errors: Vec<_> = validate(folder.0.path())
             .into_iter()
             .filter(|problem| problem.is_error)
             .collect();
@@ -261,7 +253,7 @@ fn a_problem_names_line_key_and_remedy() {
              a.json:1:15",
         ),
     ] {
-        let folder = Folder::new("problem", [(file, text.as_bytes())]);
+        let folder = Folder::new([(file, text.as_bytes())]);
         assert_eq!(folder.problems().join("\n"), expected, "{text}");
     }
 }
@@ -273,11 +265,11 @@ fn agent_settings_are_allowed_alongside_definitions() {
         ("web.hcl", "service { name = \"web\" }"),
         ("notes.txt", "x"),
     ];
-    let folder = Folder::new("beside", files.map(|(name, text)| (name, text.as_bytes())));
+    let folder = Folder::new(files.map(|(name, text)| (name, text.as_bytes())));
     assert_eq!(folder.problems(), [""; 0]);
-    assert!(!validate(&folder.0.join("agent.json"))[0].is_error);
-    assert!(validate(&folder.0.join("notes.txt"))[0].is_error);
-    assert!(validate(&folder.0.join("missing.json"))[0].is_error);
+    assert!(!validate(&folder.0.path().join("agent.json"))[0].is_error);
+    assert!(validate(&folder.0.path().join("notes.txt"))[0].is_error);
+    assert!(validate(&folder.0.path().join("missing.json"))[0].is_error);
 }
 
 /// The forms in which editors and shells save files: Windows line endings, tabs, a byte order mark,
@@ -339,10 +331,7 @@ fn files_mean_the_same_however_they_are_saved() {
             assert_eq!(found, expected, "{name} with {way}");
         }
     }
-    let folder = Folder::new(
-        "latin1",
-        [("a.hcl", &b"service {\n  name = \"K\xfcche\"\n}"[..])],
-    );
+    let folder = Folder::new([("a.hcl", &b"service {\n  name = \"K\xfcche\"\n}"[..])]);
     let problems = folder.problems();
     assert!(
         problems[0].contains("line 2, column 12") && problems[0].contains("UTF-8"),

@@ -477,15 +477,17 @@ impl Drop for Files {
 mod tests {
     use std::fs;
 
+    use tempfile::tempdir;
+
     use super::*;
     use crate::directory::DiskDirectory;
 
     #[test]
     fn after_a_failed_sync_a_new_file_has_all_that_was_written() {
-        let parent = std::env::temp_dir().join(format!("thane-safe-file-{}", std::process::id()));
-        fs::create_dir_all(&parent).unwrap();
-        let directory = DiskDirectory::of(&parent.join("a.redb"));
-        let open = || Files::open(Arc::new(DiskDirectory::of(&parent.join("a.redb")))).unwrap();
+        let parent = tempdir().unwrap();
+        let directory = DiskDirectory::of(&parent.path().join("a.redb"));
+        let open =
+            || Files::open(Arc::new(DiskDirectory::of(&parent.path().join("a.redb")))).unwrap();
         let whole = (Bound::Unbounded, Bound::Unbounded);
         let files = open();
         assert!(files.database.try_lock_range(whole.0, whole.1).unwrap());
@@ -502,8 +504,8 @@ mod tests {
         assert_ne!(directory.id(Which::Database), old);
         let mut expected = vec![1; 9000];
         expected[4090..4110].fill(2);
-        assert!(fs::read(parent.join("a.redb")).unwrap() == expected);
-        let names = fs::read_dir(&parent).unwrap().count();
+        assert!(fs::read(parent.path().join("a.redb")).unwrap() == expected);
+        let names = fs::read_dir(parent.path()).unwrap().count();
         assert_eq!(names, 2, "only the database and its journal are left");
         let other = DurableFile::new(directory.open(Which::Database).unwrap());
         assert!(
@@ -512,6 +514,5 @@ mod tests {
         );
         drop(files);
         assert!(other.try_lock_range(whole.0, whole.1).unwrap());
-        fs::remove_dir_all(&parent).unwrap();
     }
 }

@@ -9,7 +9,8 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use thane::topics::{Delivery, StartAt};
 //!
-//! # let dir = std::env::temp_dir().join(format!("thane-data-{}", std::process::id()));
+//! # let temporary = tempfile::tempdir()?;
+//! # let dir = temporary.path().to_owned();
 //! let builder = || thane::Node::builder().name("web").bind("127.0.0.1:0").topics(true);
 //! let node = thane_storage::start_node(builder(), &dir).await?;
 //! node.create_topic("deploys", [("token", "ed25519")]).await?;
@@ -20,7 +21,6 @@
 //! let mut messages = node.topic("deploys").subscribe(StartAt::Oldest);
 //! assert!(matches!(messages.next().await?, Delivery::Message { payload, .. } if payload == "v2 is out"));
 //! # node.shutdown().await;
-//! # std::fs::remove_dir_all(&dir)?;
 //! # Ok(())
 //! # }
 //! ```

@@ -6,9 +6,9 @@
 )]
 
 use std::fs;
-use std::path::PathBuf;
 
 use bytes::Bytes;
+use tempfile::{TempDir, tempdir};
 use thane::Node;
 use thane::kv::{Entry, Value};
 use thane::services::external::Part;
@@ -16,6 +16,7 @@ use thane::services::{Check, Health, Record, RecordId, Service, Write};
 use thane::storage::{Change, Changes, Storage as _};
 use thane::topics::{Cursor, Delivery, MemberKey, Messages, PublicKey, StartAt};
 use thane_storage::DataDir;
+use thane_test_support::wait_until_async;
 
 /// Written by the first version that supported `thane agent -node=first -data-dir=...`. One topic
 /// was created with `-order=causal -token=ed25519 -keep-age=876000h`, another was deleted, and
@@ -89,13 +90,12 @@ const FIRST_SERVICES: &[(&[u8], &[u8])] = &[
 ];
 
 /// Creates a data directory from a database and the start of its journal.
-fn directory_with(name: &str, [database, journal]: [&[u8]; 2]) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("thane-{name}-{}", std::process::id()));
+fn directory_with([database, journal]: [&[u8]; 2]) -> TempDir {
+    let folder = tempdir().unwrap();
     let mut journal = journal.to_vec();
     journal.resize(JOURNAL_BYTES, 0);
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("thane.redb"), database).unwrap();
-    fs::write(folder.join("thane.journal"), journal).unwrap();
+    fs::write(folder.path().join("thane.redb"), database).unwrap();
+    fs::write(folder.path().join("thane.journal"), journal).unwrap();
     folder
 }
 
@@ -111,15 +111,14 @@ async fn next(messages: &mut Messages) -> (String, u32) {
 
 #[tokio::test]
 async fn the_first_versions_directory_opens_with_all_its_data() {
-    let folder = std::env::temp_dir().join(format!("thane-first-version-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("thane.redb"), FIRST).unwrap();
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("thane.redb"), FIRST).unwrap();
     let builder = Node::builder()
         .name("first")
         .bind("127.0.0.1:0")
         .topics(true);
     let node = builder
-        .storage(DataDir::open(&folder).unwrap())
+        .storage(DataDir::open(folder.path()).unwrap())
         .start()
         .await
         .unwrap();
@@ -148,19 +147,18 @@ async fn the_first_versions_directory_opens_with_all_its_data() {
         .collect();
     assert_eq!(keys, [KEY]);
     node.shutdown().await;
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[tokio::test]
 async fn the_first_journal_opens_with_all_that_is_in_it() {
-    let folder = directory_with("first-journal", FIRST_JOURNAL);
+    let folder = directory_with(FIRST_JOURNAL);
     let builder = Node::builder()
         .name("first")
         .bind("127.0.0.1:0")
         .kv(true)
         .topics(true);
     let node = builder
-        .storage(DataDir::open(&folder).unwrap())
+        .storage(DataDir::open(folder.path()).unwrap())
         .start()
         .await
         .unwrap();
@@ -178,12 +176,11 @@ async fn the_first_journal_opens_with_all_that_is_in_it() {
         assert_eq!(next(&mut messages).await.0, text);
     }
     node.shutdown().await;
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[tokio::test]
 async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster() {
-    let folder = directory_with("first-draft", FIRST_DRAFT);
+    let folder = directory_with(FIRST_DRAFT);
     let builder = |name: &str| Node::builder().name(name).bind("127.0.0.1:0").topics(true);
     let [other, witness] = [
         builder("b").start().await.unwrap(),
@@ -197,7 +194,7 @@ async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster
     other.topic("batch").publish("kept").await.unwrap();
 
     let node = builder("first")
-        .storage(DataDir::open(&folder).unwrap())
+        .storage(DataDir::open(folder.path()).unwrap())
         .start()
         .await
         .unwrap();
@@ -208,15 +205,11 @@ async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster
         "new"
     );
     node.join(other.local_addr()).await.unwrap();
-    while node
-        .topics()
-        .await
-        .unwrap()
-        .iter()
-        .all(|topic| topic.by != "b")
-    {
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+    wait_until_async("a topic from b", async || {
+        let topics = node.topics().await.unwrap();
+        topics.iter().any(|topic| topic.by == "b")
+    })
+    .await;
     assert_eq!(
         next(&mut node.topic("batch").subscribe(StartAt::Oldest))
             .await
@@ -224,17 +217,15 @@ async fn the_first_recreated_draft_opens_and_gives_way_to_the_topic_of_a_cluster
         "kept"
     );
     node.shutdown().await;
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[tokio::test]
 async fn the_first_store_opens_with_all_that_is_in_it() {
-    let folder = std::env::temp_dir().join(format!("thane-first-store-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("thane.redb"), FIRST_STORE).unwrap();
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("thane.redb"), FIRST_STORE).unwrap();
     let builder = Node::builder().name("first").bind("127.0.0.1:0").kv(true);
     let node = builder
-        .storage(DataDir::open(&folder).unwrap())
+        .storage(DataDir::open(folder.path()).unwrap())
         .start()
         .await
         .unwrap();
@@ -254,7 +245,6 @@ async fn the_first_store_opens_with_all_that_is_in_it() {
     let ends = node.kv().get("lease").unwrap().ends;
     assert_eq!(ends, Some(4_951_633_264_358));
     node.shutdown().await;
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 /// The services stored in `FIRST_SERVICES`.
@@ -295,8 +285,8 @@ fn first_services() -> Vec<Write> {
 
 #[tokio::test]
 async fn the_first_services_are_restored_before_the_node_receives_anything() {
-    let folder = std::env::temp_dir().join(format!("thane-first-services-{}", std::process::id()));
-    let mut kept = DataDir::open(&folder).unwrap();
+    let folder = tempdir().unwrap();
+    let mut kept = DataDir::open(folder.path()).unwrap();
     let put = |(key, value): (&[u8], &[u8])| Change::Put {
         key: Bytes::copy_from_slice(key),
         value: Bytes::copy_from_slice(value),
@@ -319,21 +309,19 @@ async fn the_first_services_are_restored_before_the_node_receives_anything() {
         .bind("127.0.0.1:0")
         .services(true);
     let node = builder
-        .storage(DataDir::open(&folder).unwrap())
+        .storage(DataDir::open(folder.path()).unwrap())
         .start()
         .await
         .unwrap();
     assert_eq!(node.services().own(), first_services()[1..]);
     node.shutdown().await;
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[tokio::test]
 async fn data_from_a_later_version_is_left_unchanged() {
     for layer in [16, 18, 19] {
-        let name = format!("thane-later-version-{layer}-{}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        let mut later = DataDir::open(&folder).unwrap();
+        let folder = tempdir().unwrap();
+        let mut later = DataDir::open(folder.path()).unwrap();
         let version = Change::Put {
             key: "0".into(),
             value: "\u{3}".into(),
@@ -351,18 +339,16 @@ async fn data_from_a_later_version_is_left_unchanged() {
             refused.contains("a later version of thane wrote"),
             "{refused}"
         );
-        let rows = DataDir::open(&folder).unwrap().rows(layer).unwrap();
+        let rows = DataDir::open(folder.path()).unwrap().rows(layer).unwrap();
         assert_eq!(rows, [("0".into(), "\u{3}".into())]);
-        fs::remove_dir_all(&folder).unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_damaged_message_is_left_out_and_hinders_nothing() {
-    let folder = std::env::temp_dir().join(format!("thane-damaged-{}", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("thane.redb"), FIRST).unwrap();
-    let mut kept = DataDir::open(&folder).unwrap();
+    let folder = tempdir().unwrap();
+    fs::write(folder.path().join("thane.redb"), FIRST).unwrap();
+    let mut kept = DataDir::open(folder.path()).unwrap();
     let messages = kept
         .rows(16)
         .unwrap()
@@ -381,7 +367,7 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
             .bind("127.0.0.1:0")
             .topics(true);
         let node = builder
-            .storage(DataDir::open(&folder).unwrap())
+            .storage(DataDir::open(folder.path()).unwrap())
             .start()
             .await
             .unwrap();
@@ -395,7 +381,6 @@ async fn a_damaged_message_is_left_out_and_hinders_nothing() {
         assert_ne!(place.log, PLACE.parse::<Cursor>().unwrap().log);
         node.shutdown().await;
     }
-    fs::remove_dir_all(&folder).unwrap();
 }
 
 #[tokio::test]
@@ -404,14 +389,14 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
         ("prod", Some(Value::Register("blue".into()))),
         ("test", None),
     ] {
-        let folder = directory_with(&format!("first-cells-{fleet}"), FIRST_CELLS);
+        let folder = directory_with(FIRST_CELLS);
         let builder = Node::builder()
             .name("first")
             .bind("127.0.0.1:0")
             .cell("eu")
             .fleet(fleet);
         let node = builder
-            .storage(DataDir::open(&folder).unwrap())
+            .storage(DataDir::open(folder.path()).unwrap())
             .start()
             .await
             .ok();
@@ -423,45 +408,46 @@ async fn the_first_shared_store_opens_for_its_own_fleet_alone() {
         if let Some(node) = node {
             node.shutdown().await;
         }
-        fs::remove_dir_all(&folder).unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_directory_that_does_not_record_its_cell_is_set_aside_only_for_another_cell() {
     for (cell, is_set_aside) in [("eu", false), ("us", true)] {
-        let folder = directory_with(&format!("first-move-{cell}"), FIRST_CELLS);
+        let folder = directory_with(FIRST_CELLS);
         let builder = Node::builder()
             .name("first")
             .bind("127.0.0.1:0")
             .cell(cell)
             .fleet("prod");
         let node = builder
-            .storage(DataDir::open(&folder).unwrap())
+            .storage(DataDir::open(folder.path()).unwrap())
             .start()
             .await
             .unwrap();
         assert!(node.shared().get("config/color").is_some());
         assert_eq!(
-            folder.join("set-aside/unknown.1/thane.redb").exists(),
+            folder
+                .path()
+                .join("set-aside/unknown.1/thane.redb")
+                .exists(),
             is_set_aside,
             "{cell}"
         );
         node.shutdown().await;
-        fs::remove_dir_all(&folder).unwrap();
     }
 }
 
 #[tokio::test]
 async fn external_services_of_an_earlier_release_are_imported_once() {
-    let folder = directory_with("own-external", OWN_EXTERNAL);
+    let folder = directory_with(OWN_EXTERNAL);
     for expected in [&["web", "db-1", "mail"][..], &["web", "db-1"]] {
         let builder = Node::builder()
             .name("first")
             .bind("127.0.0.1:0")
             .services(true);
         let node = builder
-            .storage(DataDir::open(&folder).unwrap())
+            .storage(DataDir::open(folder.path()).unwrap())
             .start()
             .await
             .unwrap();
@@ -495,5 +481,4 @@ async fn external_services_of_an_earlier_release_are_imported_once() {
             .unwrap();
         node.shutdown().await;
     }
-    fs::remove_dir_all(&folder).unwrap();
 }

@@ -21,6 +21,3 @@ pub mod init;
 pub mod migrate;
 mod new_files;
 pub mod sim;
-#[cfg(test)]
-#[path = "../../thane-daemon/src/agent/test_directory.rs"]
-mod test_directory;

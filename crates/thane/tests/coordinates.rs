@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use thane::Node;
-use tokio::time::{sleep, timeout};
+use thane_test_support::wait_for_async;
 
 async fn start(name: &str, coordinates: bool) -> Node {
     let builder = Node::builder().name(name).bind("127.0.0.1:0");
@@ -31,17 +31,12 @@ async fn members_that_probe_each_other_know_how_far_apart_they_are() {
         "no other member is known yet"
     );
     web.join([db.local_addr().to_string()]).await.unwrap();
-    let measured = async {
-        loop {
-            if let (Some(a), Some(b)) = (web.rtt("web", "db").await, db.rtt("web", "db").await) {
-                break (a, b);
-            }
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let (a, b) = timeout(Duration::from_secs(20), measured)
-        .await
-        .expect("both are measured in time");
+    let (a, b) = wait_for_async("both measurements", async || {
+        let at_web = web.rtt("web", "db").await.ok_or("web has none")?;
+        let at_db = db.rtt("web", "db").await.ok_or("db has none")?;
+        Ok((at_web, at_db))
+    })
+    .await;
     for rtt in [a, b] {
         assert!(
             Duration::ZERO < rtt && rtt < Duration::from_secs(1),

@@ -186,8 +186,9 @@ pub(super) fn passed_counts(output: &str) -> impl Iterator<Item = usize> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::*;
     use tempfile::tempdir;
+
+    use super::*;
 
     pub(in crate::test) const PASS: &str = "echo 'test result: ok. 1 passed; 0 failed; 0 ignored'";
 

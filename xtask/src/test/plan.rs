@@ -17,7 +17,6 @@ const DETERMINISTIC: [&str; 4] = [
 /// Prefixes of the other test binaries in which a stalled machine cannot explain a failure.
 const NEVER_RETRIED: [&str; 4] = ["fuzz/", "lab/", "thane-storage/", "xtask/"];
 
-const PEERS: &str = "thane-agent/peers";
 const CLIENTS: &str = "thane-agent/clients";
 
 /// The cheapest command that runs a test.
@@ -151,7 +150,7 @@ mod tests {
         for (name, tiers) in [
             ("thane-sim/worlds", [Tier::Quick, Tier::All]),
             ("thane-new/lib", [Tier::Quick, Tier::All]),
-            (PEERS, [Tier::Quick, Tier::All]),
+            ("thane-agent/peers", [Tier::Quick, Tier::All]),
             (CLIENTS, [Tier::All, Tier::AllClients]),
         ] {
             assert_eq!(

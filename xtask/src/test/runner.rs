@@ -285,10 +285,11 @@ fn clock(duration: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::test::job::tests::{PASS, shell};
     use tempfile::tempdir;
     use thane_test_support::SKIP_MARKER;
+
+    use super::*;
+    use crate::test::job::tests::{PASS, shell};
 
     /// Runs `scenario` with a runner in a temporary directory. Returns the outcome and the summary.
     fn run(scenario: impl FnOnce(&Runner)) -> (Outcome, String) {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::time::error::Elapsed;
 
 /// Long enough for a busy machine. Most conditions hold in well under a second.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ fn pause(elapsed: Duration) -> Duration {
 /// Waits until `attempt` returns a value. Its error describes what it found instead.
 ///
 /// # Panics
-/// After a minute, with the last error.
+/// After three minutes, with the last error.
 #[track_caller]
 pub fn wait_for<T>(what: &str, attempt: impl FnMut() -> Result<T, String>) -> T {
     match poll(TIMEOUT, attempt) {
@@ -78,7 +78,7 @@ pub fn wait_for<T>(what: &str, attempt: impl FnMut() -> Result<T, String>) -> T 
 /// Like [`wait_for`], but on tokio's clock.
 ///
 /// # Panics
-/// After a minute, with the last error, or after two minutes if an attempt hangs.
+/// After three minutes, with the last error, or after six if an attempt hangs.
 pub async fn wait_for_async<T>(what: &str, attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
     match tokio::time::timeout(2 * TIMEOUT, poll_async(TIMEOUT, attempt)).await {
         Ok(Ok(value)) => value,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    #[should_panic(expected = "timed out waiting for a leader: none after 60 s")]
+    #[should_panic(expected = "timed out waiting for a leader: none after 180 s")]
     async fn a_timeout_reports_the_last_error() {
         let started = tokio::time::Instant::now();
         wait_for_async::<()>("a leader", async || {

@@ -258,6 +258,8 @@ fn fish_flags(script: &mut String, condition: &str, command: &Command) {
 mod tests {
     use std::{fs, process};
 
+    use tempfile::tempdir;
+
     use super::*;
 
     #[test]
@@ -314,17 +316,15 @@ mod tests {
 
     #[test]
     fn zsh_completes_at_the_first_time_of_asking() {
-        let folder = std::env::temp_dir().join(format!("thane-zsh-{}", process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("_thane"), zsh()).unwrap();
+        let folder = tempdir().unwrap();
+        fs::write(folder.path().join("_thane"), zsh()).unwrap();
         let script =
             "compdef() { print too late }; _describe() { print -l $words_here }; _files() { }
                       fpath=($1); autoload -Uz _thane; words=(thane que); CURRENT=2; _thane";
         let output = process::Command::new("zsh")
             .args(["-f", "-c", script, "zsh"])
-            .arg(&folder)
+            .arg(folder.path())
             .output();
-        fs::remove_dir_all(&folder).unwrap();
         let Ok(output) = output else {
             return thane_test_support::skip("`zsh` is not installed");
         };

@@ -15,9 +15,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
+use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
 use crate::harness::{Agent, Client, DEADLINE};
@@ -26,19 +27,17 @@ const ROOT: &str = "the-root-token";
 
 /// An operator's directory, with the key and the agents' files. It is removed with the test.
 struct Operator {
-    directory: PathBuf,
+    directory: TempDir,
     public_key: String,
 }
 
 impl Operator {
-    fn new(test: &str) -> Self {
-        let directory =
-            std::env::temp_dir().join(format!("thane-acl-{}-{test}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+    fn new() -> Self {
+        let directory = tempdir().unwrap();
         let mut keygen = Command::new(env!("CARGO_BIN_EXE_thane"));
         let output = keygen
             .args(["operator", "keygen", "operator.key"])
-            .current_dir(&directory)
+            .current_dir(directory.path())
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -79,22 +78,16 @@ impl Operator {
             "acl": true,
             "rpc_auth": ROOT,
             "operator_public_keys": [self.public_key],
-            "data_dir": self.directory.join(name),
+            "data_dir": self.directory.path().join(name),
             "http_addr": format!("{host}:8500"),
             "dns_addr": format!("{host}:8600"),
         });
         let keys = config.as_object_mut().unwrap();
         keys.extend(settings.as_object().unwrap().clone());
         keys.retain(|_, value| !value.is_null());
-        let path = self.directory.join(format!("{name}.json"));
+        let path = self.directory.path().join(format!("{name}.json"));
         fs::write(&path, config.to_string()).unwrap();
         path
-    }
-}
-
-impl Drop for Operator {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -186,7 +179,7 @@ impl Guarded<'_> {
     }
 
     fn set_policy(&self, name: &str, rules: &str) {
-        fs::write(self.operator.directory.join("policy.hcl"), rules).unwrap();
+        fs::write(self.operator.directory.path().join("policy.hcl"), rules).unwrap();
         self.as_root(&format!(
             "acl policy set -operator-key=operator.key {name} policy.hcl"
         ));
@@ -304,14 +297,6 @@ impl Guarded<'_> {
     }
 }
 
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 #[test]
 fn acl_names_the_settings_that_it_requires() {
     let (status, output) = Agent::spawn(&["-acl"]).wait();
@@ -323,7 +308,7 @@ fn acl_names_the_settings_that_it_requires() {
 
 #[test]
 fn a_new_agent_asks_clients_to_retry_until_it_has_the_tokens() {
-    let operator = Operator::new("loading");
+    let operator = Operator::new();
     let a = operator.start("a", 210, &json!({}));
     let token = a.token_with("app", "-policy=discovery");
     // A seed that accepts the connection and never responds keeps the first attempt to join
@@ -346,7 +331,7 @@ fn a_new_agent_asks_clients_to_retry_until_it_has_the_tokens() {
 
 #[test]
 fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps() {
-    let operator = Operator::new("policies");
+    let operator = Operator::new();
     let a = operator.start("a", 212, &json!({}));
     a.as_root("services register -name=web -port=80");
     a.as_root("services register -name=db -port=5432");

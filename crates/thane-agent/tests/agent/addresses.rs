@@ -3,13 +3,14 @@
 
 use std::process::Command;
 
+use thane_test_support::skip;
+
 use crate::harness::Agent;
 use crate::voters::Folders;
-use thane_test_support::skip;
 
 #[test]
 fn a_data_directory_remembers_the_members() {
-    let folders = Folders::new("remembered-members");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("seed"));
     let snapshot = format!("{}/members.snapshot", folders.of("seed"));
     let mut seed = Agent::start(&["-node=seed", &data]);

@@ -42,7 +42,6 @@ fn json(agent: &Agent, command: &str) -> Value {
 }
 
 fn import(agent: &Agent, folders: &Folders, flags: &str, text: &str) {
-    fs::create_dir_all(folders.of("")).unwrap();
     fs::write(folders.of("import"), text).unwrap();
     run(agent, &format!("kv import {flags}{}", folders.of("import")));
 }
@@ -56,7 +55,7 @@ fn fencing_token(agent: &Agent) -> u64 {
 
 #[test]
 fn a_restore_rolls_back_a_running_cluster_without_taking_a_lock_away() {
-    let folders = Folders::new("restore-running");
+    let folders = Folders::new();
     let a = voter(&folders, "a");
     let b = agent("b", Some(&a), &[]);
     // Together these need more than one log entry.
@@ -130,7 +129,7 @@ fn a_restore_rolls_back_a_running_cluster_without_taking_a_lock_away() {
 
 #[test]
 fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_give() {
-    let folders = Folders::new("restore-new");
+    let folders = Folders::new();
     let old = voter(&folders, "old");
     let file = folders.of("backup");
     for command in [
@@ -177,7 +176,7 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
 
 #[test]
 fn a_backup_that_cannot_be_restored_changes_nothing() {
-    let folders = Folders::new("restore-refused");
+    let folders = Folders::new();
     let a = voter(&folders, "a");
     let file = folders.of("backup");
     let damaged = folders.of("damaged");
@@ -230,10 +229,9 @@ fn a_backup_that_cannot_be_restored_changes_nothing() {
 #[test]
 #[cfg(unix)]
 fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
-    let folders = Folders::new("save-failed");
+    let folders = Folders::new();
     let a = agent("a", None, &[]);
     let file = folders.of("backup");
-    fs::create_dir_all(folders.of("")).unwrap();
     assert_eq!(
         json(&a, &format!("backup save {file}"))["consistent"],
         Value::Null
@@ -262,13 +260,12 @@ fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
 
 #[test]
 fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
-    let folders = Folders::new("unrelated");
+    let folders = Folders::new();
     let (a, other, file) = (
         agent("a", None, &[]),
         agent("a", None, &[]),
         folders.of("backup"),
     );
-    fs::create_dir_all(folders.of("")).unwrap();
     run(&a, "kv put color blue");
     run(&a, &format!("backup save {file}"));
     refused_on_terminal(&other, &["backup", "save", &file], "has none of its keys");
@@ -291,13 +288,12 @@ fn the_data_of_another_cluster_replaces_neither_a_backup_nor_a_store() {
 
 #[test]
 fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
-    let folders = Folders::new("save-stale");
+    let folders = Folders::new();
     let seed = agent("seed", None, &[]);
     let join = format!("-retry-join={}", seed.address("Bind addr"));
     drop(seed);
     let a = agent("a", None, &[&join]);
     let file = folders.of("backup");
-    fs::create_dir_all(folders.of("")).unwrap();
     fails(&a, &format!("backup save {file}"), "-stale");
     assert_eq!(
         json(&a, &format!("backup save -stale {file}"))["stale"],
@@ -313,7 +309,7 @@ fn an_agent_that_cannot_reach_its_cluster_saves_only_with_stale() {
 
 #[test]
 fn flags_survive_the_way_from_consul_through_the_store_to_the_consistent_keys() {
-    let folders = Folders::new("export-flags");
+    let folders = Folders::new();
     let a = voter(&folders, "a");
     let of_consul = "[\n\t{\"key\": \"app/lock\", \"flags\": 3304740253564472344, \"value\": \
                      \"aGVsbG8=\"},\n\t{\"key\": \"app/\", \"flags\": 0, \"value\": \"\"}\n]";
@@ -330,7 +326,7 @@ fn flags_survive_the_way_from_consul_through_the_store_to_the_consistent_keys() 
 
 #[test]
 fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read() {
-    let folders = Folders::new("export-atomic");
+    let folders = Folders::new();
     let a = voter(&folders, "a");
     let line = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
     // The first page is larger than a pipe's buffer, so the command waits for the reader before it
@@ -356,7 +352,7 @@ fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read()
 
 #[test]
 fn an_export_warns_if_it_omits_the_keys_of_consul_clients() {
-    let folders = Folders::new("export-warning");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let a = Served::start(
         231,

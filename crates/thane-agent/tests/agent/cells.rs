@@ -35,8 +35,8 @@ fn wait_for(agent: &Agent, line: &str, wanted: &str) {
 
 #[test]
 fn commands_run_in_other_cells_and_name_those_that_they_miss() {
-    let handled = Scratch::new("cells");
-    let folders = Folders::new("cells");
+    let handled = Scratch::new();
+    let folders = Folders::new();
     let handler = format!(
         "-event-handler=user,shared:config/*=echo \"$SERF_EVENT $(cat)\" >> {}",
         handled.path()
@@ -157,7 +157,7 @@ fn an_agent_without_a_fleet_does_not_take_its_own_cell_for_all() {
 
 #[test]
 fn a_cluster_is_divided_while_it_runs() {
-    let folders = Folders::new("divided");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("c"));
     let rest = agent("rest", None, &[]);
     let a = agent("a", Some(&rest), &["-cell=eu"]);
@@ -182,7 +182,7 @@ fn a_cluster_is_divided_while_it_runs() {
 
 #[test]
 fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
-    let folders = Folders::new("moved");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("mover"));
     let us = agent("us", None, &["-cell=us", "-services"]);
     let mover = agent(
@@ -222,7 +222,7 @@ fn a_member_that_moves_sets_the_data_of_its_old_cell_aside() {
 
 #[test]
 fn a_cell_that_was_divided_off_gets_its_own_voters() {
-    let folders = Folders::new("own-voters");
+    let folders = Folders::new();
     let data = |name: &str| format!("-data-dir={}", folders.of(name));
     let a = agent("a", None, &["-cell=eu", "-order-voters=a", &data("a")]);
     let b = agent("b", Some(&a), &["-order-voters=a", &data("b")]);
@@ -241,7 +241,7 @@ fn a_cell_that_was_divided_off_gets_its_own_voters() {
 
 #[test]
 fn a_rebuilt_seed_reaches_all_cells_and_a_dead_cell_can_be_removed() {
-    let handled = Scratch::new("rebuilt");
+    let handled = Scratch::new();
     let mut seed = agent("seed", None, &["-cell=hq"]);
     let handler = format!("-event-handler=user=cat >> {}", handled.path());
     let mut shop = agent("shop", Some(&seed), &["-cell=shop", &handler]);
@@ -433,8 +433,7 @@ fn a_hung_cell_does_not_hold_back_the_results_of_other_cells() {
 
 #[test]
 fn the_backup_of_another_cell_needs_confirmation_and_deletions_are_reported() {
-    let folders = Folders::new("foreign-backup");
-    std::fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     let file = folders.of("backup");
     let eu = agent("a", None, &["-cell=eu"]);
     let us = agent("b", None, &["-cell=us"]);

@@ -6,37 +6,15 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tempfile::tempdir;
+use thane_test_support::{TempDirExt as _, wait_until};
 use thane_wire::rpc::{Request, error_text};
 
 use crate::harness::{Agent, DEADLINE};
 
-/// A temporary directory that is removed on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-config-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn write(&self, name: &str, text: &str) -> String {
-        let path = self.0.join(name);
-        fs::write(&path, text).unwrap();
-        path.display().to_string()
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        // Files that cannot be removed are left to the system.
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
-
 #[test]
 fn a_token_from_a_file_is_required() {
-    let directory = Directory::new("auth");
+    let directory = tempdir().unwrap();
     let file = directory.write("c.toml", "rpc_auth = \"sesame\"\nnode_name = \"guarded\"\n");
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     let mut client = agent.client();
@@ -61,9 +39,9 @@ fn a_token_from_a_file_is_required() {
 
 #[test]
 fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
-    let directory = Directory::new("reload");
-    let old = directory.0.join("old");
-    let new = directory.0.join("new");
+    let directory = tempdir().unwrap();
+    let old = directory.path().join("old");
+    let new = directory.path().join("new");
     let handler = |file: &PathBuf| format!("user:go=echo ran >> {}", file.display());
     let config = |handler: &str, tag: &str, more: &str| {
         format!(
@@ -87,18 +65,8 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
         assert_eq!(sent, [json!({"Error": "", "Seq": seq})]);
     };
     event(2);
-    let deadline = Instant::now() + DEADLINE;
-    let wait_for = |file: &PathBuf| {
-        while !file.exists() {
-            assert!(
-                Instant::now() < deadline,
-                "{} was not written",
-                file.display()
-            );
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    };
-    wait_for(&old);
+
+    wait_until("the old handler", || old.exists());
     directory.write(
         "c.json",
         &config(
@@ -113,7 +81,7 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
          retry_interval",
     );
     event(3);
-    wait_for(&new);
+    wait_until("the new handler", || new.exists());
     assert_eq!(
         fs::read_to_string(&old).unwrap(),
         "ran\n",
@@ -139,7 +107,7 @@ fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
 /// A reload keeps the tags from a tags file, and oversized tags are never written to it.
 #[test]
 fn a_tags_file_survives_reloads_and_tags_that_do_not_fit() {
-    let directory = Directory::new("tags");
+    let directory = tempdir().unwrap();
     let file = directory.write("t.json", "{\"a\":\"1\"}");
     let agent = Agent::start(&[&format!("-tags-file={file}")]);
     let mut client = agent.client();
@@ -166,7 +134,7 @@ fn a_tags_file_survives_reloads_and_tags_that_do_not_fit() {
 
 #[test]
 fn leaving_on_interrupt_can_be_disabled() {
-    let directory = Directory::new("skip");
+    let directory = tempdir().unwrap();
     let file = directory.write("c.json", r#"{"skip_leave_on_interrupt": true}"#);
     let agent = Agent::start(&[&format!("-config-file={file}")]);
     agent.signal("INT");
@@ -177,7 +145,7 @@ fn leaving_on_interrupt_can_be_disabled() {
 
 #[test]
 fn a_keyring_file_enables_encryption() {
-    let directory = Directory::new("keyring");
+    let directory = tempdir().unwrap();
     let keys = "[\"ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=\", \"MDEyMzQ1Njc4OWFiY2RlZg==\"]";
     let file = directory.write("k.json", keys);
     let first = Agent::start(&["-node=first", &format!("-keyring-file={file}")]);
@@ -208,7 +176,7 @@ fn a_keyring_file_enables_encryption() {
 
 #[test]
 fn metrics_go_to_statsd_and_are_served_to_prometheus() {
-    let directory = Directory::new("metrics");
+    let directory = tempdir().unwrap();
     let statsd = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     statsd.set_read_timeout(Some(DEADLINE)).unwrap();
     // The port was free a moment ago, and no other test uses this address.
@@ -249,8 +217,8 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
 /// Only completed ten-second intervals are shown, so this test takes about that long.
 #[test]
 fn sigusr1_writes_the_last_minute_to_standard_error() {
-    let directory = Directory::new("usr1");
-    let errors = directory.0.join("stderr");
+    let directory = tempdir().unwrap();
+    let errors = directory.path().join("stderr");
     let agent = Agent::command(&["-event-handler=user=true"]);
     let command_line: Vec<_> = agent.get_args().map(std::ffi::OsStr::to_owned).collect();
     // The harness captures standard output, so use a shell to redirect standard error to a file.
@@ -313,8 +281,8 @@ fn the_banner_names_the_cluster_to_discover() {
 /// Like a keyring file and a tags file, a snapshot carries state from one run to the next.
 #[test]
 fn a_snapshot_finds_the_cluster_again() {
-    let directory = Directory::new("snapshot");
-    let snapshot = format!("-snapshot={}", directory.0.join("snap").display());
+    let directory = tempdir().unwrap();
+    let snapshot = format!("-snapshot={}", directory.path().join("snap").display());
     let first = Agent::start(&["-node=first"]);
     let join = format!("-join={}", first.address("Bind addr"));
     let second = Agent::start(&["-node=second", &snapshot, &join]);

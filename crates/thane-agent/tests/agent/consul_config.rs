@@ -57,7 +57,7 @@ fn run(directory: &str) -> Agent {
 
 #[test]
 fn a_translated_server_and_client_form_a_cluster() {
-    let folders = Folders::new("consul-config");
+    let folders = Folders::new();
     let block = Block::take();
     let server = block.address(1);
     let client = block.address(2);
@@ -117,7 +117,7 @@ fn the_example_of_the_reference_gives_its_report() {
             .unwrap()
             .0
     };
-    let folders = Folders::new("consul-config-example");
+    let folders = Folders::new();
     write(&folders.of("consul.d/consul.hcl"), block("hcl"));
     let (command, shown) = block("console").split_once('\n').unwrap();
     let root = folders.of("");
@@ -133,7 +133,7 @@ fn the_example_of_the_reference_gives_its_report() {
 
 #[test]
 fn every_recorded_definition_is_translated() {
-    let folders = Folders::new("consul-config-definitions");
+    let folders = Folders::new();
     let block = Block::take();
     let host = block.address(1).to_string();
     let vectors: Value = serde_json::from_str(include_str!(
@@ -169,7 +169,7 @@ fn every_recorded_definition_is_translated() {
 
 #[test]
 fn nothing_is_overwritten_and_nothing_is_written_after_an_error() {
-    let folders = Folders::new("consul-config-errors");
+    let folders = Folders::new();
     let [from, to] = ["consul.hcl", "new/thane.d"].map(|name| folders.of(name));
     for (text, flags, expected) in [
         ("\nserver = tru", &[][..], "consul.hcl:2:"),
@@ -202,7 +202,7 @@ fn nothing_is_overwritten_and_nothing_is_written_after_an_error() {
 
 #[test]
 fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
-    let folders = Folders::new("consul-config-ignored");
+    let folders = Folders::new();
     let directory = folders.of("");
     write(&folders.of("consul.hcl"), &format!("\nencrypt = \"{KEY}\""));
     let what = "consul.hcl:2:1: Thane ignores the Consul setting encrypt, so traffic between \
@@ -225,7 +225,7 @@ fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
 
 #[test]
 fn a_reload_reports_its_result_to_the_caller() {
-    let folders = Folders::new("reload-command");
+    let folders = Folders::new();
     let file = folders.of("agent.toml");
     write(&file, "log_level = \"INFO\"");
     let agent = Agent::start(&[&format!("-config-file={file}")]);
@@ -268,7 +268,7 @@ fn a_reload_reports_its_result_to_the_caller() {
 
 #[test]
 fn the_modes_do_not_depend_on_the_umask() {
-    let folders = Folders::new("consul-config-umask");
+    let folders = Folders::new();
     let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
     write(&from, &format!("encrypt = \"{KEY}\""));
     let script = r#"umask 077; exec "$0" migrate consul-config -acl=false -out="$1" "$2""#;
@@ -289,7 +289,7 @@ fn the_modes_do_not_depend_on_the_umask() {
 
 #[test]
 fn an_existing_file_that_opens_the_agent_is_pointed_out() {
-    let folders = Folders::new("consul-config-opening");
+    let folders = Folders::new();
     let [from, to] = ["consul.hcl", "thane.d"].map(|name| folders.of(name));
     write(&from, "node_name = \"a\"");
     write(&format!("{to}/trial.toml"), "rpc_addr = \"0.0.0.0:7373\"");

@@ -37,8 +37,7 @@ fn unshare(flags: &[&str], agent: &Agent) -> Option<Command> {
 
 #[test]
 fn commands_that_wait_stop_on_sigterm_as_process_1() {
-    let folders = Folders::new("process-1");
-    fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     fs::write(folders.of("in"), "hello").unwrap();
     let files = format!("{}:{}", folders.of("in"), folders.of("out"));
     let a = agent("a", None, &[]);
@@ -74,7 +73,7 @@ fn commands_that_wait_stop_on_sigterm_as_process_1() {
 
 #[test]
 fn without_proc_no_process_of_a_job_outlives_its_lock() {
-    let folders = Folders::new("lock-without-proc");
+    let folders = Folders::new();
     let a = agent(
         "a",
         None,

@@ -2,10 +2,10 @@
 //! keys, one that is about to leave, or one whose peer comes and goes. See `vectors/README.md`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tempfile::tempdir;
 use thane_wire::rpc::{Request, RequestDecoder};
 
 use crate::harness::{Agent, Client, DEADLINE, hex, unhex};
@@ -257,8 +257,8 @@ fn tell(what: &str, same: usize, listed: usize) {
 #[test]
 fn an_agent_with_a_token_admits_clients_that_present_it() {
     let recordings = Recordings::load();
-    let folder = Folder::new("conversation-auth");
-    let file = folder.0.join("auth.json");
+    let folder = tempdir().unwrap();
+    let file = folder.path().join("auth.json");
     std::fs::write(&file, json!({"rpc_auth": "sesame"}).to_string()).unwrap();
     let bind = format!("-bind={}:7946", short_host());
     let alpha = Agent::start(&[
@@ -511,28 +511,11 @@ fn membership_changes_are_reported_as_recorded() {
     tell("members that come and go", 0, 2);
 }
 
-/// A temporary directory that is removed on drop.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 #[test]
 fn keys_are_managed_as_recorded() {
     let recordings = Recordings::load();
-    let folder = Folder::new("conversation-keys");
-    let ring = folder.0.join("keyring.json");
+    let folder = tempdir().unwrap();
+    let ring = folder.path().join("keyring.json");
     std::fs::write(&ring, json!([K1, K2]).to_string()).unwrap();
     let ring = format!("-keyring-file={}", ring.display());
     let beta = format!("-encrypt={K1}");

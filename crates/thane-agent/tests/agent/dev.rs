@@ -63,7 +63,7 @@ fn signals_during_the_start_leave_nothing_behind() {
     ) {
         return;
     }
-    let folders = Folders::new("dev-signals");
+    let folders = Folders::new();
     let temporary = folders.of("tmp");
     fs::create_dir_all(&temporary).unwrap();
     let is_empty = || fs::read_dir(&temporary).unwrap().next().is_none();

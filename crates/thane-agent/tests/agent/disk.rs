@@ -1,38 +1,17 @@
 //! The agent's files, when the disk is full and when the agent is killed.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
+use tempfile::tempdir;
+use thane_test_support::TempDirExt as _;
 use thane_wire::rpc::Request;
 
 use crate::harness::{Agent, DEADLINE};
 
 const KEYS: [&str; 2] = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="];
-
-/// A temporary directory that is removed on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("thane-disk-{name}-{}", std::process::id()));
-        drop(fs::remove_dir_all(&path));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.0.join(name).to_str().unwrap().to_owned()
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
-}
 
 /// Builds a request that sets one tag.
 fn set(key: &str, value: &str) -> Request {
@@ -76,8 +55,8 @@ impl OnFullDisk {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
-    let directory = Directory::new("full");
-    let [snapshot, ring, tags] = ["snapshot", "ring", "tags"].map(|name| directory.path(name));
+    let directory = tempdir().unwrap();
+    let [snapshot, ring, tags] = ["snapshot", "ring", "tags"].map(|name| directory.file(name));
     let before = [
         "event-clock: 7\nclock: 4\n",
         &format!("[\"{}\"]", KEYS[0]),
@@ -166,8 +145,8 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
 /// If a path is unusable, startup fails with the path and the reason, and nothing is left running.
 #[test]
 fn files_that_cannot_be_used_are_named_at_the_start() {
-    let directory = Directory::new("unusable");
-    let here = directory.0.to_str().unwrap();
+    let directory = tempdir().unwrap();
+    let here = directory.path().to_str().unwrap();
     for (flag, reason) in [
         (
             "-snapshot",
@@ -190,8 +169,8 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
 /// Two agents that shared a file would overwrite each other's data.
 #[test]
 fn two_agents_cannot_share_a_file() {
-    let directory = Directory::new("shared");
-    let [snapshot, tags] = ["snapshot", "tags"].map(|name| directory.path(name));
+    let directory = tempdir().unwrap();
+    let [snapshot, tags] = ["snapshot", "tags"].map(|name| directory.file(name));
     let flags = [
         format!("-snapshot={snapshot}"),
         format!("-tags-file={tags}"),
@@ -218,8 +197,8 @@ fn two_agents_cannot_share_a_file() {
 /// that were being set.
 #[test]
 fn a_tags_file_is_replaced_whole_even_by_an_agent_that_is_killed() {
-    let directory = Directory::new("killed");
-    let path = directory.path("tags");
+    let directory = tempdir().unwrap();
+    let path = directory.file("tags");
     let pad = "x".repeat(300);
     let mut last = 0;
     for round in 0..6 {
@@ -281,8 +260,8 @@ fn step_in(path: &str) -> Option<u64> {
 /// Checks the log lines that Serf users look for after a restart.
 #[test]
 fn a_restart_with_a_snapshot_logs_serfs_messages() {
-    let directory = Directory::new("rejoin");
-    let snapshot = format!("-snapshot={}", directory.path("snapshot"));
+    let directory = tempdir().unwrap();
+    let snapshot = format!("-snapshot={}", directory.file("snapshot"));
     let a = Agent::start(&["-node=a"]);
     let address = a.address("Bind addr");
     let b = Agent::start(&["-node=b", &snapshot, "-rejoin", &format!("-join={address}")]);

@@ -1,5 +1,7 @@
 //! Discovery of members through DNS names (SF-305).
 
+use tempfile::tempdir;
+
 use crate::dns_server::{DnsServer, Record};
 use crate::harness::Agent;
 
@@ -53,12 +55,12 @@ fn sf_305_join_takes_services_and_several_servers_from_a_file() {
     let a = Agent::start(&["-node=a"]);
     dns.set("here.test", [Record::address("127.0.0.1")]);
     dns.set("a.service.test", [Record::service("here.test", port(&a))]);
-    let file = std::env::temp_dir().join(format!("thane-dns-servers-{}.json", std::process::id()));
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("servers.json");
     let servers = serde_json::json!({"dns_servers": [useless.addr(), dns.addr()]});
     std::fs::write(&file, servers.to_string()).unwrap();
     let flag = format!("-config-file={}", file.display());
     let c = Agent::start(&["-node=c", &flag, "-join=dnssrv+a.service.test"]);
-    std::fs::remove_file(&file).unwrap();
     c.wait_for("Join completed. Synced with 1 initial agents");
     c.wait_for("EventMemberJoin: a 127.0.0.1");
     assert!(!useless.take_asked().is_empty());

@@ -2,36 +2,32 @@
 //! restarts.
 
 use std::fs;
-use std::time::Instant;
 
-use crate::harness::{Agent, DEADLINE};
+use tempfile::tempdir;
+use thane_test_support::{ensure, wait_for};
+
+use crate::harness::Agent;
 use crate::topics::{agent, thane};
 
 /// Polls until the report contains all of these strings, and returns it.
 fn report(agent: &Agent, wanted: &[&str]) -> String {
-    let until = Instant::now() + DEADLINE;
-    loop {
+    wait_for(&format!("{wanted:?}"), || {
         let report = thane(agent, &["doctor"]).1;
         // Ignore line wrapping, which depends on the terminal.
         let words = report.split_whitespace().collect::<Vec<_>>().join(" ");
-        if wanted.iter().all(|wanted| words.contains(wanted)) {
-            return words;
-        }
-        assert!(
-            Instant::now() < until,
-            "{wanted:?} never appeared in:\n{report}"
+        ensure!(
+            wanted.iter().all(|wanted| words.contains(wanted)),
+            "{report}"
         );
-        std::thread::sleep(std::time::Duration::from_millis(50));
-    }
+        Ok(words)
+    })
 }
 
 #[test]
 fn failing_scripts_and_unwritable_files_are_reported() {
-    let folder =
-        std::env::temp_dir().join(format!("thane-agent-test-{}-doctor", std::process::id()));
-    fs::create_dir_all(&folder).unwrap();
-    let snapshot = folder.join("snapshot");
-    let ring = folder.join("keys.json");
+    let folder = tempdir().unwrap();
+    let snapshot = folder.path().join("snapshot");
+    let ring = folder.path().join("keys.json");
     fs::write(&ring, r#"["cg8StVXbQJ0gPvMd9o7yrg=="]"#).unwrap();
     let flags = [
         format!("-snapshot={}", snapshot.display()),
@@ -42,7 +38,7 @@ fn failing_scripts_and_unwritable_files_are_reported() {
     let agent = agent("alone", None, &flags.each_ref().map(String::as_str));
     assert!(!thane(&agent, &["doctor"]).1.contains("written"));
     // Simulate a volume that disappears.
-    fs::remove_dir_all(&folder).unwrap();
+    folder.close().unwrap();
     assert!(thane(&agent, &["event", "deploy"]).0 && thane(&agent, &["event", "other"]).0);
     thane(
         &agent,

@@ -1,6 +1,7 @@
 //! Agent shutdown: signals, leaves over RPC, and exit codes.
 
 use serde_json::json;
+use tempfile::tempdir;
 use thane::recording::{End, Recording};
 use thane_wire::rpc::Request;
 
@@ -158,14 +159,13 @@ fn a_leave_continues_after_its_client_disconnects_and_joins_are_refused_meanwhil
 /// Operators often quit an agent to see what it did, so the recording must be complete.
 #[test]
 fn an_agent_that_quits_ends_its_recording_first() {
-    let path = std::env::temp_dir().join(format!("thane-quit-{}", std::process::id()));
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("recording");
     let agent = Agent::start(&["-node=alone", &format!("-record={}", path.display())]);
     agent.signal("QUIT");
     let (status, output) = agent.wait();
-    let file = std::fs::read(&path);
-    drop(std::fs::remove_file(&path));
     assert_eq!(status.code(), Some(2), "{output}");
-    let file = file.unwrap();
+    let file = std::fs::read(&path).unwrap();
     let mut recording = Recording::open(&file).unwrap();
     while recording.next_entry().unwrap().is_some() {}
     assert_eq!(recording.end(), Some(End::Stopped));

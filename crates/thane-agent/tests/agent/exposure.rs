@@ -40,8 +40,7 @@ fn a_key_file_is_reported_for_as_long_as_others_can_read_it() {
 
 #[test]
 fn a_reload_reads_the_certificate_again_and_reports_a_broken_one() {
-    let folders = Folders::new("certificate");
-    fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     let [certificate, key, config] =
         ["certificate.pem", "key.pem", "a.json"].map(|name| folders.of(name));
     let valid = include_str!("../../../thane-http/tests/tls/certificate.pem");

@@ -7,7 +7,6 @@
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,6 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::{TempDir, tempdir};
 use thane_test_support::skip;
 
 use crate::harness::{Agent, DEADLINE};
@@ -276,7 +276,7 @@ struct Outcome {
 /// Replays one recording. `listed` holds the intended differences.
 fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static str]) -> Outcome {
     let on = own_host.filter(|_host| golden["host"].is_string());
-    let host = Host::new(golden["name"].as_str().unwrap(), on, listed);
+    let host = Host::new(on, listed);
     for (name, text) in golden["files"].as_object().unwrap() {
         host.write(name, text.as_str().unwrap());
     }
@@ -379,7 +379,7 @@ fn log_lines(expected: &str) -> Vec<&str> {
 /// A stand-in for Serf's host: a directory, plus a dedicated loopback address or network namespace,
 /// so that every agent can use Serf's ports.
 struct Host {
-    directory: PathBuf,
+    directory: TempDir,
     address: String,
     own: Option<OwnHost>,
     /// The intended differences.
@@ -387,10 +387,9 @@ struct Host {
 }
 
 impl Host {
-    fn new(name: &str, own: Option<OwnHost>, listed: &'static [&'static str]) -> Self {
-        let process = std::process::id();
-        let directory = std::env::temp_dir().join(format!("thane-golden-{process}-{name}"));
-        fs::create_dir_all(directory.join("d")).unwrap();
+    fn new(own: Option<OwnHost>, listed: &'static [&'static str]) -> Self {
+        let directory = tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("d")).unwrap();
         let address = match own {
             Some(_own) => "127.0.0.1".to_owned(),
             None => crate::loopback::fresh_host(),
@@ -424,18 +423,18 @@ impl Host {
             command
         };
         command.current_dir(&self.directory);
-        command.stderr(fs::File::create(self.directory.join("standard-error")).unwrap());
+        command.stderr(fs::File::create(self.directory.path().join("standard-error")).unwrap());
         Agent::run(command)
     }
 
     /// Returns the agent's standard error.
     fn complaints(&self) -> String {
-        fs::read_to_string(self.directory.join("standard-error")).unwrap_or_default()
+        fs::read_to_string(self.directory.path().join("standard-error")).unwrap_or_default()
     }
 
     fn write(&self, name: &str, text: &str) {
         if !name.ends_with('/') {
-            let path = self.directory.join(name);
+            let path = self.directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, self.ours(text)).unwrap();
         }
@@ -569,7 +568,7 @@ impl Host {
 
     /// Waits until a file matches the recording, or differs in the listed way.
     fn check_file(&self, name: &str, step: &Value) -> Result<(), String> {
-        let path = self.directory.join(name);
+        let path = self.directory.path().join(name);
         let deadline = Instant::now() + FILE_PATIENCE;
         loop {
             let content = fs::read_to_string(&path).ok();
@@ -615,11 +614,4 @@ fn handlers_of(stats: &str) -> String {
     stats[from..stats.find("runtime:").unwrap()]
         .trim()
         .to_owned()
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        // Files that cannot be removed are left to the system.
-        drop(fs::remove_dir_all(&self.directory));
-    }
 }

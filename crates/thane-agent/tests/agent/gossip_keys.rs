@@ -14,7 +14,7 @@ fn refused(agent: &Agent, words: &[&str], reason: &str) {
 
 #[test]
 fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
-    let folders = Folders::new("rotation");
+    let folders = Folders::new();
     let key = format!("-encrypt={OLD}");
     let data = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &[&key, &data]);

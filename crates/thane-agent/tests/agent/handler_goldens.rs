@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Deserialize;
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{TempDirExt as _, poll, wait_for};
 use thane_wire::rpc::{Query, Request};
 
 use crate::harness::{Agent, Client, DEADLINE, hex, unhex};
@@ -46,29 +47,6 @@ struct Environment {
 
 fn recorded() -> Recorded {
     serde_json::from_str(include_str!("vectors/handlers.json")).unwrap()
-}
-
-/// A temporary directory that is removed on drop.
-struct Folder(PathBuf);
-
-impl Folder {
-    fn new(name: &str) -> Self {
-        let path =
-            std::env::temp_dir().join(format!("thane-handlers-{}-{name}", std::process::id()));
-        _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.0.join(file)).unwrap_or_default()
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
-    }
 }
 
 /// The number of cases that run concurrently.
@@ -138,7 +116,7 @@ struct Replay {
 
 impl Replay {
     fn of(case: &Behaviour) -> Self {
-        let folder = Folder::new(&case.name);
+        let folder = tempdir().unwrap();
         let mut command = Agent::command(&["-node=alpha", "-log-level=debug"]);
         command.args(
             case.handlers
@@ -147,13 +125,13 @@ impl Replay {
         );
         if case.name == "query_output_truncated" {
             fs::write(
-                folder.0.join("limit.json"),
+                folder.path().join("limit.json"),
                 r#"{"query_response_size_limit": 9000}"#,
             )
             .unwrap();
             command.arg("-config-file=limit.json");
         }
-        command.current_dir(&folder.0);
+        command.current_dir(folder.path());
         let agent = Agent::run(command);
         // In the recordings, the first command was sent after the handlers had received the initial
         // join.
@@ -186,20 +164,20 @@ impl Replay {
             &format!("the log of {}: {:#?}", case.name, case.log),
             |said| enough(&told(said)),
         );
-        let deadline = Instant::now() + DEADLINE;
-        let files = loop {
+        let length =
+            |files: &BTreeMap<String, String>| files.values().map(String::len).sum::<usize>();
+        // Incomplete files are reported as a difference.
+        let (Ok(files) | Err(files)) = poll(DEADLINE, || {
             let names = case.files.keys();
-            let files: BTreeMap<String, String> = names
+            let files = names
                 .map(|name| (name.clone(), folder.read(name)))
                 .collect();
-            let lengths = |files: &BTreeMap<String, String>| -> usize {
-                files.values().map(String::len).sum()
-            };
-            if lengths(&files) >= lengths(&case.files) || Instant::now() > deadline {
-                break files;
+            if length(&files) >= length(&case.files) {
+                Ok(files)
+            } else {
+                Err(files)
             }
-            thread::sleep(Duration::from_millis(10));
-        };
+        });
         // The lines of a multi-line message arrive one by one, so read the log again at the end.
         agent.signal("TERM");
         let (_status, said) = agent.wait();
@@ -429,7 +407,7 @@ const DUMP: &str = "{ env | grep -E '^(SERF_|OUTER=)' | sort; echo ---; od -An -
 
 #[test]
 fn script_input_matches_the_serf_recordings() {
-    let folder = Folder::new("environments");
+    let folder = tempdir().unwrap();
     let mut command = Agent::command(&[
         "-node=alpha",
         "-tag=role=web",
@@ -440,7 +418,7 @@ fn script_input_matches_the_serf_recordings() {
     ]);
     command
         .arg(format!("-event-handler={}", DUMP.replacen('{', "*={", 1)))
-        .current_dir(&folder.0);
+        .current_dir(folder.path());
     let alpha = Agent::run(command);
     let mut client = alpha.client();
     let mut story = Story {
@@ -557,28 +535,19 @@ fn tell_events(client: &mut Client, expect: &mut impl FnMut(&[&str])) {
 
 /// The output of the scripts, in order.
 struct Story<'a> {
-    folder: &'a Folder,
+    folder: &'a TempDir,
     seen: usize,
 }
 
 impl Story<'_> {
     fn next(&mut self, case: &Environment) {
-        let deadline = Instant::now() + DEADLINE;
-        let dump = loop {
+        let dump = wait_for(&format!("the script of {}", case.name), || {
             let all = self.folder.read("dump");
             let mut dumps = all
                 .split_inclusive("===\n")
                 .filter(|dump| dump.ends_with("===\n"));
-            if let Some(dump) = dumps.nth(self.seen) {
-                break dump.to_owned();
-            }
-            assert!(
-                Instant::now() < deadline,
-                "no script ran for {}:\n{all}",
-                case.name
-            );
-            thread::sleep(Duration::from_millis(10));
-        };
+            dumps.nth(self.seen).map(str::to_owned).ok_or(all.clone())
+        });
         self.seen += 1;
         let (environ, stdin) = dump.trim_end_matches("===\n").split_once("---\n").unwrap();
         // Two tags map to the same variable, and either may win.

@@ -5,45 +5,32 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{TempDirExt as _, ensure, wait_for};
 use thane_wire::rpc::{Query, Request};
 
 use crate::harness::{Agent, DEADLINE};
 
 /// A file that scripts write to. It is removed on drop.
-pub(crate) struct Scratch(PathBuf);
+pub(crate) struct Scratch(TempDir);
 
 impl Scratch {
-    pub(crate) fn new(name: &str) -> Self {
-        Self(std::env::temp_dir().join(format!("thane-agent-test-{}-{name}", std::process::id())))
+    pub(crate) fn new() -> Self {
+        Self(tempdir().unwrap())
     }
 
     pub(crate) fn path(&self) -> String {
-        self.0.display().to_string()
+        self.0.file("file")
     }
 
     pub(crate) fn wait_for(&self, text: &str) -> String {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            let found = fs::read_to_string(&self.0).unwrap_or_default();
-            if found.contains(text) {
-                return found;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{text:?} never appeared in:\n{found}"
-            );
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // A test that failed early has no file.
-        _ = fs::remove_file(&self.0);
+        wait_for(&format!("{text:?}"), || {
+            let found = self.0.read("file");
+            ensure!(found.contains(text), "{found}");
+            Ok(found)
+        })
     }
 }
 
@@ -57,7 +44,7 @@ pub(crate) fn event(name: &str, payload: &str) -> Request {
 
 #[test]
 fn a_script_sees_its_event_in_environment_and_input() {
-    let file = Scratch::new("sees");
+    let file = Scratch::new();
     let script = format!(
         "user=echo \
          \"$SERF_EVENT|$SERF_SELF_NAME|$SERF_SELF_ROLE|$SERF_TAG_MY_TAG|$SERF_USER_EVENT|$SERF_USER_LTIME|$OUTER\" \
@@ -81,8 +68,8 @@ fn a_script_sees_its_event_in_environment_and_input() {
 
 #[test]
 fn an_immediate_handler_runs_once_for_each_event_that_coalescing_would_merge() {
-    let file = Scratch::new("immediate");
-    let merged = Scratch::new("merged");
+    let file = Scratch::new();
+    let merged = Scratch::new();
     let agent = Agent::start(&[
         "-node=alpha",
         &format!(
@@ -106,7 +93,7 @@ fn an_immediate_handler_runs_once_for_each_event_that_coalescing_would_merge() {
 
 #[test]
 fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
-    let file = Scratch::new("members");
+    let file = Scratch::new();
     let script = format!("-event-handler=member-join=cat >> {}; exit 7", file.path());
     let agent = Agent::start(&["-node=alpha", "-tag=role=web", "-tag=dc=east", &script]);
     assert_eq!(
@@ -119,8 +106,8 @@ fn members_are_passed_as_lines_and_a_failing_script_is_logged() {
 
 #[test]
 fn a_slow_script_delays_neither_other_scripts_nor_streams() {
-    let slow = Scratch::new("slow");
-    let fast = Scratch::new("fast");
+    let slow = Scratch::new();
+    let fast = Scratch::new();
     let agent = Agent::start(&[
         &format!(
             "-event-handler=user=echo begun >> {}; exec sleep 60",
@@ -158,15 +145,13 @@ fn a_slow_script_delays_neither_other_scripts_nor_streams() {
 pub(crate) struct Hang {
     pub(crate) path: PathBuf,
     pub(crate) held: fs::File,
+    _directory: TempDir,
 }
 
 impl Hang {
-    pub(crate) fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!(
-            "thane-agent-test-{}-hang-{name}",
-            std::process::id()
-        ));
-        _ = fs::remove_file(&path);
+    pub(crate) fn new() -> Self {
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("fifo");
         assert!(
             Command::new("mkfifo")
                 .arg(&path)
@@ -180,17 +165,15 @@ impl Hang {
             .write(true)
             .open(&path)
             .unwrap();
-        Self { path, held }
+        Self {
+            path,
+            held,
+            _directory: directory,
+        }
     }
 
     pub(crate) fn script(&self) -> String {
         format!("exec cat {}", self.path.display())
-    }
-}
-
-impl Drop for Hang {
-    fn drop(&mut self) {
-        _ = fs::remove_file(&self.path);
     }
 }
 
@@ -228,8 +211,8 @@ fn free_address(ip: &str) -> String {
 #[test]
 fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     const EVENTS: usize = 4_150;
-    let hang = Hang::new("sf369");
-    let file = Scratch::new("sf369");
+    let hang = Hang::new();
+    let file = Scratch::new();
     let metrics_addr = free_address("127.0.0.41");
     let agent = Agent::start(&[
         &format!("-metrics-addr={metrics_addr}"),
@@ -307,8 +290,8 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
 
 #[test]
 fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
-    let hang = Hang::new("limit");
-    let file = Scratch::new("limit");
+    let hang = Hang::new();
+    let file = Scratch::new();
     let metrics_addr = free_address("127.0.0.42");
     let script = format!(
         "echo $SERF_USER_EVENT >> {}; {}",
@@ -325,11 +308,14 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
     client.ask(3, &event("two", ""), 1);
     assert_eq!(file.wait_for("two"), "one\ntwo\n");
     agent.wait_for("was killed after 6s, 1 times so far");
-    let deadline = Instant::now() + DEADLINE;
-    while sample(&metrics(&metrics_addr), "thane_handler_kills_total{") < 2.0 {
-        assert!(Instant::now() < deadline, "{}", metrics(&metrics_addr));
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for("two kills", || {
+        let found = metrics(&metrics_addr);
+        ensure!(
+            sample(&found, "thane_handler_kills_total{") >= 2.0,
+            "{found}"
+        );
+        Ok(())
+    });
     assert_eq!(
         agent.said().matches("was killed after").count(),
         1,
@@ -341,7 +327,7 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
 /// ignores SIGTERM.
 #[test]
 fn nothing_that_a_script_started_outlives_its_time_limit() {
-    let alive = Hang::new("worker");
+    let alive = Hang::new();
     let worker = format!(
         "trap \"\" TERM; exec 3>{} >/dev/null 2>&1; echo up >&3; while :; do sleep 1; done",
         alive.path.display()
@@ -381,8 +367,8 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
 #[test]
 fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
     for limit in [None, Some("-event-handler-timeout=1h")] {
-        let alive = Hang::new("alive");
-        let go = Hang::new("go");
+        let alive = Hang::new();
+        let go = Hang::new();
         // The script holds the first pipe open for as long as it runs.
         let script = format!(
             "exec 3>{}; echo up >&3; read go <{}; echo on >&3",
@@ -411,7 +397,7 @@ fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
 
 #[test]
 fn filters_choose_and_an_event_that_passes_two_runs_twice() {
-    let file = Scratch::new("filters");
+    let file = Scratch::new();
     let agent = Agent::start(&[
         &format!(
             "-event-handler=user,user:deploy=echo hit $SERF_USER_EVENT >> {}",
@@ -430,7 +416,7 @@ fn filters_choose_and_an_event_that_passes_two_runs_twice() {
 
 #[test]
 fn the_agents_own_leave_still_reaches_the_handlers() {
-    let file = Scratch::new("leave");
+    let file = Scratch::new();
     let agent = Agent::start(&[
         "-node=alpha",
         &format!("-event-handler=member-leave=cat >> {}", file.path()),

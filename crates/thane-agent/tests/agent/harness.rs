@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
+use thane_test_support::wait_for;
 use thane_wire::msgpack::{Kind, Reader};
 use thane_wire::rpc::{Request, ValueDecoder};
 
@@ -133,18 +134,9 @@ impl Agent {
 
     /// Waits for the process to exit, and returns its status and output.
     pub(crate) fn wait(mut self) -> (ExitStatus, String) {
-        let deadline = Instant::now() + DEADLINE;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                break status;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "the agent did not exit:\n{}",
-                self.said()
-            );
-            thread::sleep(Duration::from_millis(5));
-        };
+        let status = wait_for("the agent to exit", || {
+            self.child.try_wait().unwrap().ok_or_else(|| self.said())
+        });
         let deadline = Instant::now() + DEADLINE;
         let mut held = self
             .output

@@ -13,11 +13,11 @@ mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
+use tempfile::tempdir;
+use thane_test_support::{ensure, wait_for, wait_until};
 
 use crate::harness::{Agent, DEADLINE};
 
@@ -497,24 +497,23 @@ fn keys_of_the_cluster_and_of_members_are_managed() {
 
 #[test]
 fn voters_are_shown_and_changed() {
-    let data = std::env::temp_dir().join(format!("thane-http-order-{}", std::process::id()));
+    let data = tempdir().unwrap();
     let alpha = Served::start(
         9,
         &[
             "-node=alpha",
             "-order-voters=alpha",
-            &format!("-data-dir={}", data.display()),
+            &format!("-data-dir={}", data.path().display()),
         ],
     );
-    let deadline = Instant::now() + DEADLINE;
-    let order = loop {
+    let order = wait_for("a working voter", || {
         let answer = alpha.ask("GET", "order", "");
-        if answer.status == 200 && answer.json()["works"] == true {
-            break answer.json();
-        }
-        assert!(Instant::now() < deadline, "{answer:?}");
-        sleep(Duration::from_millis(50));
-    };
+        ensure!(
+            answer.status == 200 && answer.json()["works"] == true,
+            "{answer:?}"
+        );
+        Ok(answer.json())
+    });
     assert_eq!(
         (&order["voters"][0]["member"], &order["voters"][0]["state"]),
         (&json!("alpha"), &json!("leads"))
@@ -526,7 +525,6 @@ fn voters_are_shown_and_changed() {
         "{refused:?}"
     );
     drop(alpha);
-    _ = std::fs::remove_dir_all(data);
 }
 
 #[test]
@@ -753,12 +751,8 @@ fn a_member_that_hangs_does_not_hold_up_the_live_page() {
     };
     // The page loads before the members have reported their keys.
     assert!(!tells_of_keys());
-    let deadline = Instant::now() + DEADLINE;
-    while !tells_of_keys() {
-        assert!(
-            Instant::now() < deadline,
-            "the page must not claim that a member failed to report its keys"
-        );
-        sleep(Duration::from_millis(50));
-    }
+    wait_until(
+        "the page to show that every member reported its keys",
+        tells_of_keys,
+    );
 }

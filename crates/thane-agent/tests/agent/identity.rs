@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 
 use serde_json::Value;
+use thane_test_support::wait_until;
 
 use crate::harness::Agent;
 use crate::topics::agent;
@@ -26,12 +27,11 @@ struct Site {
 }
 
 impl Site {
-    fn new(test: &str) -> Self {
+    fn new() -> Self {
         let mut site = Self {
-            folders: Folders::new(&format!("identity-{test}")),
+            folders: Folders::new(),
             public_key: String::new(),
         };
-        fs::create_dir_all(site.path("")).unwrap();
         site.public_key = site.keygen("key");
         site
     }
@@ -170,7 +170,7 @@ fn http(host: &str, request: &str) -> String {
 
 #[test]
 fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
-    let site = Site::new("join");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let flags = format!("{GOSSIP_KEY} -record=@recording {}", http_flag(181));
     let first = site.start("web-1", "web", None, &flags);
@@ -222,7 +222,7 @@ fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
 
 #[test]
 fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
-    let site = Site::new("revoke");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let first = site.start("web-1", "web", None, "");
     let [mut second, mut third] =
@@ -288,7 +288,7 @@ fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
 
 #[test]
 fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
-    let site = Site::new("wipe");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let first = site.start("web-1", "web", None, "");
     let mut second = site.start("web-2", "web", Some(&first), "");
@@ -337,7 +337,7 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
 
 #[test]
 fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
-    let site = Site::new("mistake");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let first = site.start("web-1", "web", None, "");
     let mut second = site.start("web-2", "web", Some(&first), "");
@@ -367,7 +367,7 @@ fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
 
 #[test]
 fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later() {
-    let site = Site::new("latecomer");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let first = site.start("web-1", "web", None, "");
     let mut second = site.start("web-2", "web", Some(&first), "");
@@ -390,7 +390,7 @@ fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later()
 
 #[test]
 fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
-    let site = Site::new("advice");
+    let site = Site::new();
     let [db, web, _] = [
         ("db", "voter", "db"),
         ("web", "member", "web-*"),
@@ -419,7 +419,7 @@ fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
 
 #[test]
 fn an_agent_without_a_fitting_token_does_not_start() {
-    let site = Site::new("start");
+    let site = Site::new();
     site.token("web", "member", "web-*");
     drop(site.start("web-1", "web", None, ""));
     fs::write(
@@ -487,7 +487,7 @@ fn an_agent_without_a_fitting_token_does_not_start() {
 
 #[test]
 fn doctor_reports_what_a_reload_to_required_then_refuses() {
-    let site = Site::new("reload");
+    let site = Site::new();
     site.token("db", "voter", "db");
     site.token("web", "member", "web");
     let set_mode = |mode: &str| {
@@ -525,7 +525,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     site.fails(&db, "reload", "no valid identity: plain.");
     site.run(&db, "force-leave -prune plain");
     for agent in [&db, &web] {
-        crate::acl::wait_until("a pruned member", || entry(agent, "plain").is_null());
+        wait_until("a pruned member", || entry(agent, "plain").is_null());
     }
 
     let reload = |mode: &str, logged: &str| {
@@ -548,7 +548,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
 
 #[test]
 fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
-    let site = Site::new("switch");
+    let site = Site::new();
     site.token("db", "member", "db");
     let set_mode = |mode: &str| {
         fs::write(

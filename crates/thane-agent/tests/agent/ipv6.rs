@@ -4,8 +4,10 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::harness::Agent;
+use tempfile::tempdir;
 use thane_test_support::skip;
+
+use crate::harness::Agent;
 
 /// Whether this machine supports IPv6. If it does not, the test reports that it was skipped.
 fn has_ipv6() -> bool {
@@ -42,9 +44,8 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
     assert!(address.starts_with("[::1]:"), "{address}");
     let port = address.rsplit(':').next().unwrap();
     let long = format!("[0:0:0:0:0:0:0:1]:{port}");
-    let directory = std::env::temp_dir().join(format!("thane-ipv6-{}", std::process::id()));
-    fs::create_dir_all(&directory).unwrap();
-    let file = directory.join("c.json");
+    let directory = tempdir().unwrap();
+    let file = directory.path().join("c.json");
     fs::write(&file, format!(r#"{{"start_join": ["{long}"]}}"#)).unwrap();
     let by_file = format!("-config-file={}", file.display());
     let named = format!("-join=first/{address}");
@@ -102,7 +103,6 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
         assert_eq!(code, Some(1), "{given}: {said}");
         assert!(said.contains(part), "{given}: {said}");
     }
-    drop(fs::remove_dir_all(directory));
 }
 
 /// The port defaults to the joining agent's own, so two agents need two addresses. A zone also

@@ -5,8 +5,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use serde_json::Value;
+use thane_test_support::wait_until;
 
-use crate::acl::wait_until;
 use crate::handlers::Scratch;
 use crate::harness::Agent;
 use crate::kv::{command, done, kv};
@@ -35,8 +35,8 @@ fn hidden_keys(agent: &Agent) -> Option<String> {
 #[test]
 fn the_everyday_commands_work_in_the_agents_key_space_and_leave_the_other_alone() {
     for (space, other) in [("consistent", "-store"), ("store", "-consistent")] {
-        let folders = Folders::new(space);
-        let file = Scratch::new(space);
+        let folders = Folders::new();
+        let file = Scratch::new();
         let a = voter(&folders, &[&format!("-kv={space}")]);
         fs::write(file.path(), "1\n").unwrap();
         assert_eq!(
@@ -99,7 +99,7 @@ fn the_everyday_commands_work_in_the_agents_key_space_and_leave_the_other_alone(
 
 #[test]
 fn a_miss_names_the_key_space_that_has_the_key() {
-    let folders = Folders::new("miss");
+    let folders = Folders::new();
     let a = voter(&folders, &[]);
     assert_eq!(kv(&a, &["-consistent", "put", "db/limit", "1"]), done(""));
     assert_eq!(kv(&a, &["put", "color", "blue"]), done(""));
@@ -122,8 +122,8 @@ fn a_miss_names_the_key_space_that_has_the_key() {
 
 #[test]
 fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
-    let folders = Folders::new("hidden");
-    let file = Scratch::new("hidden");
+    let folders = Folders::new();
+    let file = Scratch::new();
     let mut a = voter(&folders, &[]);
     let flagged = "{\"key\":\"app/db\",\"value\":\"primary\",\"flags\":\"7\"}\n";
     fs::write(
@@ -193,8 +193,8 @@ fn keys_that_a_new_setting_hides_are_reported_until_they_are_moved() {
 
 #[test]
 fn handlers_run_for_consistent_keys_and_catch_up_after_a_restart() {
-    let folders = Folders::new("handled");
-    let log = Scratch::new("consistent-handler");
+    let folders = Folders::new();
+    let log = Scratch::new();
     let a = voter(&folders, &[]);
     let put =
         |key: &str, value: &str| assert_eq!(kv(&a, &["-consistent", "put", key, value]), done(""));
@@ -230,7 +230,7 @@ fn handlers_run_for_consistent_keys_and_catch_up_after_a_restart() {
 
 #[test]
 fn a_return_to_the_store_is_reported_too_and_the_move_leaves_locks_alone() {
-    let folders = Folders::new("back");
+    let folders = Folders::new();
     let mut a = voter(&folders, &["-kv=consistent"]);
     assert_eq!(kv(&a, &["put", "color", "blue"]), done(""));
     wait_until("the record of the key space", || {

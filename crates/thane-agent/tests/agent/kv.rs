@@ -6,10 +6,13 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tempfile::tempdir;
+use thane_test_support::ensure;
+
 use crate::handlers::Scratch;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
-use crate::topics_kept::Folder;
+use crate::topics_kept::data_dir_flag;
 
 /// The number of times that an agent is killed, and the number of clients that write to it
 /// meanwhile.
@@ -44,23 +47,16 @@ pub(crate) fn done(text: &str) -> (i32, String, String) {
 }
 
 pub(crate) fn wait_for(agent: &Agent, words: &[&str], expected: &str) {
-    let until: Instant = Instant::now() + DEADLINE;
-    loop {
-        let found: (i32, String, String) = kv(agent, words);
-        if found.1 == expected {
-            return;
-        }
-        assert!(
-            Instant::now() < until,
-            "{words:?}: {found:?} and not {expected:?}"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    thane_test_support::wait_for(&format!("{words:?} to print {expected:?}"), || {
+        let found = kv(agent, words);
+        ensure!(found.1 == expected, "{found:?}");
+        Ok(())
+    });
 }
 
 #[test]
 fn keys_reach_all_members_their_watchers_and_handlers() {
-    let handled: Scratch = Scratch::new("kv");
+    let handled: Scratch = Scratch::new();
     let script: String = format!(
         "-event-handler=kv:config/*=echo \"$SERF_EVENT $SERF_KV_ACTION $SERF_KV_KEY $(cat)\" >> {}",
         handled.path()
@@ -90,17 +86,8 @@ fn keys_reach_all_members_their_watchers_and_handlers() {
             "There is no key 'config/color'.\n".to_owned()
         )
     );
-    let until: Instant = Instant::now() + DEADLINE;
-    while fs::read_to_string(handled.path()).unwrap_or_default()
-        != "kv put config/color blue\nkv delete config/color \n"
-    {
-        assert!(
-            Instant::now() < until,
-            "{:?}",
-            fs::read_to_string(handled.path())
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let expected = "kv put config/color blue\nkv delete config/color \n";
+    assert_eq!(handled.wait_for(expected), expected);
 }
 
 /// A change made just before an agent starts is still being gossiped, so the agent receives it
@@ -111,30 +98,19 @@ fn an_agent_that_starts_handles_only_what_changes_after_that() {
     for round in 0..3 {
         let before = format!("before{round}");
         let after = format!("after{round}");
-        let handled = Scratch::new(&format!("kv-start{round}"));
+        let handled = Scratch::new();
         let script = format!("-event-handler=kv:config=cat >> {}", handled.path());
         assert_eq!(kv(&first, &["put", "config", &before]), done(""));
         let second = agent("second", Some(&first), &[&script]);
         wait_for(&second, &["get", "config"], &format!("{before}\n"));
         assert_eq!(kv(&first, &["put", "config", &after]), done(""));
-        let until = Instant::now() + DEADLINE;
-        let handled = || {
-            fs::read_to_string(handled.path())
-                .unwrap_or_default()
-                .trim_end()
-                .to_owned()
-        };
-        while !handled().ends_with(&after) {
-            assert!(Instant::now() < until, "{:?}", handled());
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        assert_eq!(handled(), after);
+        assert_eq!(handled.wait_for(&after).trim_end(), after);
     }
 }
 
 #[test]
 fn an_export_round_trips_through_import() {
-    let file: Scratch = Scratch::new("kv-export");
+    let file: Scratch = Scratch::new();
     let from: Agent = agent("from", None, &[]);
     let mut put: Child = command(&from, &["put", "bytes", "-"])
         .stdin(Stdio::piped())
@@ -180,7 +156,7 @@ fn an_export_round_trips_through_import() {
 /// The largest keys that the store accepts need more than one request.
 #[test]
 fn an_export_of_large_keys_is_imported() {
-    let file = Scratch::new("kv-large");
+    let file = Scratch::new();
     let from = agent("from", None, &[]);
     let elements = (0..4096)
         .map(|number| format!("\"web-{number}\""))
@@ -221,7 +197,7 @@ fn an_export_of_large_keys_is_imported() {
 /// As with `rm -f`, a script can delete a key whether or not it exists.
 #[test]
 fn deleting_a_missing_key_returns_immediately() {
-    let folder = Scratch::new("kv-missing");
+    let folder = Scratch::new();
     let agent = agent("deletes", None, &[&format!("-data-dir={}", folder.path())]);
     assert_eq!(kv(&agent, &["put", "job", "x"]), done(""));
     for _ in 0..3 {
@@ -248,7 +224,7 @@ fn a_lease_of_no_time_is_refused() {
 fn nothing_that_was_acknowledged_is_lost_when_an_agent_is_killed() {
     let kills: u64 =
         std::env::var("THANE_KILLS").map_or(KILLS, |number: String| number.parse().unwrap());
-    let folder: Scratch = Scratch::new("kv-data");
+    let folder: Scratch = Scratch::new();
     let flag: String = format!("-data-dir={}", folder.path());
     let mut written: [usize; WRITERS] = [0; WRITERS];
     for round in 0..=kills {
@@ -327,8 +303,8 @@ fn a_write_can_use_compare_and_set() {
 
 #[test]
 fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
-    let handled = Scratch::new("kv-missed");
-    let data = Folder::new("kv-missed");
+    let handled = Scratch::new();
+    let data = tempdir().unwrap();
     let script = format!(
         "-event-handler=kv:config/*=echo \"$SERF_KV_ACTION $SERF_KV_KEY $(cat)\" >> {}",
         handled.path()
@@ -337,7 +313,7 @@ fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
     for key in ["config/changed", "config/deleted", "config/same"] {
         assert_eq!(kv(&first, &["put", key, "old"]), done(""));
     }
-    let second = agent("second", Some(&first), &[&script, &data.flag()]);
+    let second = agent("second", Some(&first), &[&script, &data_dir_flag(&data)]);
     assert_eq!(kv(&second, &["put", "config/live", "1"]), done(""));
     handled.wait_for("config/live");
     assert!(crate::topics::thane(&second, &["leave"]).0);
@@ -349,7 +325,7 @@ fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
     ] {
         assert_eq!(kv(&first, words), done(""));
     }
-    let second = agent("second", Some(&first), &[&script, &data.flag()]);
+    let second = agent("second", Some(&first), &[&script, &data_dir_flag(&data)]);
     handled.wait_for("delete");
     assert_eq!(kv(&second, &["put", "config/last", "1"]), done(""));
     assert_eq!(
@@ -366,7 +342,7 @@ fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
 
 #[test]
 fn a_handler_can_ask_for_the_exact_bytes() {
-    let handled = Scratch::new("kv-raw");
+    let handled = Scratch::new();
     let script = format!(
         "-event-handler=raw-input,kv:key=(cat; echo '|') >> {}",
         handled.path()

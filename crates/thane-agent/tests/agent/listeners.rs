@@ -44,7 +44,7 @@ pub(crate) fn resolves(server: &str, name: &str) -> bool {
 
 #[test]
 fn every_address_is_served() {
-    let folders = Folders::new("listeners");
+    let folders = Folders::new();
     let block = Block::take();
     let [a, b] = [1, 2].map(|host| block.address(host));
     let certificates = concat!(env!("CARGO_MANIFEST_DIR"), "/../thane-http/tests/tls");
@@ -54,7 +54,6 @@ fn every_address_is_served() {
         "http_cert_file": format!("{certificates}/certificate.pem"),
         "http_key_file": format!("{certificates}/key.pem"),
     });
-    fs::create_dir_all(folders.of("")).unwrap();
     fs::write(folders.of("a.json"), config.to_string()).unwrap();
     let _agent = Agent::start(&[
         &format!("-config-dir={}", folders.of("")),

@@ -6,9 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+use thane_test_support::{ensure, wait_for};
 
 use crate::handlers::Scratch;
-use crate::harness::{Agent, DEADLINE};
+use crate::harness::Agent;
 use crate::topics::agent;
 use crate::voters::{Folders, output_of, said};
 
@@ -45,18 +46,14 @@ fn rest_of_output(holder: &mut Child) -> String {
 }
 
 fn wait_for_waiters(agent: &Agent, count: usize) {
-    let start = Instant::now();
-    loop {
+    wait_for(&format!("{count} waiters"), || {
         let (_, keys) = said(agent, &["kv", "-consistent", "list", "waiters/"]);
-        if keys.matches("waiters/locks/backup@").count() == count {
-            return;
-        }
-        assert!(
-            start.elapsed() < DEADLINE,
-            "expected {count} waiters: {keys}"
+        ensure!(
+            keys.matches("waiters/locks/backup@").count() == count,
+            "{keys}"
         );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        Ok(())
+    });
 }
 
 /// Starts a lock holder, and returns it with its fencing token. Its command exits when its standard
@@ -74,7 +71,7 @@ fn hold(agent: &Agent, prelude: &str) -> (Child, u64) {
 
 #[test]
 fn a_lock_passes_on_with_a_higher_fencing_token_when_its_holder_is_killed() {
-    let folders = Folders::new("lock");
+    let folders = Folders::new();
     let a = voter(&folders);
     let code = |words: &[&str]| output_of(&a, words).status.code();
     assert_eq!(code(&["lock", "backup", "sh", "-c", "exit 7"]), Some(7));
@@ -91,7 +88,7 @@ fn a_lock_passes_on_with_a_higher_fencing_token_when_its_holder_is_killed() {
 
 #[test]
 fn a_command_that_loses_its_lock_is_terminated_and_then_killed() {
-    let folders = Folders::new("lost-lock");
+    let folders = Folders::new();
     let mut a = voter(&folders);
     let (mut holder, _) = hold(&a, "trap 'echo terminated' TERM");
     a.kill();
@@ -104,7 +101,7 @@ fn a_command_that_loses_its_lock_is_terminated_and_then_killed() {
 
 #[test]
 fn the_children_of_a_script_end_with_its_lock() {
-    let folders = Folders::new("lock-children");
+    let folders = Folders::new();
     let mut a = voter(&folders);
     let (mut holder, _) = hold(&a, "(trap '' TERM; sleep 30; echo survived) & :");
     a.kill();
@@ -114,9 +111,9 @@ fn the_children_of_a_script_end_with_its_lock() {
 
 #[test]
 fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
-    let folders = Folders::new("lock-suspended");
+    let folders = Folders::new();
     let a = voter(&folders);
-    let alive = Scratch::new("lock-suspended");
+    let alive = Scratch::new();
     let (mut holder, _) = hold(&a, &format!("echo $$ > {}", alive.path()));
     signal(&holder, Signal::STOP);
     // A killed job stays a zombie while its parent is suspended.
@@ -131,7 +128,7 @@ fn a_job_is_killed_in_time_even_if_thane_lock_is_suspended() {
 
 #[test]
 fn a_full_cluster_still_grants_locks_and_accepts_deletions() {
-    let folders = Folders::new("lock-full");
+    let folders = Folders::new();
     let a = voter(&folders);
     assert_eq!(
         output_of(&a, &["lock", "backup", "true"]).status.code(),
@@ -185,10 +182,10 @@ fn a_full_cluster_still_grants_locks_and_accepts_deletions() {
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn a_lease_runs_out_while_the_machine_is_suspended() {
     const LEASE: Duration = Duration::from_secs(9);
-    let folders = Folders::new("lock-asleep");
+    let folders = Folders::new();
     let a = voter(&folders);
-    let library = Scratch::new("lock-asleep.so");
-    let faults = Scratch::new("lock-asleep");
+    let library = Scratch::new();
+    let faults = Scratch::new();
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faults.c");
     assert!(
         Command::new("cc")
@@ -260,7 +257,7 @@ fn a_lease_runs_out_while_the_machine_is_suspended() {
 
 #[test]
 fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
-    let folders = Folders::new("lock-stderr");
+    let folders = Folders::new();
     let mut a = voter(&folders);
     let script =
         "trap 'echo terminated; exit' TERM; head -c 1000000 /dev/zero >&2 & echo held; wait";
@@ -284,7 +281,7 @@ fn a_full_standard_error_does_not_delay_the_end_of_a_job() {
 
 #[test]
 fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
-    let folders = Folders::new("lock-orphan");
+    let folders = Folders::new();
     let a = voter(&folders);
     // The watchdog samples the job five times per second.
     let (mut holder, _) = hold(
@@ -313,8 +310,8 @@ fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alon
 
 #[test]
 fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
-    let folders = Folders::new("lock-queue");
-    let turns = Scratch::new("lock-queue");
+    let folders = Folders::new();
+    let turns = Scratch::new();
     let a = voter(&folders);
     let (mut holder, _) = hold(&a, ":");
     let mut waiters = Vec::new();
@@ -347,7 +344,7 @@ fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
 
 #[test]
 fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
-    let folders = Folders::new("lock-restart");
+    let folders = Folders::new();
     let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(47));
     let start = || {
         agent(
@@ -374,7 +371,7 @@ fn a_waiter_survives_a_restart_of_its_agent_and_the_only_voter() {
 
 #[test]
 fn a_job_that_ends_while_its_agent_restarts_releases_the_lock() {
-    let folders = Folders::new("lock-late-release");
+    let folders = Folders::new();
     let rpc = format!("-rpc-addr={}:7373", crate::loopback::own_host(199));
     let start = || {
         agent(
@@ -403,7 +400,7 @@ fn a_job_that_ends_while_its_agent_restarts_releases_the_lock() {
 
 #[test]
 fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
-    let folders = Folders::new("lock-deleted");
+    let folders = Folders::new();
     let a = voter(&folders);
     let (mut holder, _) = hold(&a, ":");
     assert!(said(&a, &["kv", "-consistent", "delete", "locks/backup"]).0);
@@ -423,7 +420,7 @@ fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
 
 #[test]
 fn signals_reach_the_job_and_nothing_outlives_it() {
-    let folders = Folders::new("lock-signals");
+    let folders = Folders::new();
     let a = voter(&folders);
     for sent in [Signal::TERM, Signal::USR1, Signal::USR2] {
         let (mut holder, _) = hold(&a, "(setsid sh -c 'sleep 30; echo survived' &)");
@@ -435,7 +432,7 @@ fn signals_reach_the_job_and_nothing_outlives_it() {
 
 #[test]
 fn the_lock_is_held_until_background_processes_have_exited() {
-    let folders = Folders::new("lock-background");
+    let folders = Folders::new();
     let a = voter(&folders);
     let script = "exec 3<&0; read line <&3 & echo started";
     for (flags, expected) in [(&[][..], 75), (&["-ignore-background"], 0)] {
@@ -461,8 +458,8 @@ fn the_lock_is_held_until_background_processes_have_exited() {
 
 #[test]
 fn keys_move_from_the_store_to_the_voters_and_outlive_them() {
-    let folders = Folders::new("consistent");
-    let file = Scratch::new("consistent");
+    let folders = Folders::new();
+    let file = Scratch::new();
     let mut a = voter(&folders);
     assert!(said(&a, &["kv", "put", "limit", "100"]).0);
     std::fs::write(file.path(), said(&a, &["kv", "export"]).1).unwrap();

@@ -4,18 +4,18 @@ mod client;
 mod validator;
 
 use std::collections::BTreeSet;
-use std::thread::sleep;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use thane::access::{NewToken, OperatorKey, Snapshot};
 use thane::identity::{Grant, Role};
+use thane_test_support::wait_until;
 
 use self::client::{Client, Response, STREAM, operations, query_parameters};
 use self::validator::resolve;
-use crate::harness::{Agent, DEADLINE};
+use crate::harness::Agent;
 use crate::http::Served;
 use crate::voters::Folders;
 
@@ -202,7 +202,7 @@ fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
 /// Calls every operation. A new route needs a line in one of the scripts below.
 #[test]
 fn requests_and_responses_match_their_schemas() {
-    let folders = Folders::new("openapi");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let encrypt = format!("-encrypt={KEY}");
     let operator = OperatorKey::generate().unwrap();
@@ -210,7 +210,6 @@ fn requests_and_responses_match_their_schemas() {
     let token = operator
         .join_token(&Grant::new("a", Role::Voter).unwrap(), SystemTime::now())
         .unwrap();
-    std::fs::create_dir_all(folders.of("")).unwrap();
     std::fs::write(folders.of("token"), token.to_secret_text()).unwrap();
     let token = format!("-join-token-file={}", folders.of("token"));
     let flags = [
@@ -226,18 +225,11 @@ fn requests_and_responses_match_their_schemas() {
     );
     let peer = Agent::start(&["-node=b", "-cell=eu", "-tag=role=db", &encrypt]);
     let mut client = Client::new(&agent);
-    let deadline = Instant::now() + DEADLINE;
-    while !Response::of(&agent, "GET", "/v1/thane/order", "", "")
-        .text()
-        .contains(r#""works":true"#)
-        || Response::of(&agent, "GET", "/v1/thane/ready", "", "").status != 200
-    {
-        assert!(
-            Instant::now() < deadline,
-            "the voter did not become the leader, or is not ready"
-        );
-        sleep(Duration::from_millis(50));
-    }
+    wait_until("the voter to lead and be ready", || {
+        let order = Response::of(&agent, "GET", "/v1/thane/order", "", "");
+        order.text().contains(r#""works":true"#)
+            && Response::of(&agent, "GET", "/v1/thane/ready", "", "").status == 200
+    });
     client.call(&agent, "200 GET /v1/thane/ready");
     client.call(&agent, "200 GET /v1/thane/key-spaces");
 

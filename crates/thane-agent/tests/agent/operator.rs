@@ -17,9 +17,8 @@ use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_sa
 struct Desk(Folders);
 
 impl Desk {
-    fn new(name: &str) -> Self {
-        let folders = Folders::new(name);
-        fs::create_dir_all(folders.of("")).unwrap();
+    fn new() -> Self {
+        let folders = Folders::new();
         fs::write(
             folders.of("app.hcl"),
             "key_prefix \"app/\" {\n  policy = \"write\"\n}\n",
@@ -113,7 +112,7 @@ fn wait_for_status(agent: &Agent, status: &str) {
 
 #[test]
 fn changes_reach_every_agent_and_survive_a_restart() {
-    let desk = Desk::new("operator-changes");
+    let desk = Desk::new();
     let key = desk.keygen("key");
     assert_eq!(
         fs::metadata(desk.0.of("key")).unwrap().permissions().mode() & 0o777,
@@ -172,7 +171,7 @@ fn changes_reach_every_agent_and_survive_a_restart() {
 
 #[test]
 fn bad_input_changes_nothing() {
-    let desk = Desk::new("operator-input");
+    let desk = Desk::new();
     let a = desk.start("a", None, &desk.keygen("key"), &[]);
     let stranger = desk.keygen("other");
     fs::write(
@@ -222,7 +221,7 @@ fn bad_input_changes_nothing() {
 
 #[test]
 fn the_operator_key_is_replaced_without_a_restart() {
-    let desk = Desk::new("operator-rotation");
+    let desk = Desk::new();
     let old = desk.keygen("old");
     let new = desk.keygen("new");
     let trust = |keys: &[&str]| {
@@ -299,7 +298,7 @@ fn the_operator_key_is_replaced_without_a_restart() {
 
 #[test]
 fn records_reach_other_cells_even_if_they_missed_the_command() {
-    let desk = Desk::new("operator-cells");
+    let desk = Desk::new();
     let key = desk.keygen("key");
     let second_key = format!("-operator-public-keys={}", desk.keygen("new"));
     let eu = desk.start("a", None, &key, &["-cell=eu", &second_key]);
@@ -338,7 +337,7 @@ fn records_reach_other_cells_even_if_they_missed_the_command() {
 
 #[test]
 fn a_restore_adds_records_and_never_undoes_a_revocation() {
-    let desk = Desk::new("operator-backup");
+    let desk = Desk::new();
     let key = desk.keygen("key");
     let a = desk.start("a", None, &key, &[]);
     for name in ["kept", "leaked"] {
@@ -394,7 +393,7 @@ impl Desk {
 
 #[test]
 fn commands_forget_old_tokens_and_keep_the_valid_ones() {
-    let desk = Desk::new("operator-checkpoint");
+    let desk = Desk::new();
     let key = desk.keygen("key");
     let a = desk.start("a", None, &key, &[]);
     desk.add_old_tokens(&a, 1, None);

@@ -7,9 +7,10 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use thane_test_support::{ensure, skip, wait_for};
+
 use crate::handlers::{Hang, Scratch, event};
 use crate::harness::{Agent, DEADLINE};
-use thane_test_support::skip;
 
 /// The file, the scripts that maintain it, and a log of their actions.
 struct Balancer {
@@ -18,10 +19,10 @@ struct Balancer {
 }
 
 impl Balancer {
-    fn new(name: &str) -> Self {
+    fn new() -> Self {
         let balancer = Self {
-            servers: Scratch::new(&format!("{name}-servers")),
-            done: Scratch::new(&format!("{name}-done")),
+            servers: Scratch::new(),
+            done: Scratch::new(),
         };
         fs::write(balancer.servers.path(), "").unwrap();
         balancer
@@ -78,7 +79,7 @@ fn leave(agent: Agent) {
 
 #[test]
 fn a_server_that_replaces_another_is_in_the_balancers_file() {
-    let balancer = Balancer::new("swap");
+    let balancer = Balancer::new();
     let lb = Agent::start(&[
         "-node=lb",
         "-bind=127.0.51.1:0",
@@ -103,7 +104,7 @@ fn a_server_that_replaces_another_is_in_the_balancers_file() {
 
 #[test]
 fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
-    let balancer = Balancer::new("drain");
+    let balancer = Balancer::new();
     let lb = Agent::start(&[
         "-node=lb",
         "-bind=127.0.52.1:0",
@@ -119,24 +120,18 @@ fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
         said.matches("Received event: member-join").count() >= 3
             || said.matches("EventMemberJoin: web").count() == 2
     });
-    let deadline = Instant::now() + DEADLINE;
-    while balancer
-        .done
-        .wait_for("gone web")
-        .matches("join web")
-        .count()
-        < 2
-    {
-        assert!(Instant::now() < deadline, "{}", lb.said());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_for("web to join again", || {
+        let done = balancer.done.wait_for("gone web");
+        ensure!(done.matches("join web").count() >= 2, "{}", lb.said());
+        Ok(())
+    });
     assert_eq!(balancer.servers(), ["lb", "web"]);
 }
 
 #[test]
 fn a_script_in_its_own_lane_blocks_no_other_script() {
-    let hang = Hang::new("own-lane");
-    let file = Scratch::new("own-lane");
+    let hang = Hang::new();
+    let file = Scratch::new();
     let agent = Agent::start(&[
         "-node=alpha",
         &format!("-event-handler=own-lane,member-join={}", hang.script()),
@@ -148,9 +143,9 @@ fn a_script_in_its_own_lane_blocks_no_other_script() {
 
 #[test]
 fn after_a_reload_the_old_handlers_finish_first() {
-    let go = Hang::new("reload-order");
-    let file = Scratch::new("reload-order");
-    let config = Scratch::new("reload-order.json");
+    let go = Hang::new();
+    let file = Scratch::new();
+    let config = Scratch::new();
     let write = |script: &str| {
         let handlers =
             serde_json::json!({ "event_handlers": [format!("user,member-leave={script}")] });
@@ -202,7 +197,7 @@ fn log_to(file: &Scratch) -> String {
 
 #[test]
 fn a_tag_that_is_set_after_the_join_does_not_hide_the_join() {
-    let file = Scratch::new("tag-after-join");
+    let file = Scratch::new();
     let lb = Agent::start(&["-node=lb", "-bind=127.0.53.1:0", &log_to(&file)]);
     file.wait_for("member-join lb");
     let web = Agent::start(&["-node=web", "-bind=127.0.53.2:0"]);
@@ -231,7 +226,7 @@ fn a_tag_that_is_set_after_the_join_does_not_hide_the_join() {
 
 #[test]
 fn the_new_tags_of_a_restarted_agent_reach_handlers() {
-    let file = Scratch::new("restart-tags");
+    let file = Scratch::new();
     let lb = Agent::start(&["-node=lb", "-bind=127.0.54.1:0", &log_to(&file)]);
     let _other = server("other", "127.0.54.3", &lb, &[]);
     let mut web = server("web", "127.0.54.2", &lb, &["-tag=version=1"]);
@@ -267,7 +262,7 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
         skip("this machine does not allow PID namespaces (unshare --pid)");
         return;
     }
-    let file = Scratch::new("orphans");
+    let file = Scratch::new();
     let path = file.path();
     let agent = Agent::command(&[
         &format!(
@@ -293,16 +288,12 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
     agent.wait_until("the exit codes", |said| {
         said.matches("'exit 7': exit status 7").count() == 5
     });
+    wait_for("five scripts to end", || {
+        let log = fs::read_to_string(&path).unwrap_or_default();
+        ensure!(log.matches("ended").count() >= 5, "{}", agent.said());
+        Ok(())
+    });
     let deadline = Instant::now() + DEADLINE;
-    while fs::read_to_string(&path)
-        .unwrap_or_default()
-        .matches("ended")
-        .count()
-        < 5
-    {
-        assert!(Instant::now() < deadline, "{}", agent.said());
-        std::thread::sleep(Duration::from_millis(20));
-    }
     for seq in 100.. {
         client.ask(seq, &event("count", ""), 1);
         std::thread::sleep(Duration::from_millis(100));

@@ -7,11 +7,13 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tempfile::{TempDir, tempdir};
+use thane_test_support::TempDirExt as _;
+use thane_test_support::skip;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::harness::{Agent, DEADLINE};
-use thane_test_support::skip;
 
 /// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service
 /// scores 96.
@@ -20,47 +22,22 @@ const EXPOSURE_MAX: u8 = 20;
 /// A key in the format that `thane keygen` prints.
 const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
 
-/// A temporary directory that is removed on drop.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new(name: &str) -> Self {
-        let path =
-            std::env::temp_dir().join(format!("thane-package-{}-{name}", std::process::id()));
-        fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    /// Writes a file in the directory, and returns its path.
-    fn write(&self, name: &str, text: &str) -> String {
-        let path = self.0.join(name);
-        fs::write(&path, text).unwrap();
-        path.to_str().unwrap().to_owned()
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
-    }
-}
-
 fn packaged(name: &str) -> String {
     fs::read_to_string(Path::new("packaging").join(name)).unwrap()
 }
 
 /// Returns the example configuration, with its data paths moved into the test's directory.
-fn configuration(directory: &Directory) -> String {
+fn configuration(directory: &TempDir) -> String {
     let text = packaged("thane.toml");
     assert!(text.contains("\"/var/lib/thane/"), "{text}");
-    text.replace("/var/lib/thane", directory.0.to_str().unwrap())
+    text.replace("/var/lib/thane", directory.path().to_str().unwrap())
 }
 
 #[test]
 fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_listens() {
-    let directory = Directory::new("start");
+    let directory = tempdir().unwrap();
     let file = directory.write("thane.toml", &configuration(&directory));
-    let socket = directory.0.join("notify");
+    let socket = directory.path().join("notify");
     let manager = UnixDatagram::bind(&socket).unwrap();
     manager.set_read_timeout(Some(DEADLINE)).unwrap();
     // Nothing responds at this address, so startup would be slow if the agent waited for the join.
@@ -77,7 +54,7 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
     );
     // Once the agent reports that it is ready, it must accept clients.
     agent.client();
-    assert!(directory.0.join("snapshot").is_file());
+    assert!(directory.path().join("snapshot").is_file());
     // This is how the unit restarts the agent. Serf's status 1 would mark the service as failed.
     agent.wait_for("Log data will now stream in");
     agent.signal("TERM");
@@ -86,7 +63,7 @@ fn an_agent_starts_with_the_example_configuration_and_tells_systemd_when_it_list
 
 #[test]
 fn every_setting_in_the_example_exists() {
-    let directory = Directory::new("settings");
+    let directory = tempdir().unwrap();
     let is_setting =
         |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.len() > 1;
     let text = configuration(&directory);
@@ -110,7 +87,7 @@ fn every_setting_in_the_example_exists() {
 
 /// Runs a `systemd-analyze` command on the unit. Skips the test if systemd is not installed.
 fn analyze(arguments: &[&str]) {
-    let directory = Directory::new(arguments[0]);
+    let directory = tempdir().unwrap();
     // The binary need not be installed.
     let unit = packaged("thane.service").replace("/usr/bin/thane", env!("CARGO_BIN_EXE_thane"));
     let file = directory.write("thane.service", &unit);
@@ -150,7 +127,7 @@ fn the_unit_lays_little_open() {
 
 #[test]
 fn the_unit_gives_only_a_file_from_init_to_its_user() {
-    let directory = Directory::new("owner");
+    let directory = tempdir().unwrap();
     for (name, text, mode) in [
         ("a.toml", "join_token = \"x\"\n", 0o600),
         ("for-the-group.toml", "join_token = \"x\"\n", 0o640),
@@ -165,20 +142,20 @@ fn the_unit_gives_only_a_file_from_init_to_its_user() {
         .unwrap();
     // Only root can give a file away. systemd expands no wildcards.
     let command = command
-        .replace("/etc/thane.d", directory.0.to_str().unwrap())
+        .replace("/etc/thane.d", directory.path().to_str().unwrap())
         .replace("chown", "echo");
     let output = Command::new("sh").args(["-fc", &command]).output().unwrap();
     let expected = format!(
         "-h --reference=/var/lib/thane {}/a.toml\n",
-        directory.0.display()
+        directory.path().display()
     );
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
 #[test]
 fn the_unit_reloads_only_a_valid_configuration() {
-    let directory = Directory::new("reload");
-    let path = directory.0.to_str().unwrap();
+    let directory = tempdir().unwrap();
+    let path = directory.path().to_str().unwrap();
     let agent = Agent::spawn(&[&format!("-config-dir={path}")]);
     agent.wait_for("Log data will now stream in");
     let pid = agent.id().to_string();
@@ -236,9 +213,9 @@ fn dpkg_upgrades_without_a_prompt_and_keeps_the_configuration() {
     if Command::new("dpkg").arg("--version").output().is_err() {
         return skip("`dpkg` is not installed");
     }
-    let directory = Directory::new("upgrade");
+    let directory = tempdir().unwrap();
     let mut script = Command::new("sh");
-    script.arg("tests/agent/upgrade.sh").arg(&directory.0);
+    script.arg("tests/agent/upgrade.sh").arg(directory.path());
     for (source, destination) in assets() {
         if destination.starts_with("etc/") || source == "packaging/thane.toml" {
             script.args([source, destination]);

@@ -69,7 +69,7 @@ impl Burst {
 
 #[test]
 fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
-    let folders = Folders::new("pipelined-keys");
+    let folders = Folders::new();
     let a = voter(&folders);
     assert!(said(&a, &["kv", "-consistent", "put", "color", "blue"]).0);
     let mut burst = Burst::default();
@@ -104,7 +104,7 @@ fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
 
 #[test]
 fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
-    let folders = Folders::new("pipelined-stop");
+    let folders = Folders::new();
     let a = voter(&folders);
     let mut client = a.client();
     let mut acknowledged = 0;
@@ -130,7 +130,7 @@ fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
 
 #[test]
 fn pipelined_messages_keep_their_order_and_share_log_entries() {
-    let folders = Folders::new("pipelined-messages");
+    let folders = Folders::new();
     let a = voter(&folders);
     assert!(said(&a, &["topics", "create", "ledger", "-order=total"]).0);
     let mut burst = Burst::default();

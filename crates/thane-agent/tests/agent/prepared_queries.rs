@@ -174,7 +174,7 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
 
 #[test]
 fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
-    let folders = Folders::new("query-sessions");
+    let folders = Folders::new();
     let (eu, us) = two_cells(&[
         "-order-voters=b",
         "-http-kv=order",
@@ -255,7 +255,7 @@ fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
 
 #[test]
 fn watching_the_sessions_of_queries_does_not_prevent_shutdown() {
-    let folders = Folders::new("query-shutdown");
+    let folders = Folders::new();
     let data_dir = format!("-data-dir={}", folders.of("a"));
     let agent = Agent::start(&[
         "-node=a",

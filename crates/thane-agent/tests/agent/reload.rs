@@ -2,31 +2,30 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{ensure, wait_for};
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, Client, DEADLINE};
+use crate::harness::{Agent, Client};
 
 /// A directory with a configuration file that can be replaced.
 struct Config {
-    directory: PathBuf,
+    directory: TempDir,
 }
 
 impl Config {
-    fn new(name: &str, text: &str) -> Self {
-        let directory =
-            std::env::temp_dir().join(format!("thane-reload-{}-{name}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+    fn new(text: &str) -> Self {
+        let directory = tempdir().unwrap();
         let config = Self { directory };
         config.replace(text);
         config
     }
 
     fn path(&self, name: &str) -> String {
-        self.directory.join(name).display().to_string()
+        self.directory.path().join(name).display().to_string()
     }
 
     /// Replaces the file atomically, so that the agent never reads a partial file.
@@ -37,13 +36,6 @@ impl Config {
 
     fn flag(&self) -> String {
         format!("-config-file={}", self.path("c.json"))
-    }
-}
-
-impl Drop for Config {
-    fn drop(&mut self) {
-        // Files that cannot be removed are left to the system.
-        drop(fs::remove_dir_all(&self.directory));
     }
 }
 
@@ -66,20 +58,16 @@ fn reloads(output: &str) -> usize {
 
 /// Waits until this round's configuration is in effect, as shown by its tag.
 fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
+    wait_for(&format!("round {round}"), || {
         let stats = client.ask(*seq, &Request::Stats, 2);
         *seq += 1;
-        if stats[1]["tags"] == json!({"round": round.to_string()}) {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "round {round} was not loaded: {}",
+        ensure!(
+            stats[1]["tags"] == json!({"round": round.to_string()}),
+            "{}",
             stats[1]
         );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+        Ok(())
+    });
 }
 
 /// Each event goes only to the handlers that were configured when it occurred, and the last
@@ -88,7 +76,7 @@ fn wait_for_round(client: &mut Client, seq: &mut u64, round: u64) {
 fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     const ROUNDS: u64 = 20;
     const EVENTS_A_ROUND: u64 = 5;
-    let config = Config::new("busy", "{}");
+    let config = Config::new("{}");
     let text = |round: u64| {
         let ran = config.path("ran");
         let slow = config.path("slow");
@@ -122,17 +110,12 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
         }
     }
     let wanted = ROUNDS * EVENTS_A_ROUND;
-    let deadline = Instant::now() + DEADLINE;
     let ran = || fs::read_to_string(config.path("ran")).unwrap_or_default();
-    while ran().lines().count() < wanted as usize {
-        assert!(
-            Instant::now() < deadline,
-            "{} of {wanted}:\n{}",
-            ran().lines().count(),
-            agent.said()
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for(&format!("{wanted} scripts"), || {
+        let count = ran().lines().count();
+        ensure!(count >= wanted as usize, "{count} ran:\n{}", agent.said());
+        Ok(())
+    });
     assert_eq!(
         ran().lines().count() as u64,
         wanted,
@@ -160,7 +143,7 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
 
 #[test]
 fn a_reload_changes_how_an_interrupt_is_handled() {
-    let config = Config::new("interrupt", "{}");
+    let config = Config::new("{}");
     let agent = Agent::start(&[&config.flag()]);
     config.replace(r#"{"skip_leave_on_interrupt": true}"#);
     agent.signal("HUP");
@@ -173,10 +156,7 @@ fn a_reload_changes_how_an_interrupt_is_handled() {
 
 #[test]
 fn settings_that_need_a_restart_are_kept_and_named() {
-    let config = Config::new(
-        "later",
-        r#"{"rpc_auth": "old", "start_join": [], "retry_join": []}"#,
-    );
+    let config = Config::new(r#"{"rpc_auth": "old", "start_join": [], "retry_join": []}"#);
     let agent = Agent::start(&[&config.flag()]);
     config.replace(
         r#"{"rpc_auth": "new", "bind": "127.0.0.9", "advertise_networks": ["lan"], "leave_on_terminate": true,
@@ -215,7 +195,7 @@ fn settings_that_need_a_restart_are_kept_and_named() {
 fn signals_are_handled_normally_during_the_first_join() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let join = format!("-join={}", silent.local_addr().unwrap());
-    let config = Config::new("joining", "{}");
+    let config = Config::new("{}");
     let start = || {
         let agent = Agent::spawn(&["-profile=wan", &join, &config.flag()]);
         let (connection, _from) = silent.accept().unwrap();
@@ -256,7 +236,7 @@ fn signals_are_handled_normally_during_the_first_join() {
 /// Reading from a pipe without a writer blocks, like reading from a hung disk.
 #[test]
 fn a_file_that_cannot_be_read_to_its_end_holds_up_no_agent() {
-    let config = Config::new("hanging", "{}");
+    let config = Config::new("{}");
     let agent = Agent::start(&["-node=alpha", &config.flag()]);
     let made = std::process::Command::new("mkfifo")
         .arg(config.path("new"))

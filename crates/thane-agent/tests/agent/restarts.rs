@@ -2,8 +2,8 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::thread;
-use std::time::Duration;
+
+use thane_test_support::wait_until;
 
 use crate::harness::Agent;
 use crate::http::Served;
@@ -13,7 +13,7 @@ use crate::voters::{Folders, wait_until_said};
 
 #[test]
 fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
-    let folders = Folders::new("handover");
+    let folders = Folders::new();
     let start = |name: &str, seed: Option<&Agent>| {
         agent(
             name,
@@ -64,9 +64,9 @@ fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
     // The interim response shows that the agent has admitted the write.
     upload.read_exact(&mut [0]).unwrap();
     agent.signal("TERM");
-    while TcpStream::connect(&address).is_ok() {
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_until("the listener to close", || {
+        TcpStream::connect(&address).is_err()
+    });
     upload.write_all(b"blue").unwrap();
     let response = io::read_to_string(upload).unwrap();
     assert!(
@@ -77,8 +77,7 @@ fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
 
 #[test]
 fn readiness_needs_no_token() {
-    let folders = Folders::new("ready-token");
-    std::fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     std::fs::write(folders.of("c.json"), r#"{"rpc_auth": "0123456789abcdef"}"#).unwrap();
     let config = format!("-config-file={}", folders.of("c.json"));
     let get = |served: &Served, path| {

@@ -7,8 +7,7 @@ use crate::voters::Folders;
 
 #[test]
 fn the_command_runs_at_each_attempt_and_again_when_the_agent_is_alone() {
-    let folders = Folders::new("seeds");
-    fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     let list = folders.of("list");
     let c = Agent::start(&[
         "-node=c",

@@ -6,9 +6,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use thane_test_support::wait_for;
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, Client, DEADLINE};
+use crate::harness::{Agent, Client};
 
 fn ok(seq: u64) -> Value {
     json!({"Error": "", "Seq": seq})
@@ -196,14 +197,13 @@ fn an_agent_keeps_running_when_its_output_is_closed() {
         assert_eq!(client.ask(seq, &event("said"), 1), [ok(seq)]);
     }
     assert_eq!(client.ask(50, &Request::Leave, 1), [ok(50)]);
-    let deadline = Instant::now() + DEADLINE;
-    let status = loop {
-        if let Some(status) = child.0.try_wait().unwrap() {
-            break status;
-        }
-        assert!(Instant::now() < deadline, "the agent did not exit");
-        thread::sleep(Duration::from_millis(5));
-    };
+    let status = wait_for("the agent to exit", || {
+        child
+            .0
+            .try_wait()
+            .unwrap()
+            .ok_or("it is still running".to_owned())
+    });
     assert_eq!(status.code(), Some(0));
 }
 

@@ -1,31 +1,15 @@
 //! Topics that survive agent restarts, and members that lose their signing keys.
 
-use std::fs;
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
-
 use serde_json::Value;
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
-use crate::harness::{Agent, DEADLINE};
+use crate::harness::Agent;
 use crate::topics::{agent, thane, wait_for_topic};
 
-/// An agent's temporary data directory, which is removed on drop.
-pub(crate) struct Folder(PathBuf);
-
-impl Folder {
-    pub(crate) fn new(name: &str) -> Self {
-        Self(std::env::temp_dir().join(format!("thane-kept-{}-{name}", std::process::id())))
-    }
-
-    pub(crate) fn flag(&self) -> String {
-        format!("-data-dir={}", self.0.display())
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
-    }
+/// Returns the flag for a data directory inside `directory`.
+pub(crate) fn data_dir_flag(directory: &TempDir) -> String {
+    format!("-data-dir={}", directory.file("data"))
 }
 
 fn keys_of(agent: &Agent, member: &str) -> Vec<(String, String)> {
@@ -43,23 +27,19 @@ fn keys_of(agent: &Agent, member: &str) -> Vec<(String, String)> {
 }
 
 fn wait_for_keys(agent: &Agent, member: &str, count: usize) -> Vec<(String, String)> {
-    let until: Instant = Instant::now() + DEADLINE;
-    loop {
-        let keys: Vec<(String, String)> = keys_of(agent, member);
-        if keys.len() == count {
-            return keys;
-        }
-        assert!(Instant::now() < until, "{member} has these keys: {keys:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for(&format!("{count} keys of {member}"), || {
+        let keys = keys_of(agent, member);
+        ensure!(keys.len() == count, "{keys:?}");
+        Ok(keys)
+    })
 }
 
 #[test]
 fn topics_survive_when_all_agents_are_killed() {
-    let here: Folder = Folder::new("here");
-    let there: Folder = Folder::new("there");
-    let mut first: Agent = agent("first", None, &[&here.flag()]);
-    let mut second: Agent = agent("second", Some(&first), &[&there.flag()]);
+    let here = tempdir().unwrap();
+    let there = tempdir().unwrap();
+    let mut first: Agent = agent("first", None, &[&data_dir_flag(&here)]);
+    let mut second: Agent = agent("second", Some(&first), &[&data_dir_flag(&there)]);
     assert!(thane(&first, &["topics", "create", "deploys", "-token=ed25519"]).0);
     wait_for_topic(&second, "deploys");
     assert!(thane(&second, &["publish", "deploys", "v1"]).0);
@@ -101,8 +81,8 @@ fn topics_survive_when_all_agents_are_killed() {
     first.kill();
     second.kill();
 
-    let second: Agent = agent("second", None, &[&there.flag()]);
-    let first: Agent = agent("first", Some(&second), &[&here.flag()]);
+    let second: Agent = agent("second", None, &[&data_dir_flag(&there)]);
+    let first: Agent = agent("first", Some(&second), &[&data_dir_flag(&here)]);
     assert!(thane(&second, &["publish", "deploys", "v3"]).0);
     let from: String = format!("-from={}", place["cursor"].as_str().unwrap());
     assert_eq!(
@@ -122,7 +102,7 @@ fn topics_survive_when_all_agents_are_killed() {
         keys,
         "the restarted agent signs with the same key"
     );
-    let taken: Agent = Agent::spawn(&["-node=third", &here.flag()]);
+    let taken: Agent = Agent::spawn(&["-node=third", &data_dir_flag(&here)]);
     taken.wait_for("is in use by another member; give each member its own data directory");
 }
 

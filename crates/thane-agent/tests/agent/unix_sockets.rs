@@ -23,8 +23,7 @@ fn get(socket: &str, path: &str, headers: &str) -> String {
 
 #[test]
 fn both_apis_are_served_with_their_token() {
-    let folders = Folders::new("unix");
-    fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     let rpc = folders.of("rpc");
     let http = folders.of("http");
     let config = folders.of("a.json");

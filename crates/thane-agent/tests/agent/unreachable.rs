@@ -1,13 +1,13 @@
 //! The unreachable mark of a real agent whose packets are dropped.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use thane::MemberFilter;
 use thane_api::client::Client;
 use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
-use thane_test_support::skip;
+use thane_test_support::{skip, wait_until};
 use thane_wire::rpc::{Diagnose, EventName, Explain, Record};
 
 use crate::handlers::Scratch;
@@ -48,8 +48,9 @@ fn the_mark_reaches_only_those_who_ask_for_it() {
         skip("network namespaces and `nft` are required");
         return;
     };
-    let sockets = ["mark-1", "mark-2", "mark-3"].map(Scratch::new);
-    let [named, all] = ["mark-named", "mark-all"].map(Scratch::new);
+    let sockets = [Scratch::new(), Scratch::new(), Scratch::new()];
+    let named = Scratch::new();
+    let all = Scratch::new();
     let mut first = flags(1, &sockets[0]);
     first.push(format!(
         "-event-handler=member-unreachable,member-reachable=echo $SERF_EVENT $(cut -f1) >> {}",
@@ -64,15 +65,10 @@ fn the_mark_reaches_only_those_who_ask_for_it() {
         Agent::run(command)
     });
     let mut victim = connect(&third, &sockets[2]);
-    let deadline = Instant::now() + DEADLINE;
-    while Diagnosis::from_wire(victim.call(&Diagnose).unwrap())
-        .observers
-        .len()
-        < 2
-    {
-        assert!(Instant::now() < deadline, "n3 has too few observers");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("two observers of n3", || {
+        let diagnosis = Diagnosis::from_wire(victim.call(&Diagnose).unwrap());
+        diagnosis.observers.len() >= 2
+    });
     let mut client = connect(&first, &sockets[0]);
     client
         .stream("member-unreachable,member-reachable")

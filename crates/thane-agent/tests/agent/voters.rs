@@ -1,26 +1,26 @@
 //! Total order with real voters, from an operator's point of view.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
 use crate::handlers::Scratch;
-use crate::harness::{Agent, DEADLINE};
+use crate::harness::Agent;
 use crate::topics::{agent, thane, wait_for_topic};
 
 /// The agents' temporary data directories, which are removed on drop.
-pub(crate) struct Folders(PathBuf);
+pub(crate) struct Folders(TempDir);
 
 impl Folders {
-    pub(crate) fn new(name: &str) -> Self {
-        Self(std::env::temp_dir().join(format!("thane-voters-{}-{name}", std::process::id())))
+    pub(crate) fn new() -> Self {
+        Self(tempdir().unwrap())
     }
 
     pub(crate) fn of(&self, agent: &str) -> String {
-        self.0.join(agent).display().to_string()
+        self.0.file(agent)
     }
 
     fn start(&self, name: &str, seed: Option<&Agent>) -> Agent {
@@ -32,12 +32,6 @@ impl Folders {
                 &format!("-data-dir={}", self.of(name)),
             ],
         )
-    }
-}
-
-impl Drop for Folders {
-    fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
     }
 }
 
@@ -81,32 +75,21 @@ pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
 
 /// Reruns a command until its output contains this text, and returns the whole output.
 pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
-    let until = Instant::now() + 2 * DEADLINE;
-    loop {
+    wait_for(&format!("{words:?} to print {wanted:?}"), || {
         let all = said(agent, words);
-        if all.1.contains(wanted) {
-            return all;
-        }
-        assert!(
-            Instant::now() < until,
-            "{words:?} did not print {wanted:?}, but printed {}",
-            all.1
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        ensure!(all.1.contains(wanted), "{}", all.1);
+        Ok(all)
+    })
 }
 
 /// Waits until the voters are in the expected state.
-fn wait_for(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
-    let until: Instant = Instant::now() + 2 * DEADLINE;
-    loop {
+fn wait_for_status(agent: &Agent, wanted: impl Fn(&Value) -> bool) {
+    wait_for("the status of the voters", || {
         let output = output_of(agent, &["order", "status", "-format=json"]);
-        if serde_json::from_slice(&output.stdout).is_ok_and(|status: Value| wanted(&status)) {
-            return;
-        }
-        assert!(Instant::now() < until, "{output:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        let status = serde_json::from_slice::<Value>(&output.stdout);
+        ensure!(status.is_ok_and(|status| wanted(&status)), "{output:?}");
+        Ok(())
+    });
 }
 
 fn state<'a>(status: &'a Value, member: &str) -> Option<&'a str> {
@@ -119,16 +102,16 @@ fn state<'a>(status: &'a Value, member: &str) -> Option<&'a str> {
 
 #[test]
 fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
-    let folders: Folders = Folders::new("commands");
+    let folders: Folders = Folders::new();
     let a: Agent = folders.start("a", None);
     let [mut b, c] = ["b", "c"].map(|name: &str| folders.start(name, Some(&a)));
-    let handled: Scratch = Scratch::new("ordered");
+    let handled: Scratch = Scratch::new();
     let handler: String = format!(
         "-event-handler=topic:ledger=echo \"$SERF_TOPIC_ORDER $SERF_TOPIC_ID $(cat)\" >> {}",
         handled.path()
     );
     let d: Agent = agent("d", Some(&a), &["-order-voters=a,b,c", &handler]);
-    wait_for(&d, |status: &Value| {
+    wait_for_status(&d, |status: &Value| {
         status["works"] == true && status["may_fail"] == 1
     });
     assert!(thane(&d, &["topics", "create", "ledger", "-order=total"]).0);
@@ -149,13 +132,13 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
         thane(&d, &["order", "transfer", "b"]),
         (true, "'b' leads.\n".to_owned())
     );
-    wait_for(&d, |status: &Value| state(status, "b") == Some("leads"));
+    wait_for_status(&d, |status: &Value| state(status, "b") == Some("leads"));
     b.kill();
     assert!(
         thane(&d, &["publish", "ledger", "four"]).0,
         "the other voters keep working"
     );
-    wait_for(&d, |status: &Value| {
+    wait_for_status(&d, |status: &Value| {
         state(status, "b") == Some("unreachable") && status["may_fail"] == 0
     });
     let (is_well, said): (bool, String) = thane(&d, &["doctor", "-format=json"]);
@@ -174,15 +157,15 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
         thane(&b, &["order", "add", "b"]),
         (true, "Added voter 'b'.\n".to_owned())
     );
-    wait_for(&b, |status: &Value| status["may_fail"] == 1);
+    wait_for_status(&b, |status: &Value| status["may_fail"] == 1);
 }
 
 #[test]
 fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
-    let folders = Folders::new("wiped");
+    let folders = Folders::new();
     let mut a = folders.start("a", None);
     let [b, mut c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
-    wait_for(&b, |status| {
+    wait_for_status(&b, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
     assert!(thane(&b, &["order", "transfer", "a"]).0);
@@ -195,7 +178,7 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
 
     fs::remove_dir_all(folders.of("c")).unwrap();
     let _c = folders.start("c", Some(&a));
-    wait_for(&b, |status| {
+    wait_for_status(&b, |status| {
         assert_eq!(
             status["voters"].as_array().map(Vec::len),
             Some(3),
@@ -204,7 +187,7 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
         status["may_fail"] == 1
     });
     a.kill();
-    wait_for(&b, |status| {
+    wait_for_status(&b, |status| {
         status["works"] == true && state(status, "a") == Some("unreachable")
     });
 }
@@ -225,10 +208,10 @@ fn a_voter_without_a_data_directory_reports_it_at_startup() {
 
 #[test]
 fn a_lost_quorum_is_reported_with_a_fix() {
-    let folders = Folders::new("majority");
+    let folders = Folders::new();
     let a = folders.start("a", None);
     let [b, c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
-    wait_for(&a, |status| {
+    wait_for_status(&a, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
     let (is_done, all) = said(&a, &["order", "transfer", "d"]);
@@ -251,7 +234,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
     for mut agent in [b, c] {
         agent.kill();
     }
-    wait_for(&a, |status| {
+    wait_for_status(&a, |status| {
         status["works"] == false
             && status["missing"]
                 .as_array()
@@ -280,7 +263,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
 
 #[test]
 fn unknown_voter_names_are_reported() {
-    let folders = Folders::new("names");
+    let folders = Folders::new();
     let flags = |name: &str| {
         [
             "-order-voters=A,b:7946,c".to_owned(),
@@ -306,11 +289,11 @@ fn unknown_voter_names_are_reported() {
 
 #[test]
 fn messages_get_their_place_while_another_voter_is_elected() {
-    let folders = Folders::new("election");
+    let folders = Folders::new();
     let a = folders.start("a", None);
     let [b, c] = ["b", "c"].map(|name| folders.start(name, Some(&a)));
     let d = agent("d", Some(&a), &[]);
-    wait_for(&d, |status| {
+    wait_for_status(&d, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
     assert!(
@@ -356,7 +339,7 @@ fn messages_get_their_place_while_another_voter_is_elected() {
 
 #[test]
 fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
-    let folders = Folders::new("alone");
+    let folders = Folders::new();
     let voter = |seed: Option<&Agent>| {
         agent(
             "a",
@@ -366,7 +349,7 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     };
     let mut a = voter(None);
     let b = agent("b", Some(&a), &["-order-voters=a"]);
-    wait_for(&b, |status| status["works"] == true);
+    wait_for_status(&b, |status| status["works"] == true);
     assert!(thane(&b, &["topics", "create", "ledger", "-order=total"]).0);
     for number in ["one", "two"] {
         assert!(thane(&b, &["publish", "ledger", number]).0);
@@ -415,7 +398,7 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
         "{all}"
     );
     let a = voter(Some(&b));
-    wait_for(&a, |status| status["works"] == true);
+    wait_for_status(&a, |status| status["works"] == true);
     // No other member trusts the voter's new key yet, and publishers on those members are warned
     // about it.
     let (is_done, all) = wait_until_said(
@@ -427,8 +410,7 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
     assert!(said(&b, &["topics", "trust", "(order)"]).0);
     let (is_done, all) = said(&b, &["publish", "ledger", "three"]);
     assert!(is_done, "{all}");
-    let until = Instant::now() + 2 * DEADLINE;
-    loop {
+    wait_for("the same messages at a and b", || {
         let [at_a, at_b] = [&a, &b].map(|agent| {
             thane(
                 agent,
@@ -436,12 +418,13 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
             )
             .1
         });
-        if at_a == at_b && at_a.starts_with("one\ntwo\nunheard\n") && at_a.ends_with("\nthree\n") {
-            break;
-        }
-        assert!(Instant::now() < until, "a has {at_a:?}, and b has {at_b:?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        let is_complete = at_a.starts_with("one\ntwo\nunheard\n") && at_a.ends_with("\nthree\n");
+        ensure!(
+            is_complete && at_a == at_b,
+            "a has {at_a:?}, and b has {at_b:?}"
+        );
+        Ok(())
+    });
     assert!(
         !said(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
         "total order is available now"
@@ -450,7 +433,7 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
 
 #[test]
 fn a_recovery_under_another_name_must_be_deliberate() {
-    let folders = Folders::new("renamed");
+    let folders = Folders::new();
     let folder = folders.of("a");
     let mut a = agent(
         "a",
@@ -458,7 +441,7 @@ fn a_recovery_under_another_name_must_be_deliberate() {
         &["-order-voters=a", &format!("-data-dir={folder}")],
     );
     let b = agent("b", Some(&a), &["-order-voters=a"]);
-    wait_for(&a, |status| status["works"] == true);
+    wait_for_status(&a, |status| status["works"] == true);
     let recover = |flags: &[&str]| said(&b, &[&["order", "recover", &folder], flags].concat());
     assert!(recover(&["-look"]).1.contains("stop that agent"));
     a.kill();

@@ -9,10 +9,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use thane_test_support::{forward_skips, skip};
+
 use crate::served::{Agent, Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{program, thane, wait_for};
-use thane_test_support::{forward_skips, skip};
 
 /// Set for a test that runs inside its namespace.
 const INSIDE: &str = "THANE_TEST_NAMESPACE";

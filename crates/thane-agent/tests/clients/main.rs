@@ -29,6 +29,8 @@ use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
+
+use tempfile::{TempDir, tempdir};
 use thane_test_support::skip;
 
 use served::{Agent, Site};
@@ -64,7 +66,7 @@ struct Cluster {
     host: String,
     beta: Reaped,
     _alpha: Reaped,
-    folder: PathBuf,
+    _folder: TempDir,
 }
 
 const ALPHA_RPC: u16 = 7373;
@@ -73,11 +75,9 @@ const BETA_RPC: u16 = 7374;
 impl Cluster {
     fn start(last: u8) -> Self {
         static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
-        let id = std::process::id();
         let host = BLOCK.address(last).to_string();
-        let folder = std::env::temp_dir().join(format!("thane-clients-{id}-{last}"));
-        std::fs::create_dir_all(&folder).unwrap();
-        let config = folder.join("alpha.json");
+        let folder = tempdir().unwrap();
+        let config = folder.path().join("alpha.json");
         std::fs::write(
             &config,
             r#"{"rpc_auth": "sesame", "tags": {"role": "web"}}"#,
@@ -116,14 +116,8 @@ impl Cluster {
             host,
             beta,
             _alpha: alpha,
-            folder,
+            _folder: folder,
         }
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 

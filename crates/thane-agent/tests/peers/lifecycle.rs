@@ -2,7 +2,7 @@
 
 use crate::harness::{BOTH, Cluster, Kind, Launch, Profile, with_cluster};
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use thane_test_support::{ensure, wait_for};
 
 /// Maximum number of leaves that may complete before the second signal arrives.
 const LEAVES_MAX: usize = 5;
@@ -45,15 +45,11 @@ fn a_second_signal_during_a_leave_stops_the_agent_immediately() {
                 let agent = cluster.agent(kind).joining(&seed).start();
                 cluster.wait_until_all_alive(&[&seed, &agent]);
                 agent.signal("INT");
-                let deadline = Instant::now() + Duration::from_secs(60);
-                while !agent.log().contains("Gracefully shutting down agent...") {
-                    assert!(
-                        Instant::now() < deadline,
-                        "the leave did not start: {}",
-                        agent.log()
-                    );
-                    std::thread::sleep(Duration::from_millis(5));
-                }
+                wait_for("the leave to start", || {
+                    let log = agent.log();
+                    ensure!(log.contains("Gracefully shutting down agent..."), "{log}");
+                    Ok(())
+                });
                 agent.signal("INT");
                 let code = agent.wait_for_end();
                 assert!(matches!(code, Some(0 | 1)), "{code:?}: {}", agent.log());

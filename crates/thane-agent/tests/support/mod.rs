@@ -8,13 +8,13 @@ pub(crate) mod fake_agent;
 pub(crate) mod manual;
 pub(crate) mod terminal;
 
-pub(crate) use thane_test_support::loopback;
+pub(crate) use thane_test_support::{loopback, wait_for};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Deserialize;
 
@@ -173,20 +173,6 @@ pub(crate) fn check_stderr(answer: &Answer, golden: &Golden) {
 /// width as in the recordings.
 pub(crate) fn short_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| loopback::short_port()).collect()
-}
-
-/// Waits until `found` returns a value. After a minute, fails with the last error.
-pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        match found() {
-            Ok(value) => return value,
-            Err(reason) if Instant::now() > deadline => {
-                panic!("waited a minute for {what}: {reason}")
-            }
-            Err(_not_yet) => std::thread::sleep(Duration::from_millis(50)),
-        }
-    }
 }
 
 /// A process that is killed when the test is over.

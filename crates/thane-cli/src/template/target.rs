@@ -128,14 +128,15 @@ fn quoted(path: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::*;
 
     #[test]
     fn a_file_changes_only_if_the_check_accepts_it() {
-        let folder = std::env::temp_dir().join(format!("thane-template-{}", std::process::id()));
-        fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("it's.conf");
-        let marker = folder.join("told");
+        let folder = tempdir().unwrap();
+        let path = folder.path().join("it's.conf");
+        let marker = folder.path().join("told");
         let text = format!("in:{}:echo again >> '{}'", path.display(), marker.display());
         let target = Target::parse(&text, Some("grep -q good {}"), None).unwrap();
         assert_eq!(target.write("good").unwrap(), Written::New);
@@ -152,11 +153,10 @@ mod tests {
             (b"good".to_vec(), b"again\n".to_vec())
         );
         assert_eq!(
-            fs::read_dir(&folder).unwrap().count(),
+            fs::read_dir(folder.path()).unwrap().count(),
             2,
             "nothing is left behind"
         );
-        fs::remove_dir_all(&folder).unwrap();
         assert!(Target::parse("only", None, None).is_err());
     }
 }

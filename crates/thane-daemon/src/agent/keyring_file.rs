@@ -84,20 +84,21 @@ pub(super) fn count(path: &Path) -> anyhow::Result<usize> {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::*;
-    use crate::agent::test_directory::TestDirectory;
 
     #[test]
     fn a_rotation_is_kept_until_the_configured_key_changes() {
-        let directory = TestDirectory::new("saved-keyring");
+        let directory = tempdir().unwrap();
         let [old, rotated, new] = [1, 2, 3].map(|byte| Key::new(&[byte; 32]).unwrap());
         let keys_at_start = |configured| {
-            let path = in_data_dir(&directory.path(""), configured).unwrap();
+            let path = in_data_dir(&directory.path().join(""), configured).unwrap();
             parse(&fs::read(path).unwrap()).unwrap().keys().to_vec()
         };
         assert_eq!(keys_at_start(&old), std::slice::from_ref(&old));
         fs::write(
-            directory.path(SAVED),
+            directory.path().join(SAVED),
             encode(&Keyring::new([rotated.clone()])),
         )
         .unwrap();
@@ -109,8 +110,8 @@ mod tests {
 
     #[test]
     fn files_are_refused_in_serfs_words_with_a_remedy() {
-        let directory = TestDirectory::new("keyring");
-        let path = directory.path("k.json");
+        let directory = tempdir().unwrap();
+        let path = directory.path().join("k.json");
         assert!(count(&path).unwrap_err().to_string().starts_with(&format!(
             "stat {}: no such file or directory; ",
             path.display()

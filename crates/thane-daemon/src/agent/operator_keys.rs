@@ -166,18 +166,22 @@ async fn keep_file(node: Node, path: PathBuf, render: impl Fn(&Snapshot) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::*;
-    use crate::agent::test_directory::TestDirectory;
 
     #[test]
     fn a_list_of_signers_of_version_1_is_read() {
-        let directory = TestDirectory::new("signers");
+        let directory = tempdir().unwrap();
         let text = include_str!("revocation-signers-1.txt");
-        std::fs::write(directory.path(SIGNERS_FILE), text).unwrap();
+        std::fs::write(directory.path().join(SIGNERS_FILE), text).unwrap();
         let signer = text.lines().nth(1).unwrap().parse().unwrap();
-        assert_eq!(missing_signers(&directory.path(""), &[signer]), [""; 0]);
         assert_eq!(
-            missing_signers(&directory.path(""), &[OperatorPublicKey([1; 32])]).len(),
+            missing_signers(&directory.path().join(""), &[signer]),
+            [""; 0]
+        );
+        assert_eq!(
+            missing_signers(&directory.path().join(""), &[OperatorPublicKey([1; 32])]).len(),
             1
         );
     }

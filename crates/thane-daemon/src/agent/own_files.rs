@@ -106,8 +106,9 @@ fn missing_directory(path: &Path) -> Option<&Path> {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::super::settings::{Settings, flags};
-    use crate::agent::test_directory::TestDirectory;
 
     fn read(arguments: &[String]) -> anyhow::Result<Settings> {
         Settings::read(&flags().parse(arguments).unwrap())
@@ -115,10 +116,11 @@ mod tests {
 
     #[test]
     fn one_file_cannot_serve_two_purposes() {
-        let directory = TestDirectory::new("own-files");
-        std::fs::write(directory.path("k"), "[]").unwrap();
-        std::os::unix::fs::symlink("k", directory.path("link")).unwrap();
-        let flag = |flag: &str, name: &str| format!("-{flag}={}", directory.path(name).display());
+        let directory = tempdir().unwrap();
+        std::fs::write(directory.path().join("k"), "[]").unwrap();
+        std::os::unix::fs::symlink("k", directory.path().join("link")).unwrap();
+        let flag =
+            |flag: &str, name: &str| format!("-{flag}={}", directory.path().join(name).display());
         for (first, second, message) in [
             (
                 flag("tags-file", "new"),
@@ -137,7 +139,7 @@ mod tests {
                 "{refused}"
             );
         }
-        std::fs::write(directory.path("c.json"), "{\"node_name\": \"a\"}").unwrap();
+        std::fs::write(directory.path().join("c.json"), "{\"node_name\": \"a\"}").unwrap();
         let refused = read(&[flag("config-file", "c.json"), flag("tags-file", "c.json")])
             .unwrap_err()
             .to_string();

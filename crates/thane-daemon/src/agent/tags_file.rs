@@ -92,8 +92,9 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
+    use tempfile::tempdir;
+
     use super::*;
-    use crate::agent::test_directory::TestDirectory;
 
     fn tags(pairs: &[(&str, &str)]) -> Tags {
         pairs
@@ -117,21 +118,21 @@ mod tests {
 
     #[test]
     fn saved_tags_are_loaded() {
-        let directory = TestDirectory::new("tags");
-        let file = TagsFile::new(directory.path("t.json"));
+        let directory = tempdir().unwrap();
+        let file = TagsFile::new(directory.path().join("t.json"));
         assert_eq!(file.load().unwrap(), None);
         let saved = tags(&[("a", "<ü\u{2028}\u{1f}\"\\>"), ("role", "web")]);
         file.save(&saved).unwrap();
         assert_eq!(file.load().unwrap(), Some(saved));
         assert_eq!(mode(file.path()), 0o600);
-        assert!(!directory.path("t.json.thane.tmp").exists());
+        assert!(!directory.path().join("t.json.thane.tmp").exists());
     }
 
     #[test]
     fn modes_and_links_stay() {
-        let directory = TestDirectory::new("tags-mode");
-        let real = directory.path("real");
-        let link = directory.path("link");
+        let directory = tempdir().unwrap();
+        let real = directory.path().join("real");
+        let link = directory.path().join("link");
         fs::write(&real, "{}").unwrap();
         fs::set_permissions(&real, fs::Permissions::from_mode(0o644)).unwrap();
         std::os::unix::fs::symlink(&real, &link).unwrap();
@@ -144,10 +145,10 @@ mod tests {
     /// has the name of the temporary file.
     #[test]
     fn a_failed_save_loses_nothing() {
-        let directory = TestDirectory::new("tags-fail");
-        let file = TagsFile::new(directory.path("t.json"));
+        let directory = tempdir().unwrap();
+        let file = TagsFile::new(directory.path().join("t.json"));
         file.save(&tags(&[("a", "1")])).unwrap();
-        fs::create_dir(directory.path("t.json.thane.tmp")).unwrap();
+        fs::create_dir(directory.path().join("t.json.thane.tmp")).unwrap();
         let reason = file.save(&tags(&[("b", "2")])).unwrap_err().to_string();
         assert!(
             reason.starts_with("Failed to write tags file: open "),
@@ -158,7 +159,7 @@ mod tests {
 
     #[test]
     fn bad_content_is_refused_in_serfs_words() {
-        let directory = TestDirectory::new("tags-bad");
+        let directory = tempdir().unwrap();
         for (text, message) in [
             (
                 "nope",
@@ -175,8 +176,8 @@ mod tests {
             ),
             ("{} x", "invalid character 'x' after top-level value"),
         ] {
-            fs::write(directory.path("t.json"), text).unwrap();
-            let reason = TagsFile::new(directory.path("t.json"))
+            fs::write(directory.path().join("t.json"), text).unwrap();
+            let reason = TagsFile::new(directory.path().join("t.json"))
                 .load()
                 .unwrap_err()
                 .to_string();

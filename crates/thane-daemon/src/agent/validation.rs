@@ -315,15 +315,16 @@ fn check_voters(settings: &Settings) -> Result<(), StartError> {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::*;
-    use crate::agent::test_directory::TestDirectory;
 
     fn errors(files: &[(&str, &str)]) -> Vec<String> {
-        let directory = TestDirectory::new("validation");
+        let directory = tempdir().unwrap();
         for (name, text) in files {
-            std::fs::write(directory.path(name), text).unwrap();
+            std::fs::write(directory.path().join(name), text).unwrap();
         }
-        let path = directory.path("").display().to_string();
+        let path = directory.path().join("").display().to_string();
         validate(std::slice::from_ref(&path), Scope::Definitions)
             .errors
             .iter()
@@ -424,8 +425,8 @@ mod tests {
 
     #[test]
     fn a_missing_setting_is_an_error_only_in_a_whole_configuration() {
-        let directory = TestDirectory::new("validation-flags");
-        let file = directory.path("a.json");
+        let directory = tempdir().unwrap();
+        let file = directory.path().join("a.json");
         for (text, expected) in [
             (r#"{"http_addr": "0.0.0.0:8500"}"#, true),
             (
@@ -466,9 +467,9 @@ mod tests {
 
     #[test]
     fn an_unusable_tags_file_or_data_directory_is_an_error() {
-        let directory = TestDirectory::new("validation-paths");
-        let file = directory.path("a.toml");
-        let other = directory.path("other");
+        let directory = tempdir().unwrap();
+        let file = directory.path().join("a.toml");
+        let other = directory.path().join("other");
         std::fs::write(&other, "text").unwrap();
         for (key, expected) in [
             ("tags_file", "Failed to decode tags file"),

@@ -635,13 +635,13 @@ mod tests {
     #[tokio::test]
     async fn a_background_job_keeps_running_without_blocking_the_lane() {
         for limit in [None, Some(Duration::from_secs(600))] {
-            let go = Fifo::new("background-go");
-            let done = Fifo::new("background-done");
+            let go = Fifo::new();
+            let done = Fifo::new();
             // More output than the pipe can hold.
             let job = format!(
                 "read go <{}; seq 1 30000; echo $? >{}",
-                go.0.display(),
-                done.0.display()
+                go.path.display(),
+                done.path.display()
             );
             let mut command = Command::new("/bin/sh");
             command.arg("-c").arg(format!("({job}) & echo started"));
@@ -655,7 +655,7 @@ mod tests {
                 ("started\n", Some(0))
             );
             let said = done.read_to_end();
-            let path = go.0.clone();
+            let path = go.path.clone();
             tokio::task::spawn_blocking(move || std::fs::write(path, "go\n").unwrap())
                 .await
                 .unwrap();
@@ -671,11 +671,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_background_job_has_the_time_limit_of_its_script() {
-        let fifo = Fifo::new("background-limit");
+        let fifo = Fifo::new();
         let held = fifo.read_to_end();
         let script = format!(
             "(exec 3>{}; echo up >&3; sleep 600) & exit 0",
-            fifo.0.display()
+            fifo.path.display()
         );
         assert!(limited(&script, LIMIT).await.is_some());
         assert_eq!(
@@ -694,27 +694,27 @@ mod tests {
     }
 
     /// A named pipe that is removed on drop.
-    struct Fifo(std::path::PathBuf);
+    struct Fifo {
+        path: std::path::PathBuf,
+        _directory: tempfile::TempDir,
+    }
 
     impl Fifo {
-        fn new(name: &str) -> Self {
-            let path =
-                std::env::temp_dir().join(format!("thane-invoke-{name}-{}", std::process::id()));
+        fn new() -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("fifo");
             let made = std::process::Command::new("mkfifo").arg(&path).status();
             assert!(made.unwrap().success());
-            Self(path)
+            Self {
+                path,
+                _directory: directory,
+            }
         }
 
         /// Reads from the pipe until all write ends are closed.
         fn read_to_end(&self) -> tokio::task::JoinHandle<String> {
-            let path = self.0.clone();
+            let path = self.path.clone();
             tokio::task::spawn_blocking(move || std::fs::read_to_string(path).unwrap())
-        }
-    }
-
-    impl Drop for Fifo {
-        fn drop(&mut self) {
-            _ = std::fs::remove_file(&self.0);
         }
     }
 
@@ -735,12 +735,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_script_that_times_out_is_killed_with_its_descendants() {
-        let fifo = Fifo::new("children");
+        let fifo = Fifo::new();
         let held = fifo.read_to_end();
         // A child in the background, and one that the shell waits for.
         let script = format!(
             "exec 3>{}; echo up >&3; sleep 600 & sleep 600",
-            fifo.0.display()
+            fifo.path.display()
         );
         assert!(limited(&script, LIMIT).await.is_none());
         assert_eq!(
@@ -754,11 +754,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_script_that_does_not_want_to_end_is_killed() {
-        let fifo = Fifo::new("stubborn");
+        let fifo = Fifo::new();
         let held = fifo.read_to_end();
         let script = format!(
             "trap '' TERM; exec 3>{}; echo up >&3; sleep 600",
-            fifo.0.display()
+            fifo.path.display()
         );
         assert!(limited(&script, LIMIT).await.is_none());
         assert_eq!(
@@ -784,26 +784,26 @@ mod tests {
     #[tokio::test]
     async fn an_abandoned_script_is_stopped_only_if_it_had_a_timeout() {
         for limit in [Some(Duration::from_secs(600)), None] {
-            let fifo = Fifo::new(&format!("dropped-{}", limit.is_some()));
-            let path = fifo.0.clone();
+            let fifo = Fifo::new();
+            let path = fifo.path.clone();
             let first_line = tokio::task::spawn_blocking(move || {
                 let mut lines = io::BufReader::new(std::fs::File::open(path).unwrap());
                 let mut said = String::new();
                 lines.read_line(&mut said).unwrap();
                 (lines, said)
             });
-            let go = Fifo::new(&format!("go-{}", limit.is_some()));
+            let go = Fifo::new();
             // Open for both reading and writing, so that neither side blocks.
             let mut opened = std::fs::OpenOptions::new()
                 .read(true)
                 .write(true)
-                .open(&go.0)
+                .open(&go.path)
                 .unwrap();
             let mut command = Command::new("/bin/sh");
             let script = format!(
                 "exec 3>{}; echo up >&3; read go <{}; echo on >&3",
-                fifo.0.display(),
-                go.0.display()
+                fifo.path.display(),
+                go.path.display()
             );
             command.arg("-c").arg(script);
             let running = tokio::spawn(async move { run_command(command, b"", limit).await });

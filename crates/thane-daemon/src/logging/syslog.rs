@@ -311,6 +311,8 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use serde_json::Value;
+    use tempfile::{TempDir, tempdir};
+    use thane_test_support::wait_until_async;
 
     use super::*;
 
@@ -320,19 +322,15 @@ mod tests {
     ];
 
     /// A temporary directory for sockets, removed on drop.
-    struct Place(PathBuf);
+    struct Place(TempDir);
 
     impl Place {
-        fn new(name: &str) -> Self {
-            let folder =
-                std::env::temp_dir().join(format!("thane-syslog-{name}-{}", std::process::id()));
-            _ = std::fs::remove_dir_all(&folder);
-            std::fs::create_dir_all(&folder).unwrap();
-            Self(folder)
+        fn new() -> Self {
+            Self(tempdir().unwrap())
         }
 
         fn socket(&self) -> PathBuf {
-            self.0.join("log")
+            self.0.path().join("log")
         }
 
         fn listen(&self) -> UnixDatagram {
@@ -344,13 +342,7 @@ mod tests {
         }
 
         fn open(&self, facility: &str) -> anyhow::Result<SyslogSink> {
-            SyslogSink::open_at(facility, vec![self.0.join("nothing"), self.socket()])
-        }
-    }
-
-    impl Drop for Place {
-        fn drop(&mut self) {
-            _ = std::fs::remove_dir_all(&self.0);
+            SyslogSink::open_at(facility, vec![self.0.path().join("nothing"), self.socket()])
         }
     }
 
@@ -378,7 +370,7 @@ mod tests {
 
     #[test]
     fn messages_match_serf() {
-        let place = Place::new("recorded");
+        let place = Place::new();
         let listener = place.listen();
         let mut cases = 0;
         for json in RECORDED {
@@ -417,7 +409,7 @@ mod tests {
 
     #[test]
     fn setup_fails_in_serfs_words() {
-        let place = Place::new("setup");
+        let place = Place::new();
         let document: Value = serde_json::from_str(RECORDED[1]).unwrap();
         let refusal = place.open("NOPE").unwrap_err().to_string();
         let recorded = document["bad_facility_stdout"].as_str().unwrap().trim_end();
@@ -429,7 +421,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_syslog_lines_are_queued_and_the_operator_is_warned() {
-        let place = Place::new("nobody");
+        let place = Place::new();
         let sink = place.open("USER").unwrap();
         let warning = sink.warning().unwrap();
         assert!(
@@ -440,15 +432,16 @@ mod tests {
         sink.write(LogLevel::Info, "said to nobody");
         let listener = place.listen();
         assert_eq!(place.open("USER").unwrap().warning(), None);
-        while !lock(&sink.shared.state).queue.is_empty() {
-            sleep(RETRY).await;
-        }
+        wait_until_async("an empty queue", async || {
+            lock(&sink.shared.state).queue.is_empty()
+        })
+        .await;
         assert!(receive(&listener).ends_with(": said to nobody\n"));
     }
 
     #[test]
     fn a_stream_socket_is_used_if_there_is_no_datagram_socket() {
-        let place = Place::new("stream");
+        let place = Place::new();
         let listener = UnixListener::bind(place.socket()).unwrap();
         let sink = place.open("daemon").unwrap();
         sink.write(LogLevel::Err, "2026/11/21 19:49:36 [ERR] agent: [odd] text");
@@ -468,7 +461,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_log_that_does_not_read_costs_a_bounded_queue_and_gets_the_newest_lines() {
-        let place = Place::new("slow");
+        let place = Place::new();
         let listener = place.listen();
         let sink = place.open("USER").unwrap();
         for number in 0..2_000 {
@@ -501,7 +494,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_restarted_daemon_receives_the_queued_lines() {
-        let place = Place::new("restart");
+        let place = Place::new();
         let sink = {
             let _first = place.listen();
             place.open("USER").unwrap()

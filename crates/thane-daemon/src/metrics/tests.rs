@@ -7,6 +7,7 @@ use std::net::UdpSocket;
 
 use serde_json::Value;
 use thane::{Counters, Measure, Measurements, Stats};
+use thane_test_support::wait_until_async;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -795,14 +796,11 @@ async fn a_node_is_read_every_second() {
         .await
         .unwrap();
     metrics.watch(&node, &mut tasks);
-    let read = async {
-        while !metrics
+    wait_until_async("the member gauge", async || {
+        metrics
             .prometheus()
             .contains("thane_members{status=\"alive\"} 1\n")
-        {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(DEADLINE, read).await.unwrap();
+    })
+    .await;
     node.shutdown().await;
 }

@@ -1,12 +1,12 @@
 //! A node with its registry and an HTTP server, as in a real agent.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use axum::Router;
 use axum::http::StatusCode;
+use tempfile::{TempDir, tempdir};
 use thane::{Coalesce, Prune};
 use thane_http::{Api, BoxFuture, Control, KeysFrom, Limits, Settings, Site};
 use thane_order::Order;
@@ -24,16 +24,12 @@ pub struct Agent {
     pub backend: Backend,
     tasks: Vec<JoinHandle<()>>,
     /// The voter and its data directory.
-    voter: Option<(Order, PathBuf)>,
+    voter: Option<(Order, TempDir)>,
 }
 
 impl Drop for Agent {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
-        if let Some((order, folder)) = self.voter.take() {
-            drop(order);
-            _ = std::fs::remove_dir_all(folder);
-        }
     }
 }
 
@@ -87,17 +83,16 @@ impl Agent {
     }
 
     /// Starts an agent whose keys are replicated by its own voter.
-    pub async fn start_with_voter(name: &str, test: &str) -> Self {
+    pub async fn start_with_voter(name: &str) -> Self {
         let settings = Settings {
             keys: KeysFrom::Order,
             ..Settings::default()
         };
         let mut agent = Self::start_with(name, settings, Limits::default(), Router::new()).await;
-        let folder = std::env::temp_dir().join(format!("thane-http-{test}-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
+        let folder = tempdir().unwrap();
         agent.voter = Some((
             Order::voters([name])
-                .data_dir(&folder)
+                .data_dir(folder.path())
                 .start(&agent.node)
                 .unwrap(),
             folder,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use regex::{Captures, Regex};
 use serde_json::Value;
+use thane_test_support::{ensure, poll_async};
 
 use self::agent::Agent;
 use self::client::{Answer, Request, ask};
@@ -96,7 +97,7 @@ pub async fn replay(topic: &str) {
 /// # Panics
 /// See [`replay`].
 pub async fn replay_ordered(topic: &str) {
-    let agent = Agent::start_with_voter("node-1", topic).await;
+    let agent = Agent::start_with_voter("node-1").await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{topic}.json"));
     replay_file(&path, &agent, &|step, _| {
         Err(format!("an unknown step: {step}"))
@@ -177,24 +178,21 @@ async fn wait_until(
     took_ms: u64,
     agent: &Agent,
 ) -> Result<(), String> {
-    let begun = Instant::now();
-    while begun.elapsed() < 2 * Duration::from_millis(took_ms) + SLOWNESS {
-        let path = if until.contains_key("check") {
-            "/v1/agent/checks"
-        } else {
-            "/v1/agent/services"
-        };
+    let path = if until.contains_key("check") {
+        "/v1/agent/checks"
+    } else {
+        "/v1/agent/services"
+    };
+    poll_async(2 * Duration::from_millis(took_ms) + SLOWNESS, async || {
         let found = ask(agent.http, &Request::get(path)).await.json();
         let is_there = match until.get("check") {
             Some(check) => found[check.as_str().unwrap()]["Status"] == until["status"],
             None => found.get(until["service"].as_str().unwrap()).is_none(),
         };
-        if is_there {
-            return Ok(());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Err("the response never arrived".to_owned())
+        ensure!(is_there, "the response never arrived");
+        Ok(())
+    })
+    .await
 }
 
 async fn ask_and_compare(step: &Value, agent: &Agent, names: &mut Names) -> Result<(), String> {

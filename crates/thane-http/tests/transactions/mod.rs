@@ -33,7 +33,7 @@ fn results(answer: &Answer) -> Value {
 
 #[tokio::test]
 async fn get_or_empty_returns_a_pair_for_a_missing_key() {
-    let agent = Agent::start_with_voter("a", "get-or-empty").await;
+    let agent = Agent::start_with_voter("a").await;
     let get = |key| operation("get-or-empty", key);
     let written = transact(
         &agent,
@@ -61,7 +61,7 @@ async fn get_or_empty_returns_a_pair_for_a_missing_key() {
 
 #[tokio::test]
 async fn a_check_returns_its_pair_without_the_value() {
-    let agent = Agent::start_with_voter("a", "checks").await;
+    let agent = Agent::start_with_voter("a").await;
     let index =
         transact(&agent, "", [operation("set", "a")]).await.json()["Results"][0]["KV"]["ModifyIndex"].take();
     let check = |key| json!({"KV": {"Verb": "check-index", "Key": key, "Index": index}});
@@ -80,7 +80,7 @@ async fn a_check_returns_its_pair_without_the_value() {
 
 #[tokio::test]
 async fn a_transaction_has_up_to_128_operations() {
-    let agent = Agent::start_with_voter("a", "large").await;
+    let agent = Agent::start_with_voter("a").await;
     let sets = |count| (0..count).map(|key| operation("set", &format!("{key}")));
     assert_eq!(transact(&agent, "", sets(129)).await.status, 413);
     let refused = transact(&agent, "", sets(127).chain([operation("get", "none")])).await;
@@ -103,7 +103,7 @@ async fn a_transaction_has_up_to_128_operations() {
 
 #[tokio::test]
 async fn a_transaction_whose_results_are_too_large_changes_nothing() {
-    let agent = Agent::start_with_voter("a", "too-large").await;
+    let agent = Agent::start_with_voter("a").await;
     for key in 0..2 {
         let put = Request::put(&format!("/v1/kv/tree/{key}"), &"x".repeat(500_000));
         assert_eq!(ask(agent.http, &put).await.status, 200);
@@ -121,7 +121,7 @@ async fn a_transaction_whose_results_are_too_large_changes_nothing() {
 
 #[tokio::test]
 async fn a_stale_read_needs_no_leader() {
-    let mut agent = Agent::start_with_voter("a", "stale").await;
+    let mut agent = Agent::start_with_voter("a").await;
     assert_eq!(
         transact(&agent, "", [operation("set", "a")]).await.status,
         200
@@ -135,7 +135,7 @@ async fn a_stale_read_needs_no_leader() {
 
 #[tokio::test]
 async fn a_request_is_decoded_as_go_decodes_it() {
-    let agent = Agent::start_with_voter("a", "decoding").await;
+    let agent = Agent::start_with_voter("a").await;
     let sloppy =
         json!({"kv": {"verb": "set", "KEY": "Up", "value": "MQ==", "Flags": null}, "Node": null});
     let written = transact(&agent, "", [sloppy, operation("get", "Up")]).await;

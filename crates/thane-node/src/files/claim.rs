@@ -155,8 +155,9 @@ fn is_at(_file: &File, path: &Path) -> bool {
 #[cfg(test)]
 #[cfg(unix)]
 mod tests {
-    use super::*;
     use tempfile::tempdir;
+
+    use super::*;
 
     #[test]
     fn a_file_has_one_owner_by_whichever_name() {

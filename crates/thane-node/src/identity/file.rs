@@ -157,10 +157,11 @@ fn write(path: &Path, identity: &Identity) -> Result<(), StartError> {
 mod tests {
     use std::time::SystemTime;
 
+    use tempfile::{TempDir, tempdir};
+
     use super::*;
     use crate::access::OperatorKey;
     use crate::identity::{Grant, Role};
-    use tempfile::{TempDir, tempdir};
 
     const FIRST_VERSION: &str = include_str!("../../tests/vectors/identity-1");
 

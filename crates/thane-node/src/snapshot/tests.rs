@@ -1,9 +1,10 @@
 use std::fs;
 use std::sync::Arc;
 
-use super::*;
 use tempfile::tempdir;
 use thane_test_support::wait_until;
+
+use super::*;
 
 fn alive(name: &str) -> Record {
     Record::Alive(Peer {

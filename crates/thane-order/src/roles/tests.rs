@@ -2,16 +2,17 @@
 //! allows once they are required. The member itself runs with `optional`, so that none of its own
 //! checks hold it back.
 
-use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use tempfile::{TempDir, tempdir};
 use thane::Node;
 use thane::access::OperatorKey;
 use thane::consistent::{Position, RestoreStep};
 use thane::identity::{Grant, Mode};
 use thane::topics::authority::{Answer, Change, Hints, service};
 use thane_storage::DataDir;
+use thane_test_support::wait_until_async;
 use thane_wire::wire;
 
 use super::*;
@@ -25,18 +26,16 @@ struct Pair {
     voter: Node,
     member: Node,
     _orders: [Order; 2],
-    directory: PathBuf,
+    _directory: TempDir,
 }
 
 impl Pair {
     /// Identities are off if the member has no role.
-    async fn start(test: &str, role: Option<Role>) -> Self {
-        let label = role.map_or("off", Role::as_str);
-        let directory =
-            std::env::temp_dir().join(format!("thane-roles-{test}-{label}-{}", std::process::id()));
+    async fn start(role: Option<Role>) -> Self {
+        let directory = tempdir().unwrap();
         let operator = OperatorKey::generate().unwrap();
         let start = async |name: &str, identity: Option<(Mode, Role)>| {
-            let own = directory.join(name);
+            let own = directory.path().join(name);
             let builder = Node::builder()
                 .name(name)
                 .bind("127.0.0.1:0")
@@ -59,11 +58,10 @@ impl Pair {
         let (voter, first) = start("voter", role.map(|_| (Mode::Required, Role::Voter))).await;
         let (member, second) = start("member", role.map(|role| (Mode::Optional, role))).await;
         member.join(voter.local_addr()).await.unwrap();
-        let until = Instant::now() + TIMEOUT;
-        while voter.consistent_kv().await.is_err() || member.authority().await.unwrap().is_none() {
-            assert!(Instant::now() < until, "the voter does not lead");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        wait_until_async("the voter to lead", async || {
+            voter.consistent_kv().await.is_ok() && member.authority().await.unwrap().is_some()
+        })
+        .await;
         voter
             .consistent_kv()
             .await
@@ -75,7 +73,7 @@ impl Pair {
             voter,
             member,
             _orders: [first, second],
-            directory,
+            _directory: directory,
         }
     }
 
@@ -90,12 +88,6 @@ impl Pair {
     }
 }
 
-impl Drop for Pair {
-    fn drop(&mut self) {
-        drop(std::fs::remove_dir_all(&self.directory));
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consistent_keys_need_the_role_locks() {
     for (role, is_refused) in [
@@ -103,7 +95,7 @@ async fn consistent_keys_need_the_role_locks() {
         (Some(Role::Locks), false),
         (Some(Role::Member), true),
     ] {
-        let pair = Pair::start("keys", role).await;
+        let pair = Pair::start(role).await;
         let sender = thane::topics::Sender {
             member: "member".into(),
             life: 1,
@@ -163,7 +155,7 @@ async fn consistent_keys_need_the_role_locks() {
 async fn a_member_cannot_move_the_fencing_tokens() {
     const CLAIMED: u64 = 1 << 51;
     for (role, moves) in [(None, true), (Some(Role::Member), false)] {
-        let pair = Pair::start("fences", role).await;
+        let pair = Pair::start(role).await;
         assert!(
             !pair
                 .refuses(
@@ -194,7 +186,7 @@ async fn only_the_role_voter_can_change_the_voters_or_become_one() {
         (Some(Role::Voter), false),
         (Some(Role::Locks), true),
     ] {
-        let pair = Pair::start("voters", role).await;
+        let pair = Pair::start(role).await;
         let invitation = VoterRequest::Hello {
             joins: true,
             groups: 1,
@@ -239,7 +231,7 @@ async fn only_the_role_voter_can_change_the_voters_or_become_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_poses_as_a_voter_is_never_asked() {
     for (role, is_asked) in [(None, true), (Some(Role::Locks), false)] {
-        let pair = Pair::start("poser", role).await;
+        let pair = Pair::start(role).await;
         for service in [service(0), network::service(3)] {
             let mut calls = pair.member.answer_calls(service);
             tokio::spawn(async move { calls.next().await.unwrap().answer(Answer::Done.encode()) });

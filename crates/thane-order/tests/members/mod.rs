@@ -6,8 +6,15 @@ use thane::Node;
 use thane::testing::Network;
 use thane_order::{Order, Settings};
 use thane_storage::DataDir;
+use thane_test_support::poll_async;
 
 pub const PATIENCE: Duration = Duration::from_secs(40);
+
+/// Waits until the condition holds, which must take less than [`PATIENCE`] on the paused clock.
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let outcome = poll_async(PATIENCE, async || holds().await.then_some(()).ok_or(())).await;
+    assert!(outcome.is_ok(), "timed out waiting for {what}");
+}
 
 pub struct Member {
     pub node: Node,

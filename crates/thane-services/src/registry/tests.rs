@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thane_test_support::{ensure, wait_for_async};
 use tokio::time::timeout;
 
 use super::*;
@@ -110,14 +111,11 @@ fn writes(
 
 /// Waits until a state is reached, since probes take time.
 async fn until(registry: &Registry, holds: impl Fn(&Registry) -> bool) {
-    let reached = async {
-        while !holds(registry) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, reached)
-        .await
-        .unwrap_or_else(|_| panic!("the checks are still {:?}", states(registry)));
+    wait_for_async("the checks", async || {
+        ensure!(holds(registry), "{:?}", states(registry));
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test]

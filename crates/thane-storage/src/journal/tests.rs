@@ -3,6 +3,7 @@ use std::path::PathBuf;
 use std::sync::{Barrier, mpsc};
 
 use redb::ReadableTable as _;
+use tempfile::{TempDir, tempdir};
 
 use super::*;
 
@@ -20,23 +21,20 @@ fn put(transaction: &WriteTransaction, records: &[&[u8]]) -> Result<(), redb::Er
     Ok(())
 }
 
-struct Scratch(PathBuf);
+struct Scratch(TempDir);
 
 impl Scratch {
-    fn new(test: &str) -> Self {
-        let scratch =
-            std::env::temp_dir().join(format!("thane-journal-{test}-{}", std::process::id()));
-        fs::create_dir_all(&scratch).unwrap();
-        Self(scratch)
+    fn new() -> Self {
+        Self(tempdir().unwrap())
     }
 
     fn open(&self) -> Result<Journal, JournalError> {
         let put: Checkpoint = Arc::new(put);
-        Journal::open(&self.0.join("test.redb"), 1 << 20, HALF, &put)
+        Journal::open(&self.0.path().join("test.redb"), 1 << 20, HALF, &put)
     }
 
     fn journal(&self) -> PathBuf {
-        self.0.join("test.journal")
+        self.0.path().join("test.journal")
     }
 
     /// Commits these rows, and returns both files as a crash would leave them.
@@ -50,13 +48,13 @@ impl Scratch {
 
     fn files(&self) -> [Vec<u8>; 2] {
         [
-            fs::read(self.0.join("test.redb")).unwrap(),
+            fs::read(self.0.path().join("test.redb")).unwrap(),
             fs::read(self.journal()).unwrap(),
         ]
     }
 
     fn put_back(&self, [database, journal]: &[Vec<u8>; 2]) {
-        fs::write(self.0.join("test.redb"), database).unwrap();
+        fs::write(self.0.path().join("test.redb"), database).unwrap();
         fs::write(self.journal(), journal).unwrap();
     }
 
@@ -65,12 +63,6 @@ impl Scratch {
         let refused = self.open().unwrap_err().to_string();
         assert!(self.files()[1] == before[1], "the journal was changed");
         refused
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -96,7 +88,7 @@ fn rows(journal: &mut Journal) -> Vec<(u64, usize)> {
 
 #[test]
 fn later_commits_are_durable_while_a_background_commit_runs() {
-    let scratch = Scratch::new("background");
+    let scratch = Scratch::new();
     let mut journal = scratch.open().unwrap();
     let gate = Arc::new(Barrier::new(2));
     let (done, result) = mpsc::channel();
@@ -136,8 +128,8 @@ fn later_commits_are_durable_while_a_background_commit_runs() {
 
 #[test]
 fn a_delayed_checkpoint_loses_nothing_and_never_holds_up_commits() {
-    let scratch = Scratch::new("delayed");
-    let crashed = Scratch::new("delayed-crashed");
+    let scratch = Scratch::new();
+    let crashed = Scratch::new();
     let mut journal = scratch.open().unwrap();
     journal.delay_checkpoints(Duration::from_secs(24 * 3600));
     let expected = |count: u64| (0..count).map(|row| (row, 10)).collect::<Vec<_>>();
@@ -156,7 +148,7 @@ fn a_delayed_checkpoint_loses_nothing_and_never_holds_up_commits() {
 #[test]
 fn all_commits_are_visible_immediately_and_after_a_crash_or_restart() {
     for waits in [false, true] {
-        let scratch = Scratch::new("all");
+        let scratch = Scratch::new();
         let open = || {
             let mut journal = scratch.open().unwrap();
             journal.waits = waits;
@@ -174,7 +166,7 @@ fn all_commits_are_visible_immediately_and_after_a_crash_or_restart() {
             }
             // Copying the files while a checkpoint writes them would mix states.
             if row % 3 == 0 && waits {
-                let crashed = Scratch::new("crashed");
+                let crashed = Scratch::new();
                 crashed.put_back(&scratch.files());
                 assert_eq!(rows(&mut crashed.open().unwrap()), expected, "after {row}");
             }
@@ -190,7 +182,7 @@ fn all_commits_are_visible_immediately_and_after_a_crash_or_restart() {
 
 #[test]
 fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
-    let scratch = Scratch::new("damaged");
+    let scratch = Scratch::new();
     let early = scratch.crash_after(1..=3);
     let good = scratch.crash_after(4..=6);
 
@@ -205,7 +197,7 @@ fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
     scratch.put_back(&[early[0].clone(), good[1].clone()]);
     assert!(scratch.refused().contains("it is older than its journal"));
 
-    let other = Scratch::new("other");
+    let other = Scratch::new();
     scratch.put_back(&[good[0].clone(), other.crash_after(1..=1)[1].clone()]);
     assert!(
         scratch
@@ -240,7 +232,7 @@ fn a_journal_that_is_damaged_or_not_its_own_is_refused() {
 
 #[test]
 fn a_reset_database_does_not_treat_its_journal_as_new() {
-    let scratch = Scratch::new("beginning");
+    let scratch = Scratch::new();
     let mut files = scratch.crash_after(1..=3);
     files[0][BLOCK..6 * BLOCK].fill(0);
     scratch.put_back(&files);
@@ -249,9 +241,9 @@ fn a_reset_database_does_not_treat_its_journal_as_new() {
 
 #[test]
 fn a_new_database_takes_no_old_journal() {
-    let scratch = Scratch::new("new");
+    let scratch = Scratch::new();
     scratch.crash_after(1..=3);
-    fs::remove_file(scratch.0.join("test.redb")).unwrap();
+    fs::remove_file(scratch.0.path().join("test.redb")).unwrap();
     let mut journal = scratch.open().unwrap();
     commit(&mut journal, 9, 1);
     drop(journal);

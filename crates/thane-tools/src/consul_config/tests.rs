@@ -3,7 +3,7 @@ mod acl;
 use std::fs;
 use std::time::SystemTime;
 
-use crate::test_directory::TestDirectory;
+use tempfile::tempdir;
 use thane::access::OperatorKey;
 use thane::identity::{Grant, Role};
 use thane_services::definition::CONSUL_SETTINGS;
@@ -21,11 +21,11 @@ fn try_translate<T: AsRef<[u8]>>(
     files: &[(&str, T)],
     options: &Options,
 ) -> Result<Migration, String> {
-    let directory = TestDirectory::new("consul-config");
+    let directory = tempdir().unwrap();
     for (name, text) in files {
-        fs::write(directory.path(name), text).unwrap();
+        fs::write(directory.path().join(name), text).unwrap();
     }
-    let root = directory.path("");
+    let root = directory.path().join("");
     translate(std::slice::from_ref(&root), options, &Destination::none())
         .map_err(|invalid| invalid.to_string().replace(root.to_str().unwrap(), ""))
 }
@@ -265,9 +265,9 @@ fn nothing_is_lost_silently() {
 fn a_join_token_replaces_agent_certificates_and_the_gossip_key() {
     let text =
         format!("{SERVER}encrypt = \"{KEY}\"\nverify_incoming_rpc = true\nverify_outgoing = true");
-    let directory = TestDirectory::new("join-token");
+    let directory = tempdir().unwrap();
     let operator = OperatorKey::generate().unwrap();
-    let token_file = directory.path("token");
+    let token_file = directory.path().join("token");
     let public_key = operator.public_key().to_string();
     let write_token = |names| {
         let token =
@@ -428,15 +428,15 @@ fn what_the_packaged_service_may_not_do_is_pointed_out() {
 
 #[test]
 fn the_keyring_in_consuls_data_directory_has_the_current_key() {
-    let data = TestDirectory::new("consul-data");
-    fs::create_dir(data.path("serf")).unwrap();
+    let data = tempdir().unwrap();
+    fs::create_dir(data.path().join("serf")).unwrap();
     fs::write(
-        data.path("serf/local.keyring"),
+        data.path().join("serf/local.keyring"),
         json!([OPERATOR_KEY, KEY]).to_string(),
     )
     .unwrap();
     for encrypt in ["", KEY] {
-        let text = json!({"data_dir": data.path(""), "encrypt": encrypt}).to_string();
+        let text = json!({"data_dir": data.path().join(""), "encrypt": encrypt}).to_string();
         assert_eq!(
             hcl(&text, &without_acls()).file("secrets.json")["encrypt_key"],
             OPERATOR_KEY

@@ -208,28 +208,19 @@ fn control_group(root: &Path, own: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::{TempDir, tempdir};
+
     use super::*;
 
-    /// A temporary directory with fake system files, removed on drop.
-    struct Machine(std::path::PathBuf);
-
-    impl Machine {
-        fn with(name: &str, files: &[(&str, &str)]) -> Self {
-            let root =
-                std::env::temp_dir().join(format!("thane-room-{}-{name}", std::process::id()));
-            for (path, text) in files {
-                let path = root.join(path);
-                fs::create_dir_all(path.parent().unwrap()).unwrap();
-                fs::write(path, text).unwrap();
-            }
-            Self(root)
+    /// Creates the root directory of a machine that has these files.
+    fn machine(files: &[(&str, &str)]) -> TempDir {
+        let root = tempdir().unwrap();
+        for (path, text) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
         }
-    }
-
-    impl Drop for Machine {
-        fn drop(&mut self) {
-            drop(fs::remove_dir_all(&self.0));
-        }
+        root
     }
 
     #[test]
@@ -239,18 +230,15 @@ mod tests {
             "proc/meminfo",
             "MemTotal: 8388608 kB\nMemAvailable: 4194304 kB\nSwapFree: 1048576 kB\n",
         );
-        let free = Machine::with(
-            "free",
-            &[
-                memory,
-                (
-                    "proc/self/limits",
-                    "Max address space  unlimited  unlimited  bytes\n",
-                ),
-            ],
-        );
+        let free = machine(&[
+            memory,
+            (
+                "proc/self/limits",
+                "Max address space  unlimited  unlimited  bytes\n",
+            ),
+        ]);
         assert_eq!(
-            below(&free.0),
+            below(free.path()),
             Some(Room {
                 bytes: 5 * GIB,
                 limit: "other memory use on this machine"
@@ -258,15 +246,12 @@ mod tests {
         );
         let limits = "Limit  Soft Limit  Hard Limit  Units\nMax address space    2147483648    \
                       2147483648    bytes\n";
-        let narrow = Machine::with(
-            "narrow",
-            &[
-                memory,
-                ("proc/self/limits", limits),
-                ("proc/self/status", "VmSize: 1024 kB\n"),
-            ],
-        );
-        let room = below(&narrow.0).unwrap();
+        let narrow = machine(&[
+            memory,
+            ("proc/self/limits", limits),
+            ("proc/self/status", "VmSize: 1024 kB\n"),
+        ]);
+        let room = below(narrow.path()).unwrap();
         assert_eq!(
             (room.bytes, room.limit),
             (
@@ -294,22 +279,19 @@ mod tests {
         ] {
             let [limit, used, cached] = files;
             let path = |file: &str| format!("{folder}/{file}");
-            let machine = Machine::with(
-                name,
-                &[
-                    memory,
-                    ("proc/self/cgroup", own),
-                    (&path(limit), "1073741824\n"),
-                    (&path(used), "536870912\n"),
-                    (
-                        &path("memory.stat"),
-                        &format!("anon 1\n{cached} 268435456\n"),
-                    ),
-                ],
-            );
+            let machine = machine(&[
+                memory,
+                ("proc/self/cgroup", own),
+                (&path(limit), "1073741824\n"),
+                (&path(used), "536870912\n"),
+                (
+                    &path("memory.stat"),
+                    &format!("anon 1\n{cached} 268435456\n"),
+                ),
+            ]);
             let limit = "the cgroup or container limit";
             assert_eq!(
-                below(&machine.0),
+                below(machine.path()),
                 Some(Room {
                     bytes: GIB * 3 / 4,
                     limit

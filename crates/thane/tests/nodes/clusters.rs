@@ -4,11 +4,9 @@ use thane::{
     Cause, Coalesce, CommandError, Event, JoinError, LifeState, Prune, SetTagsError, StartError,
     Status, Tags,
 };
-use thane_test_support::skip;
+use thane_test_support::{skip, wait_until_async};
 
-use super::{
-    Network, builder, cluster, cluster_on, event, eventually, start, status, wait_for_status,
-};
+use super::{Network, builder, cluster, cluster_on, event, start, status, wait_for_status};
 
 #[tokio::test]
 async fn two_nodes_join_and_both_get_the_event() {
@@ -49,7 +47,7 @@ async fn three_nodes_meet_through_one_of_them_on_a_threaded_runtime() {
             .collect();
         assert_eq!(names, ["a", "b", "c"]);
     }
-    eventually("they gossip", async || {
+    wait_until_async("they gossip", async || {
         nodes[0].counters().await.packets_sent > 0
     })
     .await;

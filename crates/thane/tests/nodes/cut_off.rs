@@ -6,6 +6,7 @@ use thane::services::prepared::{Definition, Options};
 use thane::services::{Health, Instance, Service};
 use thane::testing::Network;
 use thane::{Builder, ErrorKind, Freshness, Node, Prune, Status};
+use thane_test_support::poll_async;
 use tokio::time::{Instant, sleep};
 
 use super::status;
@@ -57,11 +58,8 @@ async fn register(node: &Node, name: &str) {
 }
 
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(STEP).await;
-    }
+    let outcome = poll_async(PATIENCE, async || condition().await.then_some(()).ok_or(())).await;
+    assert!(outcome.is_ok(), "timed out waiting until {what}");
 }
 
 /// The nodes of a service's passing instances, as an application finds them without `select`.

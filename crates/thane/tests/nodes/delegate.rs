@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use thane::{Candidate, Delegate, Member, Node, Status, Veto};
+use thane_test_support::wait_until_async;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::{builder, cluster, eventually, in_time, status, wait_for_status};
+use super::{Network, builder, cluster_on, in_time, status, wait_for_status};
 
 /// Admits only members with one role, and reports conflicts.
 #[derive(Debug)]
@@ -109,10 +110,11 @@ impl Delegate for Forgetful {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_application_decides_how_long_a_failed_member_is_remembered() {
-    let [long, dying] = cluster(["long", "dying"]).await;
-    let short = builder("short").delegate(Forgetful);
+    let net = Network::new(1);
+    let [long, dying] = cluster_on(&net, ["long", "dying"]).await;
+    let short = builder("short").test_network(&net).delegate(Forgetful);
     let short = short
         .configure(|config| config.reap_interval = Duration::from_millis(50))
         .start()
@@ -122,7 +124,7 @@ async fn the_application_decides_how_long_a_failed_member_is_remembered() {
     wait_for_status(&short, "dying", Status::Alive).await;
     dying.shutdown().await;
     wait_for_status(&long, "dying", Status::Failed).await;
-    eventually("short has forgotten the member", async || {
+    wait_until_async("short has forgotten the member", async || {
         status(&short, "dying").await.is_none()
     })
     .await;

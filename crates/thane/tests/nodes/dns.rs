@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use thane::{JoinError, Node, Status};
+use thane_test_support::wait_until_async;
 
 use super::dns_server::{DnsServer, Manner, Record};
 use super::{builder, in_time, start, wait_for_status};
@@ -321,7 +322,7 @@ async fn sf_305_a_node_that_was_cut_off_finds_the_cluster_where_its_name_leads_n
         .await
         .unwrap();
     // At first, the name does not even exist.
-    super::eventually("the name was queried", async || {
+    wait_until_async("the name was queried", async || {
         !dns.take_asked().is_empty()
     })
     .await;

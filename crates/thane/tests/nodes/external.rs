@@ -1,4 +1,4 @@
-//! External services on nodes with real sockets. A partition is two nodes that restart from their
+//! External services on a test network. A partition is two nodes that restart from their
 //! disks and do not join yet.
 
 use std::collections::BTreeMap;
@@ -9,8 +9,9 @@ use thane::services::external::{ExternalNode, Part, Registration};
 use thane::services::{Service, Subject};
 use thane::storage::{Change, Changes, Row, Storage};
 use thane::{Node, Status};
+use thane_test_support::wait_until_async;
 
-use super::{builder, eventually, in_time, own_address, wait_for_status};
+use super::{Network, builder, in_time, wait_for_status};
 
 #[derive(Clone, Default)]
 struct Disk(Arc<Mutex<BTreeMap<(u8, Bytes), Bytes>>>);
@@ -44,9 +45,9 @@ impl Storage for Disk {
     }
 }
 
-async fn start(name: &str, address: &str, disk: &Disk) -> Node {
+async fn start(net: &Network, name: &str, disk: &Disk) -> Node {
     let node = builder(name)
-        .bind(address)
+        .test_network(net)
         .services(true)
         .storage(disk.clone())
         .start()
@@ -104,20 +105,21 @@ fn shown(at: &Node) -> Vec<String> {
 
 async fn converge(nodes: &[&Node], expected: &[&str]) {
     for node in nodes {
-        eventually(&format!("{} shows {expected:?}", node.name()), async || {
+        wait_until_async(&format!("{} shows {expected:?}", node.name()), async || {
             shown(node) == expected
         })
         .await;
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn changes_on_both_sides_of_a_partition_merge() {
+    let net = Network::new(1);
     let disks = [Disk::default(), Disk::default()];
     let start_both = async || {
         (
-            start("a", "127.0.0.1:0", &disks[0]).await,
-            start("b", "127.0.0.1:0", &disks[1]).await,
+            start(&net, "a", &disks[0]).await,
+            start(&net, "b", &disks[1]).await,
         )
     };
     let (a, b) = start_both().await;
@@ -174,7 +176,7 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     converge(&[&a, &b], &merged).await;
     a.leave().await.unwrap();
 
-    let c = start("c", "127.0.0.1:0", &Disk::default()).await;
+    let c = start(&net, "c", &Disk::default()).await;
     c.join(b.local_addr()).await.unwrap();
     c.services().loaded().await.unwrap();
     assert_eq!(shown(&c), merged, "a loaded catalog includes them");
@@ -186,12 +188,13 @@ async fn changes_on_both_sides_of_a_partition_merge() {
     tokio::join!(a.shutdown(), b.shutdown(), c.shutdown());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_services_of_a_dead_machine_can_be_deregistered_and_return_with_it() {
+    let net = Network::new(1);
     let disk = Disk::default();
-    let a = start("a", &own_address(), &disk).await;
-    let b = start("b", "127.0.0.1:0", &Disk::default()).await;
-    let c = start("c", "127.0.0.1:0", &Disk::default()).await;
+    let a = start(&net, "a", &disk).await;
+    let b = start(&net, "b", &Disk::default()).await;
+    let c = start(&net, "c", &Disk::default()).await;
     for id in ["api", "web"] {
         a.services()
             .register(
@@ -219,10 +222,10 @@ async fn the_services_of_a_dead_machine_can_be_deregistered_and_return_with_it()
     converge(&[&b, &c], &[]).await;
     assert!(b.services().catalog().read().node("a").is_none());
 
-    let a = start("a", &a.local_addr().to_string(), &disk).await;
+    let a = start(&net, "a", &disk).await;
     a.join(b.local_addr()).await.unwrap();
     converge(&[&a, &b, &c], &all).await;
-    eventually("the removals are discarded", async || {
+    wait_until_async("the removals are discarded", async || {
         b.system().list("").next().is_none()
     })
     .await;

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use thane::{Key, Node, Status};
+use thane_test_support::wait_until_async;
 use thane_wire::msgpack::Writer;
 use thane_wire::stream::{CALLS_LAYER, encode_talk};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 
-use super::{DEADLINE, builder, cluster, eventually, in_time, start, status, wait_for_status};
+use super::{DEADLINE, builder, cluster, in_time, start, status, wait_for_status};
 
 fn key(byte: u8) -> Key {
     Key::new(&[byte; 32]).unwrap()
@@ -64,7 +65,7 @@ async fn malformed_packets_do_not_disturb() {
     for packet in malformed() {
         stranger.send_to(&packet, a.local_addr()).await.unwrap();
     }
-    eventually("packets are counted as dropped", async || {
+    wait_until_async("packets are counted as dropped", async || {
         let now = a.counters().await;
         now.packets_dropped + now.messages_dropped
             > before.packets_dropped + before.messages_dropped
@@ -85,7 +86,7 @@ async fn malformed_streams_do_not_disturb() {
         // The node may close it before it has read everything.
         _ = stream.write_all(&bytes).await;
     }
-    eventually("streams are counted as failed", async || {
+    wait_until_async("streams are counted as failed", async || {
         a.counters().await.streams_failed > 0
     })
     .await;
@@ -159,7 +160,7 @@ async fn a_packet_flood_does_not_block_the_node() {
         })
     };
     let before = a.counters().await.packets_received;
-    eventually("the flood arrives", async || {
+    wait_until_async("the flood arrives", async || {
         a.counters().await.packets_received > before + 1000
     })
     .await;
@@ -173,7 +174,7 @@ async fn a_packet_flood_does_not_block_the_node() {
 async fn still_well(a: &Node, b: &Node) {
     for (here, there) in [(a, b), (b, a)] {
         let before = here.counters().await.probes_answered;
-        eventually("probes get responses", async || {
+        wait_until_async("probes get responses", async || {
             here.counters().await.probes_answered > before
         })
         .await;

@@ -2,30 +2,31 @@
 
 use std::time::Duration;
 
-use thane::{JoinError, Node};
+use thane::JoinError;
 
-use super::{DEADLINE, builder, own_address, start};
+use super::{DEADLINE, Network, builder, own_address, start};
 
-async fn with_topics(name: &str, bind: &str, seed: &str) -> Node {
-    builder(name)
-        .bind(bind)
+#[tokio::test(start_paused = true)]
+async fn a_joined_node_knows_the_members_and_the_topics() {
+    let net = Network::new(1);
+    let first = builder("first")
+        .test_network(&net)
         .topics(true)
-        .seeds([seed])
         .start()
         .await
-        .unwrap()
-}
-
-#[tokio::test]
-async fn a_joined_node_knows_the_members_and_the_topics() {
-    let first = builder("first").topics(true).start().await.unwrap();
+        .unwrap();
     first
         .create_topic("deploys", [("order", "causal")])
         .await
         .unwrap();
-    let seed = first.local_addr().to_string();
     for number in 0..20 {
-        let node = with_topics(&format!("node-{number}"), "127.0.0.1:0", &seed).await;
+        let node = builder(&format!("node-{number}"))
+            .test_network(&net)
+            .topics(true)
+            .seeds(["first"])
+            .start()
+            .await
+            .unwrap();
         node.joined(DEADLINE).await.unwrap();
         assert!(node.member("first").await.is_some());
         node.topic("deploys").publish("here").await.unwrap();

@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tempfile::{TempDir, tempdir};
 use thane::{Builder, Key, KeyCommand, KeyReport, Node, StartError, Status};
+use thane_test_support::wait_until_async;
 
-use super::directory::Directory;
-use super::{eventually, wait_for_status};
+use super::wait_for_status;
 
 /// A node with a long query timeout. Key queries finish as soon as all members have responded.
 fn builder(name: &str) -> Builder {
@@ -18,12 +19,12 @@ fn key(n: u8) -> Key {
 }
 
 /// Writes a keyring file with these keys.
-fn ring_file(directory: &Directory, name: &str, keys: &[Key]) -> PathBuf {
+fn ring_file(directory: &TempDir, name: &str, keys: &[Key]) -> PathBuf {
     let keys: Vec<String> = keys
         .iter()
         .map(|key| format!("{:?}", key.to_base64()))
         .collect();
-    let path = directory.path(name);
+    let path = directory.path().join(name);
     fs::write(&path, format!("[{}]", keys.join(", "))).unwrap();
     path
 }
@@ -60,7 +61,7 @@ fn all_of(report: &KeyReport, nodes: usize) {
 
 #[tokio::test]
 async fn three_nodes_change_their_key_and_their_files() {
-    let directory = Directory::new("rotation");
+    let directory = tempdir().unwrap();
     let old = key(1);
     let new = key(2);
     let mut nodes = Vec::new();
@@ -196,12 +197,12 @@ async fn without_encryption_there_are_no_keys_to_change() {
 
 #[tokio::test]
 async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
-    let directory = Directory::new("ring");
+    let directory = tempdir().unwrap();
     let failed = async |builder: Builder| match builder.start().await.unwrap_err() {
         error @ StartError::KeyringFile { .. } => error.to_string(),
         other => panic!("{other}"),
     };
-    let missing = directory.path("missing");
+    let missing = directory.path().join("missing");
     assert_eq!(
         failed(builder("a").keyring_file(&missing)).await,
         format!("stat {}: no such file or directory", missing.display())
@@ -222,11 +223,11 @@ async fn an_unusable_keyring_file_is_reported_with_serfs_message() {
 /// kept.
 #[tokio::test]
 async fn a_keyring_write_failure_is_reported_in_the_response() {
-    let directory = Directory::new("unwritable");
+    let directory = tempdir().unwrap();
     let path = ring_file(&directory, "ring", &[key(1)]);
     let a = builder("a").keyring_file(&path).start().await.unwrap();
     // A directory blocks the path of the temporary file.
-    fs::create_dir_all(directory.path("ring.thane.tmp").join("in the way")).unwrap();
+    fs::create_dir_all(directory.path().join("ring.thane.tmp").join("in the way")).unwrap();
     let before = in_file(&path);
     let report = a.install_key(key(2)).await.unwrap();
     assert_eq!(
@@ -241,8 +242,8 @@ async fn a_keyring_write_failure_is_reported_in_the_response() {
     // As in Serf, the key is installed anyway. Otherwise the next step would lock this member out.
     assert_eq!(a.list_keys().await.unwrap().keys.len(), 2);
     // The file is written as soon as possible, without another request.
-    fs::remove_dir_all(directory.path("ring.thane.tmp")).unwrap();
-    eventually("the file has both keys", async || {
+    fs::remove_dir_all(directory.path().join("ring.thane.tmp")).unwrap();
+    wait_until_async("the file has both keys", async || {
         in_file(&path) == layout(&[key(1), key(2)])
     })
     .await;
@@ -252,10 +253,10 @@ async fn a_keyring_write_failure_is_reported_in_the_response() {
 #[tokio::test]
 async fn the_mode_of_the_file_and_a_link_to_it_stay() {
     use std::os::unix::fs::{PermissionsExt as _, symlink};
-    let directory = Directory::new("mode");
+    let directory = tempdir().unwrap();
     let path = ring_file(&directory, "ring", &[key(1)]);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-    let link = directory.path("link");
+    let link = directory.path().join("link");
     symlink(&path, &link).unwrap();
     let a = builder("a").keyring_file(&link).start().await.unwrap();
     all_of(&a.install_key(key(2)).await.unwrap(), 1);

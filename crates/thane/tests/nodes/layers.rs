@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use thane::layer::{Bytes, Heard, Layer, LayerContext, Record};
 use thane::{Builder, CommandError, Event, Events, Node};
+use thane_test_support::wait_until_async;
 
-use super::{builder, event, eventually, own_address};
+use super::{builder, event, own_address};
 
 const NOTES: u8 = 40;
 
@@ -138,7 +139,7 @@ async fn a_layer_persists_before_it_gossips_and_late_joiners_catch_up() {
 
     let late = with_notes("late").start().await.unwrap();
     join(&late, &reader).await;
-    eventually("the late member has caught up", async || {
+    wait_until_async("the late member has caught up", async || {
         late.command_layer(NOTES, "").await.unwrap() == "one\n"
     })
     .await;

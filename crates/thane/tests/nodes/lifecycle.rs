@@ -6,9 +6,9 @@ use thane::{
     Coalesce, CommandError, EVENT_QUEUE_MAX, Event, JoinError, Key, LeaveError, Node, StartError,
     Status, Stopped,
 };
-use thane_test_support::skip;
+use thane_test_support::{skip, wait_until_async};
 
-use super::{builder, cluster, event, eventually, in_time, own_address, start, wait_for_status};
+use super::{builder, cluster, event, in_time, own_address, start, wait_for_status};
 
 #[tokio::test]
 async fn a_leave_that_a_shutdown_cuts_short_has_begun() {
@@ -121,7 +121,7 @@ async fn a_wildcard_node_talks_to_ipv4_members() {
     wait_for_status(&a, "b", Status::Alive).await;
     // Probes use UDP in both directions.
     for node in [&a, &b] {
-        eventually("a probe gets a response", async || {
+        wait_until_async("a probe gets a response", async || {
             node.counters().await.probes_answered > 0
         })
         .await;

@@ -6,7 +6,6 @@ mod calls;
 mod clusters;
 mod cut_off;
 mod delegate;
-mod directory;
 #[cfg(feature = "dns")]
 mod dns;
 #[cfg(feature = "dns")]
@@ -39,7 +38,7 @@ use std::time::Duration;
 
 use thane::testing::Network;
 use thane::{Builder, Config, Event, Events, Node, Profile, Status};
-use thane_test_support::loopback;
+use thane_test_support::{loopback, wait_until_async};
 
 /// Long enough for a busy machine. The awaited conditions normally take well under a second.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -108,21 +107,11 @@ async fn status(node: &Node, name: &str) -> Option<Status> {
 }
 
 async fn wait_for_status(node: &Node, name: &str, wanted: Status) {
-    eventually(
+    wait_until_async(
         &format!("{} sees {name} as {wanted}", node.name()),
         async || status(node, name).await == Some(wanted),
     )
     .await;
-}
-
-/// Waits until the condition holds.
-async fn eventually<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
-    let holds = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    in_time(what, holds).await;
 }
 
 /// Returns the future's output, or panics with `what` if the deadline passes.

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use tempfile::tempdir;
 use thane::{Coalesce, Measure};
+use thane_test_support::{ensure, wait_for_async};
 
-use super::directory::Directory;
-use super::{DEADLINE, builder, cluster};
+use super::{builder, cluster};
 
 #[tokio::test]
 async fn a_running_node_measures_all_that_it_does() {
-    let directory = Directory::new("measurements");
+    let directory = tempdir().unwrap();
     let [other] = cluster(["other"]).await;
     let node = builder("measured")
-        .snapshot_path(directory.path("snapshot"))
+        .snapshot_path(directory.path().join("snapshot"))
         .start()
         .await
         .unwrap();
@@ -33,18 +34,18 @@ async fn a_running_node_measures_all_that_it_does() {
         Measure::SnapshotAppend,
     ];
     let mut found: BTreeSet<Measure> = BTreeSet::new();
-    let all = async {
-        while !wanted.iter().all(|wanted| found.contains(wanted)) {
-            let taken = node.take_measurements().await;
-            for one in &taken.kept {
-                assert!(one.value >= 0.0 && one.value.is_finite(), "{one:?}");
-                found.insert(one.measure);
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    wait_for_async("every kind of measurement", async || {
+        for one in &node.take_measurements().await.kept {
+            assert!(one.value >= 0.0 && one.value.is_finite(), "{one:?}");
+            found.insert(one.measure);
         }
-    };
-    let outcome = tokio::time::timeout(DEADLINE, all).await;
-    assert!(outcome.is_ok(), "only {found:?}");
+        ensure!(
+            wanted.iter().all(|wanted| found.contains(wanted)),
+            "only {found:?}"
+        );
+        Ok(())
+    })
+    .await;
     node.shutdown().await;
     assert!(node.take_measurements().await.kept.is_empty());
     other.shutdown().await;

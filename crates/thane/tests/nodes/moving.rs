@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use thane::Status;
+use thane_test_support::wait_until_async;
 
 use super::own_network::{entered, run};
-use super::{builder, eventually, in_time, start};
+use super::{builder, in_time, start};
 
 #[tokio::test]
 async fn a_selected_address_is_replaced_and_a_configured_one_is_reported() {
@@ -49,7 +50,7 @@ async fn a_selected_address_is_replaced_and_a_configured_one_is_reported() {
             (before.ip(), after, node.lost_address()),
             (old, (new, before.port()).into(), None)
         );
-        eventually(
+        wait_until_async(
             &format!("the seed reaches {} at its new address", node.name()),
             async || {
                 let member = seed.member(node.name()).await.unwrap();
@@ -59,14 +60,14 @@ async fn a_selected_address_is_replaced_and_a_configured_one_is_reported() {
         )
         .await;
     }
-    eventually("the loss is reported", async || {
+    wait_until_async("the loss is reported", async || {
         fixed.lost_address() == Some(old)
     })
     .await;
     assert_eq!(fixed.advertise_addr().ip(), old);
 
     run(&format!("ip addr add {old}/32 dev lan"));
-    eventually("the address is back", async || {
+    wait_until_async("the address is back", async || {
         fixed.lost_address().is_none()
     })
     .await;

@@ -5,6 +5,7 @@
 //! skipped.
 
 use std::process::Command;
+
 use thane_test_support::{forward_skips, skip};
 
 /// Marks the child process as running in the new network.
@@ -70,9 +71,11 @@ pub(crate) fn run(command: &str) {
 
 /// Gives this network its own `/etc/resolv.conf`.
 pub(crate) fn set_resolv_conf(text: &str) {
-    let file = std::env::temp_dir().join(format!("thane-resolv-{}.conf", std::process::id()));
+    // The mount keeps the contents alive after the file is removed.
+    let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, text).unwrap();
-    run(&format!("mount --bind {} /etc/resolv.conf", file.display()));
-    // The mount keeps the file's contents alive.
-    std::fs::remove_file(&file).unwrap();
+    run(&format!(
+        "mount --bind {} /etc/resolv.conf",
+        file.path().display()
+    ));
 }

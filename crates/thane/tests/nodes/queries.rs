@@ -1,11 +1,13 @@
-//! Queries over real sockets.
+//! Queries among complete nodes.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thane::{
     CommandError, Event, IncomingQuery, Node, Query, QueryError, QueryReplies, Reply, RespondError,
 };
+use thane_test_support::wait_until_async;
+use tokio::time::Instant;
 
 use super::{Network, builder, cluster_on, event, in_time, start};
 
@@ -101,9 +103,10 @@ async fn filters_select_the_queried_members() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_query_runs_until_its_deadline_on_request_or_if_responses_are_missing() {
-    let a = start("a").await;
+    let net = Network::new(1);
+    let a = builder("a").test_network(&net).start().await.unwrap();
     let timeout = Duration::from_secs(2);
     for query in [
         Query::new("silence").acks(),
@@ -156,9 +159,14 @@ async fn a_query_names_its_sender_and_accepts_one_response() {
     assert_eq!(query.respond("a").await, Err(RespondError::Stopped));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_answer_after_the_deadline_is_refused() {
-    let (a, mut events) = builder("a").start_with_events().await.unwrap();
+    let net = Network::new(1);
+    let (a, mut events) = builder("a")
+        .test_network(&net)
+        .start_with_events()
+        .await
+        .unwrap();
     let replies = a
         .query(Query::new("q").timeout(Duration::from_millis(50)))
         .await
@@ -166,9 +174,7 @@ async fn an_answer_after_the_deadline_is_refused() {
     let query = next_query(&mut events).await;
     assert_eq!(all(replies).await.1, set([]));
     // The query ends exactly at its deadline, and the response must come later.
-    while a.now() <= query.deadline {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    wait_until_async("the deadline", async || a.now() > query.deadline).await;
     let error = query.respond("late").await.unwrap_err();
     assert_eq!(
         (&error, error.to_string().as_str()),
@@ -210,7 +216,7 @@ async fn an_abandoned_query_frees_its_capacity() {
         QueryError::Refused(CommandError::TooManyQueries { limit: 1024 })
     );
     replies.clear();
-    super::eventually("capacity is available again", async || {
+    wait_until_async("capacity is available again", async || {
         a.query(long("q")).await.is_ok()
     })
     .await;

@@ -2,12 +2,13 @@
 
 use std::fs;
 
+use tempfile::tempdir;
 use thane::recording::{End, Replay, Step};
 use thane::{Candidate, Coalesce, Delegate, Event, Key, Query, Status, Veto};
 use thane_core::{Input, Output};
+use thane_test_support::wait_until_async;
 
-use super::directory::Directory;
-use super::{builder, event, eventually, in_time, start, wait_for_status};
+use super::{builder, event, in_time, start, wait_for_status};
 
 /// Replays a whole recording.
 fn play(file: &[u8]) -> (Vec<Step>, Replay<'_>) {
@@ -21,15 +22,15 @@ fn play(file: &[u8]) -> (Vec<Step>, Replay<'_>) {
 
 #[tokio::test]
 async fn a_replay_makes_the_same_decisions_for_the_same_reasons() {
-    let directory = Directory::new("recorded");
-    let path = directory.path("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     let key = Key::new(&[7; 32]).unwrap();
     let secret = |name| builder(name).key(key.clone());
     let b = secret("b").start().await.unwrap();
     let c = secret("c").start().await.unwrap();
     let recorded = secret("a")
         .record(&path)
-        .snapshot_path(directory.path("snapshot"));
+        .snapshot_path(directory.path().join("snapshot"));
     let (a, mut events) = recorded.start_with_events().await.unwrap();
     a.join([b.local_addr().to_string(), c.local_addr().to_string()])
         .await
@@ -79,8 +80,8 @@ async fn a_replay_makes_the_same_decisions_for_the_same_reasons() {
 
 #[tokio::test]
 async fn a_recording_ends_at_its_limit_and_the_node_keeps_running() {
-    let directory = Directory::new("limited");
-    let path = directory.path("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     let limit = 20_000;
     let a = builder("a")
         .record(&path)
@@ -90,7 +91,7 @@ async fn a_recording_ends_at_its_limit_and_the_node_keeps_running() {
         .unwrap();
     let b = start("b").await;
     a.join([b.local_addr().to_string()]).await.unwrap();
-    eventually("the limit is reached", async || {
+    wait_until_async("the limit is reached", async || {
         a.io_counters().await.inputs_unrecorded > 10
     })
     .await;
@@ -104,8 +105,8 @@ async fn a_recording_ends_at_its_limit_and_the_node_keeps_running() {
 
 #[tokio::test]
 async fn the_previous_recording_is_kept_and_recordings_are_private() {
-    let directory = Directory::new("kept");
-    let path = directory.path("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     for name in ["first", "second"] {
         builder(name)
             .record(&path)
@@ -116,7 +117,7 @@ async fn the_previous_recording_is_kept_and_recordings_are_private() {
             .await;
     }
     let name = |file: &str| {
-        let file = fs::read(directory.path(file)).unwrap();
+        let file = fs::read(directory.path().join(file)).unwrap();
         Replay::new(&file).unwrap().header().config.name.clone()
     };
     assert_eq!(
@@ -150,8 +151,8 @@ impl Delegate for Nobody {
 
 #[tokio::test]
 async fn a_node_with_a_delegate_cannot_be_recorded() {
-    let directory = Directory::new("delegate");
-    let path = directory.path("trace");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("trace");
     // An earlier recording stays where it is.
     fs::write(&path, thane::recording::MAGIC).unwrap();
     let refused = builder("a")

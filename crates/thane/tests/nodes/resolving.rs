@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use thane::Status;
+use thane_test_support::wait_until_async;
 
 use super::dns_server::{DnsServer, Manner, Record};
 use super::own_network::{entered, set_resolv_conf};
@@ -108,7 +109,7 @@ fn a_silent_server_delays_neither_blocking_tasks_nor_a_join_to_a_resolved_seed()
                 tokio::time::timeout(Duration::from_secs(60), thane::look_up(name, 1)).await
             })
         });
-        super::eventually("the server was queried", async || {
+        wait_until_async("the server was queried", async || {
             !dead.take_asked().is_empty()
         })
         .await;

@@ -1,12 +1,18 @@
-//! Services on nodes with real sockets.
+//! Services on nodes on a test network.
 
 use thane::services::{Health, Service, Services, Subject};
 use thane::{Node, Prune, Status};
+use thane_test_support::wait_until_async;
 
-use super::{builder, eventually, in_time, wait_for_status};
+use super::{Network, builder, in_time, wait_for_status};
 
-async fn start(name: &str) -> Node {
-    builder(name).services(true).start().await.unwrap()
+async fn start(net: &Network, name: &str) -> Node {
+    builder(name)
+        .test_network(net)
+        .services(true)
+        .start()
+        .await
+        .unwrap()
 }
 
 fn web(id: &str, port: i64) -> Service {
@@ -33,9 +39,14 @@ fn found(services: &Services) -> Vec<(String, i64, Health)> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_service_is_found_everywhere_until_its_member_is_gone() {
-    let nodes = [start("a").await, start("b").await, start("c").await];
+    let net = Network::new(1);
+    let nodes = [
+        start(&net, "a").await,
+        start(&net, "b").await,
+        start(&net, "c").await,
+    ];
     let [a, b, c] = &nodes;
     b.services().register(web("early", 1), &[]).await.unwrap();
     let seed = a.local_addr().to_string();
@@ -47,7 +58,7 @@ async fn a_service_is_found_everywhere_until_its_member_is_gone() {
             .iter()
             .map(|(name, port, health)| ((*name).to_owned(), *port, *health))
             .collect();
-        eventually(&format!("{} has {expected:?}", node.name()), async || {
+        wait_until_async(&format!("{} has {expected:?}", node.name()), async || {
             found(&node.services()) == expected
         })
         .await;

@@ -2,14 +2,15 @@
 
 use std::fs;
 
+use tempfile::{TempDir, tempdir};
 use thane::{Builder, Coalesce, Event, Node, Replay, Status};
+use thane_test_support::wait_until_async;
 
-use super::directory::Directory;
-use super::{builder, event, eventually, own_address, start, wait_for_status};
+use super::{builder, event, own_address, start, wait_for_status};
 
 /// A node with a snapshot, on a port that it can bind again after a restart.
-async fn first_life(name: &str, directory: &Directory) -> (Node, impl Fn() -> Builder) {
-    let path = directory.path(name);
+async fn first_life(name: &str, directory: &TempDir) -> (Node, impl Fn() -> Builder) {
+    let path = directory.path().join(name);
     let first = builder(name)
         .bind(own_address())
         .snapshot_path(&path)
@@ -33,16 +34,16 @@ fn user_event(event: &Event) -> Option<String> {
 /// SF-448, SF-465, SF-692, ML-311.
 #[tokio::test]
 async fn a_killed_node_rejoins_its_cluster_without_duplicate_events() {
-    let directory = Directory::new("killed");
+    let directory = tempdir().unwrap();
     let a = start("a").await;
     let (b, again) = first_life("b", &directory).await;
     let mut events = b.events();
     b.join([a.local_addr().to_string()]).await.unwrap();
     a.user_event("seen", "", Coalesce::No).await.unwrap();
     assert_eq!(event(&mut events, "the event", user_event).await, "seen");
-    let path = directory.path("b");
+    let path = directory.path().join("b");
     // The timer flushes it, without any further event.
-    eventually("the snapshot is flushed", async || {
+    wait_until_async("the snapshot is flushed", async || {
         fs::read_to_string(&path).is_ok_and(|text| text.contains("event-clock: 1\n"))
     })
     .await;
@@ -71,14 +72,14 @@ async fn a_killed_node_rejoins_its_cluster_without_duplicate_events() {
 
 #[tokio::test]
 async fn a_node_that_left_restarts_alone_unless_configured_to_rejoin() {
-    let directory = Directory::new("left");
+    let directory = tempdir().unwrap();
     let a = start("a").await;
     let (b, again) = first_life("b", &directory).await;
     b.join([a.local_addr().to_string()]).await.unwrap();
     wait_for_status(&b, "a", Status::Alive).await;
     b.leave().await.unwrap();
     b.shutdown().await;
-    let text = fs::read_to_string(directory.path("b")).unwrap();
+    let text = fs::read_to_string(directory.path().join("b")).unwrap();
     assert!(text.contains("\nleave\nclock: "), "{text}");
 
     let b = again().start().await.unwrap();
@@ -101,9 +102,9 @@ async fn a_node_that_left_restarts_alone_unless_configured_to_rejoin() {
 /// A file written by Serf, with lines from both current and old releases.
 #[tokio::test]
 async fn a_node_starts_from_a_serf_snapshot() {
-    let directory = Directory::new("serf");
+    let directory = tempdir().unwrap();
     let a = start("a").await;
-    let path = directory.path("b");
+    let path = directory.path().join("b");
     let port = a.local_addr().port();
     fs::write(
         &path,
@@ -142,8 +143,8 @@ async fn a_node_starts_from_a_serf_snapshot() {
 
 #[tokio::test]
 async fn an_unreadable_snapshot_prevents_startup() {
-    let directory = Directory::new("unopened");
-    let path = directory.path("no").join("snapshot");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("no").join("snapshot");
     let text = builder("a")
         .snapshot_path(&path)
         .start()
@@ -161,7 +162,7 @@ async fn an_unreadable_snapshot_prevents_startup() {
 /// truncated last line.
 #[tokio::test]
 async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
-    let directory = Directory::new("failed");
+    let directory = tempdir().unwrap();
     let a = builder("a").bind(own_address()).start().await.unwrap();
     let at = a.local_addr().to_string();
     let (b, again) = first_life("b", &directory).await;
@@ -170,7 +171,7 @@ async fn sf_333_a_snapshot_leads_back_to_a_member_that_had_failed() {
     a.shutdown().await;
     wait_for_status(&b, "a", Status::Failed).await;
     b.shutdown().await;
-    let path = directory.path("b");
+    let path = directory.path().join("b");
     let text = fs::read_to_string(&path).unwrap();
     assert!(
         text.contains(&format!("\nnot-alive: a\n# failed: a {at}\n")),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use thane::layer::{Bytes, Layer, LayerContext};
 use thane::testing::Network;
 use thane::{Event, Node, StartError, Status};
+use thane_test_support::wait_until_async;
 use tokio::time::{Instant, sleep};
 
 use super::{builder, cluster_of, cluster_on, status, wait_for_status};
@@ -34,9 +35,7 @@ async fn a_partition_separates_two_sides_until_it_heals() {
 async fn a_silent_member_is_unreachable_but_stays_alive_and_watched() {
     let net = Network::new(1);
     let [a, _b, _c, d] = cluster_on(&net, ["a", "b", "c", "d"]).await;
-    while d.observers().await.len() < 3 {
-        sleep(Duration::from_secs(1)).await;
-    }
+    wait_until_async("three observers", async || d.observers().await.len() >= 3).await;
     let mut watch = a.watch_members(&[]);
     assert_eq!(watch.changed().await.unwrap().len(), 4);
     let mut events = a.events();
@@ -76,9 +75,7 @@ async fn layers_choose_an_unreachable_peer_last() {
         builder(name).test_network(&net).layer(Chooser)
     })
     .await;
-    while d.observers().await.len() < 3 {
-        sleep(Duration::from_secs(1)).await;
-    }
+    wait_until_async("three observers", async || d.observers().await.len() >= 3).await;
     let mut events = a.events();
     net.partition(["d"], ["a", "b", "c"]);
     while !matches!(events.next().await.unwrap(), Event::Unreachable(_)) {}

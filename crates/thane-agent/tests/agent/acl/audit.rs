@@ -5,8 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use thane_test_support::wait_until;
 
-use super::{Operator, ROOT, wait_until};
+use super::{Operator, ROOT};
 
 /// Waits for the line about the key `last`, and returns all lines in short form.
 fn lines(path: &Path) -> Vec<String> {
@@ -40,8 +41,8 @@ fn lines(path: &Path) -> Vec<String> {
 
 #[test]
 fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets() {
-    let operator = Operator::new("audit");
-    let path = operator.directory.join("audit.log");
+    let operator = Operator::new();
+    let path = operator.directory.path().join("audit.log");
     let settings = json!({ "audit_log": path, "acl_anonymous_policy": "discovery" });
     let agent = operator.start("a", 227, &settings);
     let token = agent.token(
@@ -88,8 +89,8 @@ fn refusals_changes_and_anonymous_requests_are_audited_without_values_or_secrets
 
 #[test]
 fn an_agent_without_acls_audits_requests_and_logs_wrong_tokens_once() {
-    let operator = Operator::new("refusals");
-    let path = operator.directory.join("audit.log");
+    let operator = Operator::new();
+    let path = operator.directory.path().join("audit.log");
     let agent = operator.start("a", 228, &json!({ "acl": false, "audit_log": path }));
     agent.check("last-years-token", &"GET kv/a -> 403\n".repeat(3));
     agent.run("last-years-token", "members").unwrap_err();

@@ -1,16 +1,17 @@
 //! Calls between cells, of which only some enforce ACLs.
 
 use serde_json::json;
+use thane_test_support::wait_until;
 
-use super::{Operator, ROOT, wait_until};
+use super::{Operator, ROOT};
 
 #[test]
 fn a_cell_with_acls_refuses_the_clients_of_an_open_cell_and_accepts_tokens() {
-    let operator = Operator::new("cells");
+    let operator = Operator::new();
     let prod = operator.start(
         "prod-1",
         224,
-        &json!({ "cell": "prod", "audit_log": operator.directory.join("audit") }),
+        &json!({ "cell": "prod", "audit_log": operator.directory.path().join("audit") }),
     );
     let seeds = [prod.agent.address("Bind addr")];
     let dev = operator.start(
@@ -109,7 +110,7 @@ fn a_cell_with_acls_refuses_the_clients_of_an_open_cell_and_accepts_tokens() {
 
     let line = r#""token":"app","client":"stage-1","interface":"cell","action":"key write","resource":"app/size""#;
     wait_until("the audit line", || {
-        std::fs::read_to_string(operator.directory.join("audit"))
+        std::fs::read_to_string(operator.directory.path().join("audit"))
             .unwrap()
             .contains(line)
     });

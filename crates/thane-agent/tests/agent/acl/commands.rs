@@ -3,6 +3,7 @@
 use std::io::Read as _;
 
 use serde_json::json;
+use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
 use super::{Guarded, Operator, ROOT, Response};
@@ -26,7 +27,7 @@ fn check(agent: &Guarded<'_>, token: &str, allowed: &[&str], refused: &[&str]) {
 
 #[test]
 fn each_command_needs_only_its_own_rule() {
-    let operator = Operator::new("rules");
+    let operator = Operator::new();
     let agent = operator.start_voter("a", 217);
     let table: [(&str, &[&str], &[&str]); 9] = [
         (
@@ -122,7 +123,7 @@ fn each_command_needs_only_its_own_rule() {
 
 #[test]
 fn pages_of_keys_and_streams_skip_what_a_token_may_not_read() {
-    let operator = Operator::new("filters");
+    let operator = Operator::new();
     let agent = operator.start("a", 218, &json!({}));
     let token = agent.token(
         "app",
@@ -168,7 +169,7 @@ fn pages_of_keys_and_streams_skip_what_a_token_may_not_read() {
 
 #[test]
 fn a_dashboard_sees_the_cluster_but_no_keys() {
-    let operator = Operator::new("dashboard");
+    let operator = Operator::new();
     let gossip_key = "5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4=";
     let agent = operator.start("a", 219, &json!({ "encrypt_key": gossip_key }));
     let token = agent.token("viewer", r#"operator = "read""#);
@@ -180,7 +181,7 @@ fn a_dashboard_sees_the_cluster_but_no_keys() {
         stream.read_to_string(&mut events).unwrap();
         events + &agent.http(token, "GET thane/ui/keys").body
     };
-    super::wait_until("the key in the history", || {
+    wait_until("the key in the history", || {
         page(ROOT).contains("passwords/db")
     });
     assert!(

@@ -64,7 +64,7 @@ fn check_no_response_is_shared(agent: &Guarded<'_>, scoped: &str, request: &str,
 
 #[test]
 fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
-    let operator = Operator::new("scoped");
+    let operator = Operator::new();
     let agent = operator.start("a", 215, &json!({}));
     let scoped = agent.token("scoped", SCOPED);
     check_keys(&agent, &scoped);
@@ -151,7 +151,7 @@ fn a_scoped_token_sees_and_changes_only_its_own_keys_and_services() {
 
 #[test]
 fn transactions_and_sessions_need_every_key_that_they_touch() {
-    let operator = Operator::new("consistent");
+    let operator = Operator::new();
     let agent = operator.start_voter("a", 216);
     let scoped = agent.token("scoped", SCOPED);
     check_keys(&agent, &scoped);

@@ -4,10 +4,11 @@
 //! must never be refused, which fails for a command or route that has no declaration.
 
 use serde_json::{Value, json};
+use thane_test_support::wait_until;
 use thane_wire::msgpack::Writer;
 use thane_wire::rpc::{AskCells, Command, Request, ThaneRequest};
 
-use super::{Guarded, Operator, ROOT, wait_until};
+use super::{Guarded, Operator, ROOT};
 
 /// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No
 /// response to the empty token may contain it.
@@ -235,7 +236,7 @@ fn write_msgpack(writer: &mut Writer<'_>, value: &Value) {
 
 #[test]
 fn every_command_is_declared_and_reveals_nothing_to_an_empty_token() {
-    let operator = Operator::new("commands");
+    let operator = Operator::new();
     let fixture = Fixture::start(&operator, 213);
     let mut commands: Vec<_> = Command::known()
         .filter(|command| !OPEN_COMMANDS.contains(&command.name()))
@@ -282,7 +283,7 @@ fn every_command_is_declared_and_reveals_nothing_to_an_empty_token() {
 
 #[test]
 fn every_route_is_declared_and_reveals_nothing_to_an_empty_token() {
-    let operator = Operator::new("routes");
+    let operator = Operator::new();
     let fixture = Fixture::start(&operator, 214);
     let agent = &fixture.agent;
     let document: Value =

@@ -4,7 +4,7 @@ use super::{Operator, ROOT};
 
 #[test]
 fn hints_and_recursive_deletions_respect_the_rules() {
-    let operator = Operator::new("key-spaces");
+    let operator = Operator::new();
     let agent = operator.start_voter("a", 147);
     let rules =
         r#"key_prefix "app/" { policy = "write" } key_prefix "app/secret/" { policy = "deny" }"#;

@@ -1,12 +1,13 @@
 //! Prepared queries under ACLs.
 
 use serde_json::{Value, json};
+use thane_test_support::wait_until;
 
-use super::{Operator, ROOT, wait_until};
+use super::{Operator, ROOT};
 
 #[test]
 fn query_rules_guard_definitions_and_service_rules_filter_results() {
-    let operator = Operator::new("prepared");
+    let operator = Operator::new();
     let agent = operator.start("a", 229, &json!({}));
     agent.as_root("services register -name=web");
     let author = agent.token(
@@ -69,7 +70,7 @@ fn query_rules_guard_definitions_and_service_rules_filter_results() {
 
 #[test]
 fn failover_from_an_open_cell_finds_only_what_dns_may_read() {
-    let operator = Operator::new("failover");
+    let operator = Operator::new();
     let prod = operator.start(
         "prod-1",
         230,

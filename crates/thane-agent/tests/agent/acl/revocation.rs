@@ -4,9 +4,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 
 use serde_json::json;
+use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
-use super::{Guarded, Operator, ROOT, Response, wait_until};
+use super::{Guarded, Operator, ROOT, Response};
 
 /// Starts a query that would block for longer than the test waits.
 fn block(agent: &Guarded<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
@@ -26,7 +27,7 @@ fn block(agent: &Guarded<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
 
 #[test]
 fn a_revocation_at_another_agent_ends_streams_and_blocking_queries() {
-    let operator = Operator::new("revocation");
+    let operator = Operator::new();
     let a = operator.start("a", 220, &json!({}));
     let b = operator.start(
         "b",
@@ -89,7 +90,7 @@ fn a_revocation_at_another_agent_ends_streams_and_blocking_queries() {
 
 #[test]
 fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
-    let operator = Operator::new("narrowing");
+    let operator = Operator::new();
     let agent = operator.start("a", 222, &json!({}));
     agent.check(ROOT, "PUT kv/public 1 -> 200\n PUT kv/private 1 -> 200");
     let token = agent.token("app", r#"key_prefix "" { policy = "read" }"#);
@@ -137,7 +138,7 @@ fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
 
 #[test]
 fn a_reload_replaces_the_root_token_but_never_removes_it() {
-    let operator = Operator::new("root");
+    let operator = Operator::new();
     let agent = operator.start("a", 223, &json!({ "acl": false }));
     let mut idle = agent.rpc(ROOT);
     let mut stream = agent.rpc(ROOT);
@@ -176,7 +177,7 @@ fn a_reload_replaces_the_root_token_but_never_removes_it() {
 
 #[test]
 fn a_removed_operator_key_never_widens_a_token() {
-    let operator = Operator::new("rekey");
+    let operator = Operator::new();
     let agent = operator.start("a", 208, &json!({}));
     let keygen = |file: &str| {
         agent
@@ -188,7 +189,7 @@ fn a_removed_operator_key_never_widens_a_token() {
     let new = keygen("new.key");
     let trust = |keys: &[&str]| agent.reload(ROOT, &json!({ "operator_public_keys": keys }));
     let set_limits = |key: &str, rules: &str| {
-        std::fs::write(operator.directory.join("limits.hcl"), rules).unwrap();
+        std::fs::write(operator.directory.path().join("limits.hcl"), rules).unwrap();
         agent.as_root(&format!(
             "acl policy set -operator-key={key} limits limits.hcl"
         ));
@@ -217,7 +218,7 @@ fn a_removed_operator_key_never_widens_a_token() {
 
 #[test]
 fn refusals_name_only_rules_that_exist() {
-    let operator = Operator::new("unnamed");
+    let operator = Operator::new();
     let agent = operator.start("a", 207, &json!({}));
     let token = agent.token("app", "operator = \"deny\"\noperator = \"write\"");
     assert_eq!(
@@ -229,7 +230,7 @@ fn refusals_name_only_rules_that_exist() {
 
 #[test]
 fn a_persistent_connection_gets_the_current_rules_of_each_request() {
-    let operator = Operator::new("persistent");
+    let operator = Operator::new();
     let agent = operator.start("a", 239, &json!({}));
     agent.check(ROOT, "PUT kv/public 1 -> 200\n PUT kv/private 1 -> 200");
     let token = agent.token("app", r#"key "public" { policy = "read" }"#);

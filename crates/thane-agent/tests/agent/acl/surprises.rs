@@ -6,7 +6,7 @@ use super::{Operator, ROOT};
 
 #[test]
 fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
-    let operator = Operator::new("deletion");
+    let operator = Operator::new();
     let agent = operator.start("a", 188, &json!({}));
     agent.set_policy("broad", r#"key_prefix "" { policy = "write" }"#);
     agent.set_policy(
@@ -22,7 +22,7 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
 
     let key = format!(
         "-operator-key={}",
-        operator.directory.join("operator.key").display()
+        operator.directory.path().join("operator.key").display()
     );
     let words = [
         "acl",
@@ -43,7 +43,7 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
 
 #[test]
 fn a_query_names_only_the_members_that_the_token_may_read() {
-    let operator = Operator::new("acks");
+    let operator = Operator::new();
     let agent = operator.start(
         "canary",
         189,

@@ -80,7 +80,7 @@ fn every_entrance_waits_for_a_slow_seed() {
         &["-node=new", &format!("-retry-join={}", gossip_address(160))],
     );
     let requests = READS.map(|(method, path, body)| (path, newcomer.send(method, path, "", body)));
-    let folders = Folders::new("catalog-slow-seed");
+    let folders = Folders::new();
     let (services, services_out) =
         template_file(&folders, "services", "{{ service('web')[0].endpoint }}");
     let (members, members_out) = template_file(&folders, "members", "{{ members() | length }}");
@@ -139,7 +139,7 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
 #[test]
 fn a_command_that_hangs_holds_up_only_its_own_file() {
     let served = Served::with_web(164);
-    let folders = Folders::new("catalog-hanging");
+    let folders = Folders::new();
     let (first, _) = template_file(&folders, "first", "first");
     let (second, second_out) = template_file(&folders, "second", "second");
     // The first command exits only once the second file has been written.

@@ -143,7 +143,7 @@ fn errors_name_their_kind_and_their_code() {
 
 #[test]
 fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() {
-    let folders = Folders::new("http-quorum");
+    let folders = Folders::new();
     let voter = |last, name: &str, join: &[&str]| {
         let node = format!("-node={name}");
         let data = format!("-data-dir={}", folders.of(name));
@@ -270,7 +270,7 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
 /// Earlier releases of the commands search these messages, so rewording one must keep its fragment.
 #[test]
 fn messages_keep_the_fragments_that_earlier_clients_search_for() {
-    let folders = Folders::new("fragments");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let a = Served::start(34, &["-node=a", "-cell=east", "-order-voters=a", &data]);
     assert_eq!(a.ask("PUT", "topics/t", "").status, 200);

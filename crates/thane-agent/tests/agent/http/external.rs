@@ -26,8 +26,7 @@ impl Served {
 
 #[test]
 fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() {
-    let folders = Folders::new("backup-catalog");
-    std::fs::create_dir_all(folders.of("")).unwrap();
+    let folders = Folders::new();
     let a = Served::start(232, &["-node=a"]);
     let file = folders.of("backup");
     a.register_external("db");

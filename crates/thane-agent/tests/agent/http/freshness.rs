@@ -28,7 +28,7 @@ impl Served {
 
 #[test]
 fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
-    let folders = Folders::new("http-freshness");
+    let folders = Folders::new();
     let mut a = Served::consul_voter(150, &folders);
     let b = Served::consul_member(151, 150);
     let leader = json!(format!("{}:7946", crate::loopback::own_host(150)));
@@ -86,7 +86,7 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
 
 #[test]
 fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately() {
-    let folders = Folders::new("http-identical");
+    let folders = Folders::new();
     let a = Served::consul_voter(152, &folders);
     a.consul("PUT", "kv/app/color", "blue");
     let index = || {

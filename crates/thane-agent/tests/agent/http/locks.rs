@@ -1,5 +1,7 @@
 //! Consistent keys, sessions and locks below `/v1/thane/`.
 
+use thane_test_support::{ensure, wait_for};
+
 use super::*;
 use crate::voters::{Folders, output_of};
 
@@ -20,15 +22,11 @@ impl Served {
 
     /// Repeats a request without a body until it succeeds.
     pub(super) fn until_ok(&self, method: &str, path: &str) {
-        let start = Instant::now();
-        loop {
+        wait_for(&format!("{method} {path}"), || {
             let answer = self.ask(method, path, "");
-            if answer.status == 200 {
-                return;
-            }
-            assert!(start.elapsed() < DEADLINE, "{method} {path}: {answer:?}");
-            sleep(Duration::from_millis(50));
-        }
+            ensure!(answer.status == 200, "{answer:?}");
+            Ok(())
+        });
     }
 
     pub(super) fn open_session(&self, parameters: &str) -> String {
@@ -42,7 +40,7 @@ impl Served {
 
 #[test]
 fn consistent_keys_are_written_conditionally_and_in_transactions() {
-    let folders = Folders::new("http-consistent");
+    let folders = Folders::new();
     let a = Served::voter(40, &folders);
     assert_eq!(a.get("consistent"), json!([]));
     let written = a.ask("PUT", "consistent/db/limit?cas=0", "100").json();
@@ -108,7 +106,7 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
 
 #[test]
 fn a_lock_has_one_holder_and_excludes_the_command() {
-    let folders = Folders::new("http-lock");
+    let folders = Folders::new();
     let a = Served::voter(41, &folders);
     let first = a.open_session("name=first&lease=10m");
     let second = a.open_session("lease=10m");
@@ -183,7 +181,7 @@ fn a_lock_has_one_holder_and_excludes_the_command() {
 
 #[test]
 fn a_session_that_is_not_renewed_loses_its_lock() {
-    let folders = Folders::new("http-lease");
+    let folders = Folders::new();
     let a = Served::voter(42, &folders);
     let waiting = a.open_session("lease=10m");
     let lapsing = a.open_session("lease=3s");
@@ -204,7 +202,7 @@ fn a_session_that_is_not_renewed_loses_its_lock() {
 
 #[test]
 fn a_waiter_keeps_its_place_between_requests_but_not_after_giving_up() {
-    let folders = Folders::new("http-queue");
+    let folders = Folders::new();
     let a = Served::voter(48, &folders);
     let [holder, first, second] = [(); 3].map(|()| a.open_session("lease=10m"));
     let take = |session: &str, wait: &str| {
@@ -233,7 +231,7 @@ fn a_waiter_keeps_its_place_between_requests_but_not_after_giving_up() {
 
 #[test]
 fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
-    let folders = Folders::new("http-check");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let start = || {
         let a = Served::start(49, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
@@ -263,15 +261,12 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
     put(&a, "agent/check/fail/db", "");
     put(&a, "agent/check/pass/db", "");
     let wait_until_only = |id: &Value| {
-        let start = Instant::now();
-        loop {
+        wait_for(&format!("{id} to be the only session"), || {
             let sessions = a.get("sessions");
-            if matches!(&sessions.as_array().unwrap()[..], [only] if only["id"] == *id) {
-                return;
-            }
-            assert!(start.elapsed() < DEADLINE, "expected only {id}: {sessions}");
-            sleep(Duration::from_millis(20));
-        }
+            let is_alone = matches!(&sessions.as_array().unwrap()[..], [only] if only["id"] == *id);
+            ensure!(is_alone, "{sessions}");
+            Ok(())
+        });
     };
     wait_until_only(&unaffected);
     let later = session(&a, "db");

@@ -1,5 +1,7 @@
 //! The voters, as Consul's monitoring clients see them.
 
+use thane_test_support::{ensure, wait_for};
+
 use super::*;
 use crate::voters::Folders;
 
@@ -9,21 +11,17 @@ impl Served {
     }
 
     fn wait_for_health(&self, status: u16) -> Value {
-        let start = Instant::now();
-        loop {
+        wait_for(&format!("status {status}"), || {
             let answer = self.v1("GET", "operator/autopilot/health");
-            if answer.status == status {
-                return serde_json::from_str(&answer.body).unwrap_or_default();
-            }
-            assert!(start.elapsed() < DEADLINE, "{answer:?}");
-            sleep(Duration::from_millis(50));
-        }
+            ensure!(answer.status == status, "{answer:?}");
+            Ok(serde_json::from_str(&answer.body).unwrap_or_default())
+        })
     }
 }
 
 #[test]
 fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
-    let folders = Folders::new("http-servers");
+    let folders = Folders::new();
     let mut voters: Vec<Served> = Vec::new();
     for (name, last) in [("a", 136), ("b", 137), ("c", 138)] {
         let mut flags = vec![
@@ -95,7 +93,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
 
 #[test]
 fn an_index_that_was_never_issued_is_replaced_immediately() {
-    let folders = Folders::new("http-future");
+    let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let a = Served::start(
         139,

@@ -5,7 +5,7 @@ use crate::voters::Folders;
 
 #[test]
 fn a_watch_that_reconnects_is_told_that_a_full_listing_follows() {
-    let folders = Folders::new("http-resume");
+    let folders = Folders::new();
     let a = Served::voter(140, &folders);
     for space in ["kv", "consistent"] {
         assert!(a.ask("PUT", &format!("{space}/c/kept"), "1").status < 300);
@@ -28,7 +28,7 @@ fn a_watch_that_reconnects_is_told_that_a_full_listing_follows() {
 
 #[test]
 fn consistent_keys_are_watched_by_prefix_and_by_name() {
-    let folders = Folders::new("http-watch");
+    let folders = Folders::new();
     let a = Served::voter(141, &folders);
     let mut all = a.stream("consistent?prefix=c/", "");
     let mut one = a.stream("consistent/c/a", "");
@@ -56,7 +56,7 @@ fn consistent_keys_are_watched_by_prefix_and_by_name() {
 
 #[test]
 fn a_request_holds_a_lock_until_it_is_closed_or_the_lock_is_lost() {
-    let folders = Folders::new("http-hold");
+    let folders = Folders::new();
     let a = Served::voter(142, &folders);
     let mut holders = a.stream("locks/job", "");
     let mut first = a.stream_of("PUT", "locks/job?lease=1m", "");
@@ -85,7 +85,7 @@ fn a_request_holds_a_lock_until_it_is_closed_or_the_lock_is_lost() {
 
 #[test]
 fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
-    let folders = Folders::new("http-outage");
+    let folders = Folders::new();
     let mut a = Served::voter(143, &folders);
     let b = Served::start(
         144,
@@ -123,7 +123,7 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
 
 #[test]
 fn a_renewal_fails_once_the_sessions_lock_is_gone() {
-    let folders = Folders::new("http-renew");
+    let folders = Folders::new();
     let a = Served::voter(145, &folders);
     let session = a.open_session("lease=10m");
     let renewal = format!("sessions/{session}");

@@ -1,13 +1,11 @@
 //! The state of the voters and the replicas, as the metrics, `doctor` and the web UI report it.
 
 use std::net::UdpSocket;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use thane_test_support::{ensure, wait_for};
 
 use super::Served;
-use crate::harness::DEADLINE;
 use crate::voters::{Folders, output_of, said};
 
 impl Served {
@@ -40,20 +38,16 @@ impl Served {
 }
 
 fn eventually<T: std::fmt::Display>(read: impl Fn() -> T, is_done: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + 2 * DEADLINE;
-    loop {
+    wait_for("the expected value", || {
         let value = read();
-        if is_done(&value) {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out with {value}");
-        sleep(Duration::from_millis(100));
-    }
+        ensure!(is_done(&value), "{value}");
+        Ok(value)
+    })
 }
 
 #[test]
 fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
-    let folders = Folders::new("visibility");
+    let folders = Folders::new();
     let start = |last, name: &str, flags: &[&str]| {
         let own = [
             format!("-node={name}"),

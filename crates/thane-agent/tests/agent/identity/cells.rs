@@ -5,7 +5,7 @@ use super::{Site, entry, http, http_flag, wait_for, wait_for_member};
 #[test]
 fn a_role_holds_in_other_cells() {
     for (mode, is_refused) in [("off", false), ("required", true)] {
-        let site = Site::new(&format!("cell-roles-{mode}"));
+        let site = Site::new();
         let flags = |cell: &str, host| format!("-identity={mode} -cell={cell} {}", http_flag(host));
         for (name, role) in [("db", "voter"), ("vault", "locks"), ("web", "member")] {
             site.token(name, role, name);
@@ -54,7 +54,7 @@ fn a_role_holds_in_other_cells() {
 
 #[test]
 fn a_token_is_closed_only_with_the_members_of_all_cells() {
-    let site = Site::new("cell-revoke");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let eu = site.start("web-eu", "web", None, "-cell=eu");
     let mut us = site.start("web-us", "web", Some(&eu), "-cell=us");
@@ -96,7 +96,7 @@ fn a_token_is_closed_only_with_the_members_of_all_cells() {
 
 #[test]
 fn revoking_the_only_gateway_of_another_cell_reaches_that_cell_or_fails() {
-    let site = Site::new("gateway-revoke");
+    let site = Site::new();
     for name in ["eu", "gate", "us"] {
         site.token(name, "member", name);
     }

@@ -7,7 +7,7 @@ use crate::topics::agent;
 
 #[test]
 fn members_keep_their_identities_when_a_lost_operator_key_is_replaced() {
-    let mut site = Site::new("resign");
+    let mut site = Site::new();
     site.token("web", "member", "web-*");
     let trust = |site: &Site, keys: &[&str]| {
         fs::write(
@@ -66,7 +66,7 @@ fn members_keep_their_identities_when_a_lost_operator_key_is_replaced() {
 
 #[test]
 fn a_backup_brings_back_revocations_and_closed_tokens() {
-    let site = Site::new("backup");
+    let site = Site::new();
     site.token("db", "locks", "db");
     site.token("web", "member", "web-*");
     let mut db = site.start("db", "db", None, "");

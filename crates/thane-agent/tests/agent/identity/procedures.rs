@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use thane_test_support::wait_until;
+
 use super::{Site, borrowed, entry, http, http_flag, wait_for, wait_for_member};
-use crate::acl::wait_until;
 use crate::harness::Agent;
 use crate::topics::agent;
 
@@ -16,7 +17,7 @@ fn stop(mut agent: Agent, name: &str, witness: &Agent) {
 
 #[test]
 fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_why() {
-    let site = Site::new("group");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     site.token("new", "member", "new");
     let first = site.start("web-1", "web", None, "");
@@ -131,7 +132,7 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
 
 #[test]
 fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
-    let site = Site::new("rebuilt");
+    let site = Site::new();
     let token = site.token("web", "member", "web-*");
     let close = format!("identity close-token -operator-key=@key {token}");
     let start = || {
@@ -194,7 +195,7 @@ fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
 
 #[test]
 fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
-    let site = Site::new("stolen");
+    let site = Site::new();
     for (name, role) in [("db", "voter"), ("web", "locks"), ("thief", "member")] {
         site.token(name, role, name);
     }

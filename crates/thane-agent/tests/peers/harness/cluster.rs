@@ -8,18 +8,14 @@ use super::{
 };
 use std::{
     cell::{Cell, RefCell},
-    env,
     ffi::OsString,
-    fs,
     net::Ipv4Addr,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::PathBuf,
-    process,
-    sync::atomic::{AtomicU32, Ordering},
-    thread,
     time::{Duration, Instant},
 };
-use thane_test_support::loopback::Block;
+use tempfile::{TempDir, tempdir};
+use thane_test_support::{loopback::Block, poll};
 
 /// Maximum time to wait for a condition. The slowest one, a failure seen by ten agents with LAN
 /// timing, takes about 15 s on an idle machine.
@@ -47,7 +43,7 @@ pub(crate) struct Cluster {
     block: Block,
     hosts_used: Cell<u8>,
     launches: Cell<usize>,
-    directory: PathBuf,
+    directory: TempDir,
     agents: RefCell<Vec<Agent>>,
     tolerated: RefCell<Vec<String>>,
 }
@@ -71,10 +67,7 @@ pub(crate) fn with_cluster(profile: Profile, story: impl FnOnce(&Cluster)) {
 
 impl Cluster {
     fn new(profile: Profile) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let directory = env::temp_dir().join(format!("thane-peers-{}-{number}", process::id()));
-        fs::create_dir_all(&directory).expect("a temporary directory can be created");
+        let directory = tempdir().expect("a temporary directory can be created");
         Self {
             profile,
             block: Block::take(),
@@ -112,7 +105,7 @@ impl Cluster {
         }
         // Agent names may repeat within a test, but file names must be unique.
         let number = self.launches.replace(self.launches.get() + 1);
-        let files = self.directory.join(format!("{number}-{name}"));
+        let files = self.directory.path().join(format!("{number}-{name}"));
         Launch {
             cluster: self,
             kind,
@@ -133,7 +126,7 @@ impl Cluster {
     /// Like [`Self::machine`], but on an address outside the cluster's range.
     pub(crate) fn machine_at(&self, kind: Kind, name: &str, ip: Ipv4Addr) -> Machine<'_> {
         let number = self.launches.replace(self.launches.get() + 1);
-        let directory = self.directory.join(format!("{number}-{name}"));
+        let directory = self.directory.path().join(format!("{number}-{name}"));
         Machine::new(
             self,
             kind,
@@ -151,7 +144,7 @@ impl Cluster {
 
     /// Returns the path of a file in the test's directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
+        self.directory.path().join(name)
     }
 
     /// Starts `monitor` against `agent` using the CLI of `kind`, and waits until it shows the
@@ -203,25 +196,21 @@ impl Cluster {
         what: &str,
         mut condition: impl FnMut() -> Result<T, String>,
     ) -> T {
-        let deadline = Instant::now() + limit;
-        loop {
-            let reason = match condition() {
-                Ok(value) => return value,
-                Err(reason) => reason,
-            };
-            for agent in self.agents.borrow().iter() {
-                if let Some(status) = agent.ended() {
-                    panic!(
-                        "{} exited with {status} while waiting for {what}: {reason}",
-                        agent.name()
-                    );
+        let outcome = poll(limit, || {
+            condition().inspect_err(|reason| {
+                for agent in self.agents.borrow().iter() {
+                    if let Some(status) = agent.ended() {
+                        panic!(
+                            "{} exited with {status} while waiting for {what}: {reason}",
+                            agent.name()
+                        );
+                    }
                 }
-            }
-            assert!(
-                Instant::now() < deadline,
-                "waited {limit:?} for {what}: {reason}"
-            );
-            thread::sleep(Duration::from_millis(100));
+            })
+        });
+        match outcome {
+            Ok(value) => value,
+            Err(reason) => panic!("waited {limit:?} for {what}: {reason}"),
         }
     }
 
@@ -401,8 +390,6 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.agents.get_mut().clear();
-        // Leftover temporary files are harmless, so a failure here is not worth a panic.
-        fs::remove_dir_all(&self.directory).ok();
     }
 }
 

@@ -10,7 +10,8 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use thane_test_support::skip;
+
+use thane_test_support::{poll, skip};
 
 /// The timeout for one command. Serf's slowest command, a force-leave with pruning, takes about 6
 /// s. The rest allows for a busy machine.
@@ -196,17 +197,13 @@ fn reader_of(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<Vec
 
 /// Returns the exit status of `child`, or `None` if it timed out and was killed.
 pub(crate) fn wait_until(child: &mut Child, deadline: Instant) -> Option<ExitStatus> {
-    loop {
-        match child.try_wait() {
-            Ok(Some(status)) => return Some(status),
-            Ok(None) if Instant::now() < deadline => thread::sleep(Duration::from_millis(3)),
-            _ => {
-                child.kill().ok();
-                child.wait().ok();
-                return None;
-            }
-        }
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let status = poll(timeout, || child.try_wait().ok().flatten().ok_or(())).ok();
+    if status.is_none() {
+        child.kill().ok();
+        child.wait().ok();
     }
+    status
 }
 
 /// Runs `story` if both binaries are available, once a concurrency slot is free.

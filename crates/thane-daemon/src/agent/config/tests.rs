@@ -1,7 +1,8 @@
 use std::fs;
 
+use tempfile::tempdir;
+
 use super::*;
-use crate::agent::test_directory::TestDirectory;
 
 fn parsed(arguments: &[String]) -> Parsed {
     add_flags(FlagSet::new("agent", "", ""))
@@ -24,9 +25,9 @@ fn everything<T: AsRef<[u8]>>(
     order: &[&str],
     flags: &[&str],
 ) -> Result<(Layer, Specs), String> {
-    let directory = TestDirectory::new("config");
+    let directory = tempdir().unwrap();
     for (name, text) in files {
-        let path = directory.path(name);
+        let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
@@ -38,9 +39,9 @@ fn everything<T: AsRef<[u8]>>(
         } else {
             "config-dir"
         };
-        arguments.push(format!("-{flag}={}", directory.path(name).display()));
+        arguments.push(format!("-{flag}={}", directory.path().join(name).display()));
     }
-    let root = format!("{}/", directory.path("").display()).replace("//", "/");
+    let root = format!("{}/", directory.path().join("").display()).replace("//", "/");
     read(&parsed(&arguments)).map_err(|reason| reason.to_string().replace(&root, ""))
 }
 

@@ -1,3 +1,5 @@
+use tempfile::tempdir;
+
 use super::*;
 
 fn parsed(arguments: &[&str]) -> Parsed {
@@ -286,8 +288,8 @@ async fn sf_256_networks_have_names_and_one_address_each() {
 }
 
 fn from_file(text: &str) -> Result<Settings, String> {
-    let directory = crate::agent::test_directory::TestDirectory::new("settings");
-    let path = directory.path("c.json");
+    let directory = tempdir().unwrap();
+    let path = directory.path().join("c.json");
     std::fs::write(&path, text).unwrap();
     Settings::read(&parsed(&[&format!("-config-file={}", path.display())]))
         .map_err(|error| error.to_string())

@@ -300,6 +300,8 @@ impl HandledKeys {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::tempdir;
+
     use super::*;
 
     #[test]
@@ -327,8 +329,8 @@ mod tests {
 
     #[test]
     fn a_change_counts_as_handled_only_after_its_handler_has_run() {
-        let directory =
-            std::env::temp_dir().join(format!("thane-handled-keys-{}", std::process::id()));
+        let parent = tempdir().unwrap();
+        let directory = parent.path().join("handled");
         let record = HandledKeys::new(&directory, "kv:*");
         let [done, interrupted, deleted]: [Arc<str>; 3] =
             ["done", "interrupted", "deleted"].map(Arc::from);

@@ -1,7 +1,6 @@
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use thane::services::{Check, Health, Locality, Service, Weights};
+use thane_test_support::{ensure, wait_for_async};
 
 use thane::testing::Network;
 
@@ -238,13 +237,12 @@ async fn listed(agent: &Agent, query: &str) -> String {
 }
 
 async fn until_listed(agent: &Agent, expected: &str) {
-    for _ in 0..1000 {
-        if listed(agent, "").await == expected {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert_eq!(listed(agent, "").await, expected);
+    wait_for_async(expected, async || {
+        let found = listed(agent, "").await;
+        ensure!(found == expected, "{found}");
+        Ok(())
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,8 @@
 //! The result never serves a client that Consul refused, and never drops a client's access without
 //! a word.
 
+use tempfile::tempdir;
+
 use super::*;
 
 const CLIENT: &str = "data_dir = \"/nowhere/consul\"\n";
@@ -68,9 +70,9 @@ fn the_default_policy_of_a_client_opens_nothing() {
 
 #[test]
 fn a_stored_default_token_is_not_lost_silently() {
-    let data = TestDirectory::new("consul-tokens");
+    let data = tempdir().unwrap();
     let acl = json!({"enabled": true, "default_policy": "deny", "enable_token_persistence": true});
-    let text = json!({"data_dir": data.path(""), "acl": acl}).to_string();
+    let text = json!({"data_dir": data.path().join(""), "acl": acl}).to_string();
     let options = Options {
         data_dir: Some("/nowhere".into()),
         ..guide()
@@ -84,7 +86,7 @@ fn a_stored_default_token_is_not_lost_silently() {
         ),
         (r#""hidden""#, Some("acl-tokens.json cannot be read")),
     ] {
-        fs::write(data.path("acl-tokens.json"), stored).unwrap();
+        fs::write(data.path().join("acl-tokens.json"), stored).unwrap();
         let report = hcl(&text, &options).report;
         assert_eq!(
             report.problems.len(),
