@@ -25,6 +25,7 @@ use thane::topics::Authority;
 use thane::topics::authority::{Answer, Change, Question, Voter, service};
 use thane_sim::SimRng;
 use thane_sim::check::order::{Wanted, one_order};
+use tokio::time::{Instant, sleep};
 
 use self::hosts::{Bug, Names, World};
 use self::intruder::{INTRUDER, INTRUDER_DISK, disk_of, intrude, requests, send};
@@ -33,7 +34,6 @@ use self::publishers::{Publisher, publish};
 use self::views::NON_VOTERS;
 use crate::member::PlantedBug;
 use crate::types::{VoterRequest, VoterResponse};
-use tokio::time::{Instant, sleep};
 
 /// The initial voters.
 const VOTERS: [&str; 3] = ["a", "b", "c"];

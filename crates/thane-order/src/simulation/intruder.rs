@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use thane_sim::SimRng;
+use tokio::time::sleep;
 
 use super::hosts::World;
 use crate::network::service;
@@ -13,7 +14,6 @@ use crate::sequencer::Sequencer;
 use crate::types::{
     ANY_DISK, DiskId, Entry, LogId, SnapshotMeta, Vote, VoterRequest, VoterResponse, leader_id,
 };
-use tokio::time::sleep;
 
 pub(super) const INTRUDER: &str = "intruder";
 /// A disk that no voter has.

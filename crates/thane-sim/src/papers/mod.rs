@@ -18,8 +18,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::Latency;
 use serde::Serialize;
+
+use crate::Latency;
 
 /// Options for reproducing a paper.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
