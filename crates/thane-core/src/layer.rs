@@ -245,9 +245,24 @@ pub(crate) use forward_deprecated;
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftLog {
-    /// Zero until the log has an identity.
+    /// Zero until the log has an identity. See [`RaftLog::id_of`].
     pub(crate) id: u64,
     pub(crate) voters: Vec<String>,
+}
+
+impl RaftLog {
+    const CREATED_BITS: u32 = 48;
+
+    /// The identity of a log that was created at this time, in milliseconds since 1970, and has
+    /// been recovered this often.
+    pub const fn id_of(created: u64, recoveries: u64) -> u64 {
+        created ^ recoveries << Self::CREATED_BITS
+    }
+
+    /// Whether both logs come from the same original, with or without recoveries.
+    pub(crate) const fn has_origin_of(&self, other: &Self) -> bool {
+        (self.id ^ other.id).trailing_zeros() >= Self::CREATED_BITS
+    }
 }
 
 thane_wire::wire::wire! {

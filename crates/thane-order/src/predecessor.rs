@@ -28,8 +28,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reason reported to members.
-pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, and other members remember the earlier log; nothing is \
-     ordered until you recover them: see 'thane voters status'";
+pub(crate) const SUPERSEDED: &str = "the voters have lost their disks, or two groups of agents were started with different \
+     -voters, so other members remember another log; nothing is ordered until you recover the \
+     voters: see 'thane voters status'";
 
 /// Returns once an unused log turns out to have a predecessor. Never returns after any group has
 /// been used.

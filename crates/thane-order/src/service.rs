@@ -304,7 +304,8 @@ fn recovery_advice(name: &str, highest: u64) -> String {
          suspended so that no message or sequence number is lost. If a voter's old -data-dir still \
          exists, start the voter with it. If all are permanently lost, choose one voter, stop its \
          agent, run 'thane voters recover -node={name} -above={} DIR' on its -data-dir, and start \
-         it again",
+         it again. The same applies if two groups of agents were started with different -voters: \
+         give all of them the same list first",
         (highest / UNHEARD_MAX + 2) * UNHEARD_MAX
     )
 }

@@ -716,6 +716,46 @@ async fn two_clusters_with_voters_do_not_merge() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_recovered_copy_of_a_voter_does_not_merge_with_the_running_original() {
+    let net = Network::new(1);
+    let [a, _b, c] = three(&net, &Order::voters(["a", "b", "c"])).await;
+    let keys = c.node.consistent_kv().await.unwrap();
+    keys.put("owner", "production").await.unwrap();
+    drop(keys);
+    c.stop().await;
+    std::fs::rename(net.data_dir("c"), net.data_dir("drill")).unwrap();
+    recover(&net.data_dir("drill"), "drill", false).unwrap();
+    let drill = Member::start(&net, "drill", &Order::voters(["drill"]), None).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    let error = drill.node.join(a.node.local_addr()).await.unwrap_err();
+    assert!(
+        error.to_string().contains("each with its own voters"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn sole_voters_stay_apart_from_their_first_write_on() {
+    let net = Network::new(1);
+    let a = Member::start(&net, "a", &Order::voters(["a"]), None).await;
+    let x = Member::start(&net, "x", &Order::voters(["x"]), None).await;
+    let write = async |member: &Member| {
+        let keys = member.node.consistent_kv().await.unwrap();
+        keys.put("owner", member.node.name().to_owned())
+            .await
+            .unwrap();
+    };
+    tokio::join!(write(&a), write(&x));
+
+    let error = a.node.join(x.node.local_addr()).await.unwrap_err();
+    assert!(
+        error.to_string().contains("each with its own voters"),
+        "{error}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
     let net = Network::new(1);
     let one = three(&net, &Order::voters(["a", "b", "c"])).await;

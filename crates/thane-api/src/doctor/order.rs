@@ -7,6 +7,7 @@ use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 use super::finding::{Finding, Severity};
 use super::view::View;
 use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
+use thane::topics::authority::REVERTED_DISK;
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
@@ -169,10 +170,12 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
         Some(VoterState::Rests) => findings.push(warning(
             "order-voter",
             format!("is a voter, but is not participating: {problem}"),
-            if problem == NEW_DISK {
-                "While the other voters have a quorum, it copies the log and regains its vote \
-                 automatically. Do not stop another voter until then."
-            } else {
+            if (problem == NEW_DISK || problem == REVERTED_DISK) && outlook.works {
+"It copies the log and regains its vote automatically. Do not stop another voter until then."
+} else if problem == NEW_DISK || problem == REVERTED_DISK {
+"Only a quorum of the other voters can re-add it, so restart any that are down. If too few have \
+ their disks, recover from one of those: see 'thane voters recover -h'."
+} else {
                 "Free space on its disk, or fix the reported error. The voter retries every ten \
                  seconds."
             },

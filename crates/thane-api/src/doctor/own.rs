@@ -665,8 +665,9 @@ fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
         let what = format!("is a seed of {}, but not a member: {reason}", view.name());
         let remedy = format!(
             "If the address now belongs to another cluster, remove it from -retry-join. If the two \
-             should be one cluster, give them the same seeds, gossip key and label, or run 'thane \
-             join {addr}'."
+             should be one cluster, give them the same seeds, gossip key, label and voters, and \
+             run 'thane join {addr}'. If both already have a Raft log, that command explains how \
+             to combine them."
         );
         Finding::new(Severity::Warning, "other-cluster", addr, what, remedy)
     })

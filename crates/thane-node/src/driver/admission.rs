@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use thane_core::identity::{Credential, Exclusion, Mode};
 
+#[cfg(feature = "layers")]
+use crate::Freshness;
+use crate::Time;
 use crate::sync::lock;
-use crate::{Freshness, Time};
 
 /// The driver keeps this current. Reading it takes no lock while the node is admitted.
 #[derive(Debug, Default)]

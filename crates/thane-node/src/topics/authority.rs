@@ -24,6 +24,11 @@ use super::{Sender, unexpected};
 use crate::calls;
 use crate::node::Node;
 
+/// The [problem](VoterStatus::problem) of a voter whose disk has turned out to be an older copy.
+#[doc(hidden)]
+pub const REVERTED_DISK: &str =
+    "its disk was restored from an older copy, so it is waiting for the other voters to re-add it";
+
 /// The service number of the first group. The other groups are numbered consecutively.
 pub const SERVICE: u8 = calls::AUTHORITY_SERVICE;
 

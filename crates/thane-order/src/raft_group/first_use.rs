@@ -54,7 +54,17 @@ impl<M: Member> RaftGroup<M> {
         let deadline = Instant::now() + COMPARISON_WAIT;
         loop {
             match self.lineage().await {
-                Lineage::First => return None,
+                Lineage::First => {
+                    // From its first write on, the log has something to lose in a merge.
+                    if let Question::Publish { items, .. } | Question::Decide { items, .. } =
+                        question
+                        && !items.is_empty()
+                        && self.cannot_lead().is_none()
+                    {
+                        self.announce_identity().await;
+                    }
+                    return None;
+                }
                 // A follower may simply be behind, so the leader decides.
                 Lineage::HasPredecessor if self.cannot_lead().is_none() => {
                     return Some(Answer::Refused(SUPERSEDED.to_owned()));

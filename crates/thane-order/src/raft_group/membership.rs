@@ -7,6 +7,7 @@ use std::time::Duration;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{BasicNode, ChangeMembers};
 use thane::consistent::ConsistentStore;
+use thane::layer::RaftLog;
 use thane::topics::authority::{Card, Change, Request};
 use thane::{Error, ErrorKind};
 use tokio::sync::MutexGuard;
@@ -16,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::status::status_of;
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
+use crate::recovery::RECOVERED_TERM_MIN;
 use crate::types::{
     ANY_DISK, CAPACITIES, COMMANDS, DiskId, LogCommand, TypeConfig, VoterRequest, VoterResponse,
 };
@@ -297,16 +299,24 @@ impl<M: Member> RaftGroup<M> {
         announced.map_err(|reason| Error::unavailable(reason.unwrap_or_default()))?;
         // An agent that is its own only voter may still join a cluster while it has nothing to
         // lose.
+        if voters.len() > 1 || !self.is_unused() {
+            self.announce_identity().await;
+        }
+        Ok(())
+    }
+
+    /// Gossips the identity of the log, which keeps its cluster from merging with another.
+    pub(super) async fn announce_identity(&self) {
         let created = self
             .shared
             .sequencer()
             .keys()
             .first()
             .map(|(_seed, made)| *made);
-        if let Some(created) = created.filter(|_| voters.len() > 1 || !self.is_unused()) {
-            _ = self.member.tell_topics(Request::Identify(created)).await;
+        if let Some(created) = created.filter(|_| self.group == 0) {
+            let id = RaftLog::id_of(created, self.term() / RECOVERED_TERM_MIN);
+            _ = self.member.tell_topics(Request::Identify(id)).await;
         }
-        Ok(())
     }
 
     /// Counts how many of these voters respond to a heartbeat.

@@ -97,11 +97,8 @@ impl<M: Member> RaftGroup<M> {
             decided: metrics.last_applied.map_or(0, |it| it.index),
             sync: (median.as_micros() as u64, slowest.as_micros() as u64),
             disk: self.member.offload(move || disk.space()).await,
-            problem: (self.was_reverted && members.nodes().next().is_none()).then(|| {
-                "its disk was restored from an older copy, so it is waiting for the other voters \
-                 to re-add it"
-                    .to_owned()
-            }),
+            problem: (self.was_reverted && members.nodes().next().is_none())
+                .then(|| thane::topics::authority::REVERTED_DISK.to_owned()),
         }
     }
 }

@@ -94,11 +94,17 @@ impl ConsistentStore {
         if size > SMALL_BYTES_MAX || total > self.bytes_max_with_reserve() {
             return false;
         }
-        // Data cannot take the second half of the reserve, however it is arranged.
-        let data_bytes_max = usize::midpoint(self.bytes_max(), self.bytes_max_with_reserve());
-        purpose == Purpose::Lock
-            || total <= data_bytes_max
-                && self.list(directory(key), None).nth(BULK_KEYS_MIN).is_none()
+        if purpose == Purpose::Lock {
+            return true;
+        }
+        // Data can take half of the reserve, however it is arranged. Next to a lock, such as a
+        // leader's record, it can take another quarter.
+        let neighbors = || self.list(directory(key), None);
+        let quarter = self.capacity as usize / RESERVE_SHARE / 4;
+        let has_lock = || neighbors().any(|pair| pair.holder.is_some());
+        let excess = total - self.bytes_max();
+        neighbors().nth(BULK_KEYS_MIN).is_none()
+            && (excess <= 2 * quarter || excess <= 3 * quarter && has_lock())
     }
 }
 
@@ -175,7 +181,10 @@ mod tests {
             flags: 0,
             session,
         };
+        assert_eq!(put(&mut store, "vault/core/leader/2", 1500), Err(Why::Full));
         assert_eq!(run(&mut store, acquire), Ok(()));
+        assert_eq!(put(&mut store, "vault/core/leader/2", 1500), Ok(()));
+        assert_eq!(put(&mut store, "users/1/profile", 1500), Err(Why::Full));
         assert_eq!(
             run(&mut store, Step::DeleteTree("vault/sys/".into())),
             Ok(())

@@ -4,7 +4,7 @@
 //! while one of its voters is alive, so a member whose voters were replaced while it was away still
 //! gets in.
 
-use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
+use thane_wire::gossip::{NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
 
 use super::trailer::{self, Trailer};
@@ -27,10 +27,10 @@ impl Node {
         let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else {
             return Ok(());
         };
-        // A log gets a new identity if its voters start over, and members learn of that at
-        // different times.
-        let is_foreign = |ours: &RaftLog| ours.id != theirs.id && !self.lists_a_voter(remote, ours);
-        let Some(ours) = self.raft_log().filter(is_foreign) else {
+        let Some(ours) = self
+            .raft_log()
+            .filter(|ours| self.are_rivals(ours, &theirs, remote))
+        else {
             self.anti_entropy.heard_log = Some(theirs);
             return Ok(());
         };
@@ -42,6 +42,32 @@ impl Node {
             ours.voters.join(", "),
             theirs.voters.join(", "),
         )))
+    }
+
+    fn are_rivals(&self, ours: &RaftLog, theirs: &RaftLog, remote: &PushPull) -> bool {
+        if ours.id == theirs.id {
+            return false;
+        }
+        // A log gets a new identity if its voters start over or are recovered, and members learn of
+        // that at different times.
+        let mut has_namesake = false;
+        for record in remote.nodes().flatten() {
+            let is_live = matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect);
+            if is_live
+                && ours.voters.iter().any(|name| name == record.name)
+                && let Some(entry) = self.live_entry(record.name)
+            {
+                let ip = ip_from_bytes(record.addr).map(|ip| ip.to_canonical());
+                if Some(entry.addr().ip()) == ip && entry.port == self.cx.port_of(record.port) {
+                    return false;
+                }
+                has_namesake = true;
+            }
+        }
+        // Voters that missed a recovery must get in, so that the recovered voter can stop them. A
+        // recovered copy, as in a drill, has another name, or its original is still alive.
+        let shares_a_voter = ours.voters.iter().any(|name| theirs.voters.contains(name));
+        has_namesake || !shares_a_voter || !ours.has_origin_of(theirs)
     }
 
     pub(super) fn raft_log(&self) -> Option<RaftLog> {
@@ -75,19 +101,5 @@ impl Node {
             .find(name)
             .map(|id| &self.cx.table[id])
             .filter(|entry| entry.is_live())
-    }
-
-    /// Whether a peer lists one of a log's voters as alive, at the address that it has here.
-    fn lists_a_voter(&self, remote: &PushPull, log: &RaftLog) -> bool {
-        let is_voter = |record: &NodeState<'_>| {
-            matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect)
-                && log.voters.iter().any(|name| name == record.name)
-        };
-        remote.nodes().flatten().filter(is_voter).any(|record| {
-            let ip = ip_from_bytes(record.addr).map(|ip| ip.to_canonical());
-            let port = self.cx.port_of(record.port);
-            self.live_entry(record.name)
-                .is_some_and(|entry| Some(entry.addr().ip()) == ip && entry.port == port)
-        })
     }
 }
