@@ -251,17 +251,17 @@ pub struct RaftLog {
 }
 
 impl RaftLog {
-    const CREATED_BITS: u32 = 48;
+    const ORIGIN_BITS: u32 = 48;
 
-    /// The identity of a log that was created at this time, in milliseconds since 1970, and has
-    /// been recovered this often.
-    pub const fn id_of(created: u64, recoveries: u64) -> u64 {
-        created ^ recoveries << Self::CREATED_BITS
+    /// The identity of a log that has this first signing key, and has been recovered this often.
+    pub fn id_of(seed: &[u8; 32], recoveries: u64) -> u64 {
+        let hash = u64::from_be_bytes(thane_wire::crypto::sha256(seed));
+        hash >> (u64::BITS - Self::ORIGIN_BITS) | recoveries << Self::ORIGIN_BITS
     }
 
     /// Whether both logs come from the same original, with or without recoveries.
     pub(crate) const fn has_origin_of(&self, other: &Self) -> bool {
-        (self.id ^ other.id).trailing_zeros() >= Self::CREATED_BITS
+        (self.id ^ other.id).trailing_zeros() >= Self::ORIGIN_BITS
     }
 }
 

@@ -191,7 +191,14 @@ impl<M: Member> VoterConnection<M> {
     ) -> Result<AppendResult<TypeConfig>, Failed> {
         let vote = request.vote;
         self.network.last_contact.saw_leader(vote.leader_id);
-        let follower = self.network.last_contact.follower(self.to);
+        let mut follower = self.network.last_contact.follower(self.to);
+        if follower.acknowledged.is_none()
+            && !follower.is_reverted
+            && self.has_lost_synced_entry(vote.leader_id.term).await?
+        {
+            self.update(vote, |follower| follower.is_reverted = true);
+            follower.is_reverted = true;
+        }
         if follower.is_reverted {
             return Err(unreachable("the voter's disk was restored from an older copy").into());
         }
@@ -224,7 +231,7 @@ impl<M: Member> VoterConnection<M> {
                 Ok(Ok(last))
             }
             (VoterResponse::AppendEntries(AppendEntriesResponse::Conflict), Some(log_id)) => {
-                if prev <= follower.acknowledged || self.has_lost_synced_entry().await {
+                if prev <= follower.acknowledged {
                     self.update(vote, |follower| follower.is_reverted = true);
                     return Err(unreachable("the voter has lost entries that it had synced").into());
                 }
@@ -240,12 +247,15 @@ impl<M: Member> VoterConnection<M> {
     }
 
     /// Whether the voter is a former leader whose log now ends before an entry that it had synced.
-    async fn has_lost_synced_entry(&self) -> bool {
+    async fn has_lost_synced_entry(&self, term: u64) -> Result<bool, Unreachable<TypeConfig>> {
         let Some(synced) = self.network.last_contact.synced_by(self.to) else {
-            return false;
+            return Ok(false);
         };
+        // A voter that was downgraded rejects the second request, so only this one must succeed.
+        let heartbeat = VoterRequest::Heartbeat { term };
+        self.call(heartbeat, REQUEST_TIMEOUT).await?;
         let response = self.call(VoterRequest::Progress, REQUEST_TIMEOUT).await;
-        matches!(response, Ok(VoterResponse::Progress { last, .. }) if last < Some(synced))
+        Ok(matches!(response, Ok(VoterResponse::Progress { last, .. }) if last < Some(synced)))
     }
 
     /// Sends entries. If other voters commit them first, announces that without waiting for this

@@ -792,6 +792,15 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
 }
 
 /// The stranger joins before its log has an identity, as an earlier release would.
+/// Merges two clusters through a member that, like Serf, joins both at once.
+async fn bridge(net: &Network, one: &Member, other: &Member) -> Node {
+    let builder = Node::builder().name("bridge").test_network(net);
+    let node = builder.start().await.unwrap();
+    let addrs = [one.node.local_addr(), other.node.local_addr()];
+    node.join(addrs).await.unwrap();
+    node
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_joins() {
     for seed in 0..4 {
@@ -809,11 +818,7 @@ async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_jo
                 .await
                 .unwrap();
         }
-        stranger
-            .node
-            .join(members[0].node.local_addr())
-            .await
-            .unwrap();
+        let _bridge = bridge(&net, &members[0], &stranger).await;
         until(
             &format!("the stranger to yield with seed {seed}"),
             async || stranger.node.held_authority().is_some(),
@@ -854,7 +859,7 @@ async fn a_single_voter_keeps_serving_when_another_with_a_longer_log_joins() {
                 .unwrap();
         }
     }
-    stranger.node.join(voter.node.local_addr()).await.unwrap();
+    let _bridge = bridge(&net, &voter, &stranger).await;
     allow_for_side_effects().await;
     assert_eq!(voter.node.held_authority(), None);
     stranger.stop().await;

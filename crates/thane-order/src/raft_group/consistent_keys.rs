@@ -114,6 +114,9 @@ impl<M: Member> RaftGroup<M> {
         }
         let capacity =
             (!is_used && self.ensure_resizable().await.is_ok()).then_some(DEFAULT_CAPACITY);
+        if !is_used {
+            self.announce_first_use().await;
+        }
         self.commit_epoch(term, capacity).await;
     }
 

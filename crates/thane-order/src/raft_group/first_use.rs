@@ -55,13 +55,11 @@ impl<M: Member> RaftGroup<M> {
         loop {
             match self.lineage().await {
                 Lineage::First => {
-                    // From its first write on, the log has something to lose in a merge.
-                    if let Question::Publish { items, .. } | Question::Decide { items, .. } =
-                        question
+                    if let Question::Publish { items, .. } = question
                         && !items.is_empty()
                         && self.cannot_lead().is_none()
                     {
-                        self.announce_identity().await;
+                        self.announce_first_use().await;
                     }
                     return None;
                 }

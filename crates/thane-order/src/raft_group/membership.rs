@@ -305,16 +305,20 @@ impl<M: Member> RaftGroup<M> {
         Ok(())
     }
 
+    /// Announces the log before its first write, after which it has something to lose in a merge.
+    pub(super) async fn announce_first_use(&self) {
+        let metrics = self.metrics();
+        let voters = metrics.membership_config.membership().voter_ids().collect();
+        // If this fails, `maintain` reports why.
+        _ = self.announce_voters(&metrics, &voters).await;
+        self.announce_identity().await;
+    }
+
     /// Gossips the identity of the log, which keeps its cluster from merging with another.
-    pub(super) async fn announce_identity(&self) {
-        let created = self
-            .shared
-            .sequencer()
-            .keys()
-            .first()
-            .map(|(_seed, made)| *made);
-        if let Some(created) = created.filter(|_| self.group == 0) {
-            let id = RaftLog::id_of(created, self.term() / RECOVERED_TERM_MIN);
+    async fn announce_identity(&self) {
+        let key = self.shared.sequencer().keys().first().copied();
+        if let Some((seed, _made)) = key.filter(|_| self.group == 0) {
+            let id = RaftLog::id_of(&seed, self.term() / RECOVERED_TERM_MIN);
             _ = self.member.tell_topics(Request::Identify(id)).await;
         }
     }
