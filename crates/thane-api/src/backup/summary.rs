@@ -134,10 +134,12 @@ impl Summary {
             }
             Record::Queries => self.queries = Some(Keys::default()),
             Record::Query(key) => started(self.queries.as_mut())?.add(&key.key, size(&key.value)),
-            Record::StoreHistory(_)
-            | Record::CatalogHistory(_)
-            | Record::QueriesHistory(_)
-            | Record::Member(_) => {}
+            Record::StoreHistory(history)
+            | Record::CatalogHistory(history)
+            | Record::QueriesHistory(history) => {
+                thane::kv::backup::check_history(&history).map_err(io::Error::other)?;
+            }
+            Record::Member(_) => {}
             Record::Topics => self.topics = Some(Vec::new()),
             Record::Topic { name, .. } => {
                 started(self.topics.as_mut())?.push(Topic {

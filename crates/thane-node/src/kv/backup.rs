@@ -3,7 +3,7 @@
 use bytes::Bytes;
 pub use thane_core::kv::RESETS_PREFIX;
 use thane_core::kv::backup::{BackupAnswer, BackupCommand};
-pub use thane_core::kv::backup::{SavedKey, version};
+pub use thane_core::kv::backup::{SavedKey, SavedPart, check_history, parts, version};
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER};
 use thane_wire::wire;
 

@@ -141,6 +141,41 @@ pub fn version(writes: &Bytes) -> Option<u64> {
     Some(version_of(writes.iter().map(|saved| saved.write.dot)))
 }
 
+/// Checks a result of [`BackupCommand::Save`].
+///
+/// # Errors
+/// If it is malformed.
+pub fn check_history(history: &Bytes) -> Result<(), Error> {
+    wire::decode::<History>(history).map(drop).map_err(damaged)
+}
+
+/// An element of a set, a field of a map, or a part of a counter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SavedPart {
+    /// The element, or the name of the field.
+    pub name: String,
+    /// The subtotal of a counter's part.
+    pub amount: i64,
+    /// The time until it expires, if it has a lease.
+    pub left: Option<Duration>,
+}
+
+/// Returns the parts in these saved writes. `now` is the wall-clock time, in milliseconds since 1970.
+pub fn parts(writes: &Bytes, now: u64) -> Vec<SavedPart> {
+    let writes = wire::decode(writes).map_or(Vec::new(), |SavedWrites { writes }| writes);
+    let part = |SavedWrite { write, expires, .. }| {
+        // The backup may come from a clock that was ahead.
+        let lease = write.until.saturating_sub(write.time / 1000);
+        let left = Duration::from_millis(expires.saturating_sub(now).min(lease));
+        SavedPart {
+            name: write.payload.name().to_owned(),
+            amount: write.payload.count(),
+            left: (write.until > 0).then_some(left),
+        }
+    };
+    writes.into_iter().map(part).collect()
+}
+
 fn save_writes(contents: &Contents, key: Key<'_>, value: Option<&Bytes>) -> Bytes {
     let mut writes = Vec::new();
     for write in key.writes().iter() {

@@ -112,6 +112,7 @@ impl Replica {
             }
         }
         self.check(cx, contents, &edits)?;
+        self.check_overflow(contents, &edits)?;
         let mut sums = Vec::new();
         let mut has_changed = false;
         for Edit {
@@ -181,6 +182,39 @@ impl Replica {
             )));
         }
         Ok(key.len() + name.len() + value.len())
+    }
+
+    /// Checks that each counter, and this process's part of it, stays within 64 bits.
+    fn check_overflow(&self, contents: &Contents, edits: &[Edit]) -> Result<(), Error> {
+        if !edits
+            .iter()
+            .any(|edit| matches!(edit.action, Action::Count(_)))
+        {
+            return Ok(());
+        }
+        let mut sums = BTreeMap::new();
+        for Edit { key, action, .. } in edits {
+            let Action::Count(by) = *action else {
+                sums.insert(key, [0; 2]);
+                continue;
+            };
+            let sums = sums.entry(key).or_insert_with(|| {
+                let present = contents.writes_around(key, self.identity.author.writer);
+                let part = self
+                    .own_part(&present)
+                    .map_or(0, |write| write.payload.count());
+                [
+                    part,
+                    contents.find(key).map_or(0, |key| contents.total(key)),
+                ]
+            });
+            for sum in sums {
+                *sum = sum.checked_add(by).ok_or_else(|| {
+                    Error::invalid(format!("adding {by} would overflow the counter {key:?}"))
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the edits can be applied in sequence.

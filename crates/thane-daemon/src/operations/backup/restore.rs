@@ -175,6 +175,12 @@ impl Caller {
     /// If the cluster does not have a section's feature, the section is skipped if it is empty, and
     /// is an error otherwise.
     async fn plan(&mut self, backup: Backup) -> Result<Plan, Error> {
+        let histories = &backup.histories;
+        let histories = [&histories.store, &histories.catalog, &histories.queries];
+        histories
+            .into_iter()
+            .flatten()
+            .try_for_each(thane::kv::backup::check_history)?;
         let mut plan = Plan::default();
         if let Some(keys) = backup.store {
             match self.call_if_enabled(InspectStore(Kv::clone)).await? {

@@ -5,12 +5,13 @@
 //! and keeps a half-restored store from being saved as a good backup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane::Error;
-use thane::kv::backup::{self, RESETS_PREFIX, SavedKey};
+use thane::kv::backup::{self, RESETS_PREFIX, SavedKey, SavedPart};
 use thane::kv::{Action, Edit, Entry, Kv, Value};
 use thane_api::backup::{Backup, RESTORE_MARKER, StoreKey};
 use thane_term::local_time::unix_ms;
@@ -144,7 +145,7 @@ pub(super) async fn restore(
     for (index, key) in keys.iter().enumerate() {
         let entry = kv.get(&key.key);
         if !entry.as_ref().is_some_and(|entry| matches(entry, key)) {
-            batch.add(edits(key, entry.as_ref(), unix_ms())).await?;
+            batch.add(edits(kv, key, entry.as_ref(), unix_ms())).await?;
         }
         if index % KEYS_PER_TURN == 0 {
             progress(index * 100 / keys.len());
@@ -195,49 +196,84 @@ fn matches(entry: &Entry, saved: &StoreKey) -> bool {
         && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
 }
 
-/// Returns the amount that turns a counter into the saved one. Unlike a deletion, adding it cannot
-/// collide with a concurrent increment, even on an earlier release.
-fn difference(entry: &Entry, saved: &StoreKey) -> Option<i64> {
-    let (Value::Counter(present), Value::Counter(wanted)) = (&entry.value, &saved.value) else {
-        return None;
-    };
-    let is_plain = entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty();
-    wanted.checked_sub(*present).filter(|_| is_plain)
+/// The sum of the counter parts whose remaining lease satisfies a condition.
+fn leased_amount(parts: &[SavedPart], is_counted: impl Fn(Duration) -> bool) -> i64 {
+    let counted = parts
+        .iter()
+        .filter(|part| part.left.is_some_and(&is_counted));
+    counted.fold(0, |sum, part| sum.saturating_add(part.amount))
 }
 
-/// Returns the edits that restore a key's saved value, regardless of its current type.
-fn edits(saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
-    let StoreKey {
-        key,
-        value,
-        expires,
-        ..
-    } = saved;
-    let mut actions = vec![Action::Delete];
-    match value {
-        Value::Counter(sum) => match entry.and_then(|entry| difference(entry, saved)) {
-            Some(difference) => actions = vec![Action::Count(difference)],
-            None => actions.push(Action::Count(*sum)),
-        },
-        Value::Set(elements) => actions.extend(elements.iter().cloned().map(Action::Insert)),
-        Value::Map(fields) => {
-            actions.extend(
-                fields
-                    .iter()
-                    .map(|(name, value)| Action::PutField(name.clone(), value.clone())),
-            );
+/// Returns the actions that restore a counter without a lease of its own. An agent has only one
+/// part in a counter, so it cannot re-create the parts that have one.
+fn counter_actions(kv: &Kv, sum: i64, parts: &[SavedPart], entry: Option<&Entry>) -> Vec<Action> {
+    let unexpired = sum.saturating_sub(leased_amount(parts, |left| left.is_zero()));
+    let lasting = sum.saturating_sub(leased_amount(parts, |_| true));
+    if let Some(entry) = entry.filter(|entry| entry.ends.is_none() && entry.others.is_empty())
+        && let Value::Counter(present) = entry.value
+    {
+        if present == unexpired {
+            return Vec::new();
         }
-        register => actions = vec![Action::Put(register.bytes().cloned().unwrap_or_default())],
+        // Unlike a deletion, adding the difference cannot collide with a concurrent increment, even
+        // on an earlier release.
+        let present_parts = backup::parts(&backup::writes(kv, &entry.key, &entry.value), 0);
+        if present_parts.iter().all(|part| part.left.is_none())
+            && let Some(difference) = lasting.checked_sub(present)
+        {
+            return vec![Action::Count(difference)];
+        }
     }
-    let lasts = expires.map(|at| Duration::from_millis(at.saturating_sub(now).max(1)));
-    actions
-        .into_iter()
-        .map(|action| Edit {
-            key: key.to_string(),
+    vec![Action::Delete, Action::Count(lasting)]
+}
+
+/// Returns the edits that restore a key's saved value, regardless of its current type. Parts that
+/// have expired since the backup stay out.
+fn edits(kv: &Kv, saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
+    let parts = backup::parts(&saved.writes, now);
+    let actions = match &saved.value {
+        Value::Counter(sum) if saved.expires.is_none() => counter_actions(kv, *sum, &parts, entry),
+        Value::Counter(sum) => {
+            let expired = leased_amount(&parts, |left| left.is_zero());
+            vec![Action::Delete, Action::Count(sum.saturating_sub(expired))]
+        }
+        Value::Set(elements) => {
+            let inserts = elements.iter().cloned().map(Action::Insert);
+            once(Action::Delete).chain(inserts).collect()
+        }
+        Value::Map(fields) => {
+            let puts = fields
+                .iter()
+                .map(|(name, value)| Action::PutField(name.clone(), value.clone()));
+            once(Action::Delete).chain(puts).collect()
+        }
+        register => vec![Action::Put(register.bytes().cloned().unwrap_or_default())],
+    };
+    // Several members may have added the same element. It lasts as long as any of their writes.
+    let mut lifetimes = BTreeMap::new();
+    for part in &parts {
+        let longest = lifetimes.entry(&part.name).or_insert(part.left);
+        *longest = longest.zip(part.left).map(|(one, other)| one.max(other));
+    }
+    let key_lifetime = saved
+        .expires
+        .map(|at| Duration::from_millis(at.saturating_sub(now).max(1)));
+    let edit = |action| {
+        let lasts = match &action {
+            Action::Insert(name) | Action::PutField(name, _) => lifetimes.get(name).copied(),
+            _ => None,
+        };
+        Edit {
+            key: saved.key.to_string(),
             action,
             expects: None,
-            lasts,
-        })
+            lasts: lasts.unwrap_or(key_lifetime),
+        }
+    };
+    actions
+        .into_iter()
+        .map(edit)
+        .filter(|edit| edit.lasts != Some(Duration::ZERO))
         .collect()
 }
 
@@ -279,6 +315,7 @@ impl Batch<'_> {
 mod tests {
     use thane::kv::limits::PARTS_MAX;
     use thane::{ErrorKind, Node};
+    use thane_test_support::wait_until_async;
 
     use super::*;
 
@@ -424,6 +461,60 @@ mod tests {
             "{running:?}"
         );
         assert_eq!((found, kv.get("same").unwrap().version), (lasting, version));
+    }
+
+    #[tokio::test]
+    async fn a_restore_revives_no_part_that_has_expired() {
+        let [a, b, new] = [start("a").await, start("b").await, start("new").await];
+        b.join(a.local_addr()).await.unwrap();
+        let hour = Duration::from_secs(3600);
+        let leased = |key: &str, action, lasts| Edit {
+            key: key.to_owned(),
+            action,
+            expects: None,
+            lasts: Some(lasts),
+        };
+        let kv = b.kv();
+        a.kv().count("stock", 10).await.unwrap();
+        wait_until_async("the counter", async || kv.get("stock").is_some()).await;
+        kv.insert("door", "admin").await.unwrap();
+        let edits = vec![
+            leased(
+                "door",
+                Action::Insert("guest".into()),
+                Duration::from_secs(2),
+            ),
+            leased("door", Action::Insert("tenant".into()), hour),
+            leased("stock", Action::Count(5), Duration::from_secs(2)),
+        ];
+        kv.write(edits).await.unwrap();
+        let history = Some(backup::history(&kv, "").await.unwrap());
+        let keys = save(&kv).await.unwrap();
+        let values = |kv: &Kv| kv.list("").map(|entry| entry.value).collect::<Vec<_>>();
+        let door = Value::Set(["admin", "tenant"].map(str::to_owned).into());
+        let wanted = [door, Value::Counter(10)];
+        wait_until_async("the expiry", async || values(&kv) == wanted).await;
+
+        for kv in [b.kv(), new.kv()] {
+            let section = Section {
+                kv,
+                keys: keys.clone(),
+                history: history.clone(),
+            };
+            restore(&section, "", drop).await.unwrap();
+            assert_eq!(values(&section.kv), wanted);
+            section.kv.remove("door", "admin").await.unwrap();
+            assert!(section.kv.get("door").unwrap().ends.is_some());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_counter_refuses_to_overflow() {
+        let node = start("a").await;
+        node.kv().count("hits", i64::MAX).await.unwrap();
+        let error = Error::from(node.kv().count("hits", 1).await.unwrap_err());
+        assert!(error.to_string().contains("overflow"), "{error}");
+        assert_eq!(node.kv().count("hits", -1).await.unwrap(), i64::MAX - 1);
     }
 
     /// The file has an overwritten value, a counter with two parts, and the reset of a deleted
