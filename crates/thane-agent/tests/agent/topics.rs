@@ -109,6 +109,36 @@ fn messages_reach_all_members_their_handlers_and_late_joiners() {
 }
 
 #[test]
+fn the_handler_of_a_late_joiner_does_not_receive_the_history() {
+    let first = agent("first", None, &[]);
+    // A message that is still being gossiped is new to a joiner, and this rule never gossips.
+    assert!(
+        thane(
+            &first,
+            &["topics", "create", "deploys", "-stop=anti-entropy"]
+        )
+        .0
+    );
+    assert!(publish_lines(&first, "deploys", b"v1\nv2\n"));
+
+    let handled = Scratch::new();
+    let script = format!(
+        "-event-handler=topic:deploys=echo \"$(cat)\" >> {}",
+        handled.path()
+    );
+    let late = agent("late", Some(&first), &[&script]);
+    wait_for_topic(&late, "deploys");
+    assert_eq!(
+        thane(&late, &["subscribe", "deploys", "-from=oldest", "-count=2"]),
+        (true, "v1\nv2\n".to_owned())
+    );
+
+    // The handler runs in order, so it would receive the history before this message.
+    assert!(thane(&late, &["publish", "deploys", "v3"]).0);
+    assert_eq!(handled.wait_for("v3\n"), "v3\n");
+}
+
+#[test]
 fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
     let cursor: Scratch = Scratch::new();
     let alone: Agent = agent("alone", None, &[]);

@@ -172,6 +172,9 @@ impl Topics {
             {
                 self.persistence.topic_changed(id);
             }
+            if let Some(topic) = self.by_id.get_mut(&id) {
+                topic.log.history_is_complete();
+            }
             self.compared(cx, id);
         }
     }
@@ -527,6 +530,9 @@ impl Topics {
             && !missing
                 .iter()
                 .any(|(sender, numbers)| topic.log.is_gap(sender, numbers));
+        if brought_nothing && missing.is_empty() {
+            topic.log.history_is_complete();
+        }
         let expires_in = topic.log.expires_in(now);
         wanted.extend(
             missing

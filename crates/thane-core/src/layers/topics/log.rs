@@ -79,6 +79,9 @@ pub(crate) struct Log {
     /// Whether a comparison has completed since this process started. Messages that peers trimmed
     /// before then are not reported as a gap.
     has_compared: bool,
+    /// Whether a comparison has found nothing to fetch. The first comparison counts as complete
+    /// before the messages that it requests have arrived.
+    has_history: bool,
     /// Whether a previous run of this member had the topic.
     is_restored: bool,
     /// Whether the batches being inserted are history sent by another member.
@@ -318,7 +321,7 @@ impl Log {
 
     /// The starting position for a subscriber that wants only new messages.
     pub(crate) fn now(&self) -> u64 {
-        if self.has_compared {
+        if self.has_history {
             self.next
         } else {
             self.next | WITHOUT_HISTORY
@@ -328,6 +331,12 @@ impl Log {
     /// Notes that the topic was created here, so no other member has any history.
     pub(crate) fn mark_created_locally(&mut self) {
         self.has_compared = true;
+        self.has_history = true;
+    }
+
+    /// Notes that a peer retains no message that this log is missing.
+    pub(crate) fn history_is_complete(&mut self) {
+        self.has_history = true;
     }
 
     /// Notes that a publisher's numbers begin at `first`, unless this log already knows the
@@ -343,7 +352,7 @@ impl Log {
 
     /// Sets whether the next batches are history sent by another member.
     pub(crate) fn is_loading_history(&mut self, is_history: bool) {
-        self.is_loading_history = is_history && !self.has_compared;
+        self.is_loading_history = is_history && !self.has_history;
     }
 
     /// The number of messages in the history, their size in bytes, and the number of waiting

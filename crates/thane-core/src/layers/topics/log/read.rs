@@ -209,7 +209,7 @@ impl Log {
             count.min(usize::try_from(most).unwrap_or(usize::MAX)),
             bytes,
         );
-        let is_behind = next == self.next && self.has_compared;
+        let is_behind = next == self.next && self.has_history;
         (
             items,
             if is_behind {
