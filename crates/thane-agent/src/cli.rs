@@ -16,7 +16,7 @@ use thane_cli::{
     Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave,
     gossip_keys, identity, info, join, keygen, kv, leave, listed, lock, members, monitor,
     no_such_command, operator, order, print_version, publish, query, reachability, ready, reload,
-    rtt, services, subscribe, tags, template, topics, ui, version, voters,
+    rtt, services, show_help, subscribe, tags, template, topics, ui, version, voters,
 };
 use thane_daemon::agent;
 use thane_term::exit::Exit;
@@ -28,226 +28,77 @@ const COMMIT: &str = env!("THANE_BUILD_COMMIT");
 
 /// The commands, sorted by name.
 const COMMANDS: &[Command] = &[
-    Command {
-        flags: acl::flags,
-        run: Run::Group(acl::run, acl::COMMANDS),
-    },
+    Command::group(acl::flags, show_help, acl::COMMANDS),
     Command {
         flags: agent::flags,
         run: Run::Raw(agent::run),
     },
-    Command {
-        flags: backup::flags,
-        run: Run::Group(backup::run, backup::COMMANDS),
-    },
-    Command {
-        flags: cells::flags,
-        run: Run::Group(cells::run, cells::COMMANDS),
-    },
-    Command {
-        flags: checks::flags,
-        run: Run::Parsed(checks::run),
-    },
-    Command {
-        flags: completion::flags,
-        run: Run::Parsed(completion::run),
-    },
-    Command {
-        flags: demo::flags,
-        run: Run::Group(
-            demo::run,
-            &[
-                Command {
-                    flags: demo::cells::flags,
-                    run: Run::Parsed(demo::cells::run),
-                },
-                Command {
-                    flags: demo::kv::flags,
-                    run: Run::Parsed(demo::kv::run),
-                },
-                Command {
-                    flags: demo::locks::flags,
-                    run: Run::Parsed(demo::locks::run),
-                },
-                Command {
-                    flags: demo::services::flags,
-                    run: Run::Parsed(demo::services::run),
-                },
-            ],
-        ),
-    },
-    Command {
-        flags: doctor::flags,
-        run: Run::PerCell(doctor::run),
-    },
-    Command {
-        flags: event::flags,
-        run: Run::Parsed(event::run),
-    },
-    Command {
-        flags: explain::flags,
-        run: Run::Parsed(explain::run),
-    },
-    Command {
-        flags: force_leave::flags,
-        run: Run::Parsed(force_leave::run),
-    },
-    Command {
-        flags: help::flags,
-        run: Run::Parsed(help::run),
-    },
-    Command {
-        flags: identity::flags,
-        run: Run::Group(identity::run, identity::COMMANDS),
-    },
-    Command {
-        flags: info::flags,
-        run: Run::PerCell(info::run),
-    },
-    Command {
-        flags: init::flags,
-        run: Run::Parsed(init::run),
-    },
-    Command {
-        flags: join::flags,
-        run: Run::Parsed(join::run),
-    },
+    Command::group(backup::flags, show_help, backup::COMMANDS),
+    Command::group(cells::flags, cells::run, cells::COMMANDS),
+    Command::new(checks::flags, checks::run),
+    Command::new(completion::flags, completion::run),
+    Command::group(
+        demo::flags,
+        demo::run,
+        &[
+            Command::new(demo::cells::flags, demo::cells::run),
+            Command::new(demo::kv::flags, demo::kv::run),
+            Command::new(demo::locks::flags, demo::locks::run),
+            Command::new(demo::services::flags, demo::services::run),
+        ],
+    ),
+    Command::per_cell(doctor::flags, doctor::run),
+    Command::new(event::flags, event::run),
+    Command::new(explain::flags, explain::run),
+    Command::new(force_leave::flags, force_leave::run),
+    Command::new(help::flags, help::run),
+    Command::group(identity::flags, show_help, identity::COMMANDS),
+    Command::per_cell(info::flags, info::run),
+    Command::new(init::flags, init::run),
+    Command::new(join::flags, join::run),
     Command {
         flags: keygen::flags,
         run: Run::Lenient(keygen::run),
     },
-    Command {
-        flags: gossip_keys::flags,
-        run: Run::Parsed(gossip_keys::run),
-    },
-    Command {
-        flags: kv::flags,
-        run: Run::Group(kv::run, kv::COMMANDS),
-    },
-    Command {
-        flags: leave::flags,
-        run: Run::Parsed(leave::run),
-    },
-    Command {
-        flags: lock::flags,
-        run: Run::Parsed(lock::run),
-    },
-    Command {
-        flags: man::flags,
-        run: Run::Parsed(man::run),
-    },
-    Command {
-        flags: members::flags,
-        run: Run::Parsed(members::run),
-    },
-    Command {
-        flags: migrate::flags,
-        run: Run::Group(migrate::run, migrate::COMMANDS),
-    },
-    Command {
-        flags: monitor::flags,
-        run: Run::Parsed(monitor::run),
-    },
-    Command {
-        flags: operator::flags,
-        run: Run::Group(operator::run, operator::COMMANDS),
-    },
-    Command {
-        flags: order::flags,
-        run: Run::Group(order::run, order::COMMANDS),
-    },
-    Command {
-        flags: publish::flags,
-        run: Run::PerCell(publish::run),
-    },
-    Command {
-        flags: query::flags,
-        run: Run::Parsed(query::run),
-    },
-    Command {
-        flags: reachability::flags,
-        run: Run::Parsed(reachability::run),
-    },
-    Command {
-        flags: ready::flags,
-        run: Run::Parsed(ready::run),
-    },
-    Command {
-        flags: reload::flags,
-        run: Run::Parsed(reload::run),
-    },
-    Command {
-        flags: rtt::flags,
-        run: Run::Parsed(rtt::run),
-    },
-    Command {
-        flags: services::flags,
-        run: Run::Group(services::run, SERVICES),
-    },
-    Command {
-        flags: sim::flags,
-        run: Run::Group(sim::run, sim::COMMANDS),
-    },
-    Command {
-        flags: subscribe::flags,
-        run: Run::Parsed(subscribe::run),
-    },
-    Command {
-        flags: tags::flags,
-        run: Run::Parsed(tags::run),
-    },
-    Command {
-        flags: template::flags,
-        run: Run::Parsed(template::run),
-    },
-    Command {
-        flags: topics::flags,
-        run: Run::Group(topics::run, topics::COMMANDS),
-    },
-    Command {
-        flags: ui::flags,
-        run: Run::Parsed(ui::run),
-    },
-    Command {
-        flags: validate::flags,
-        run: Run::Parsed(validate::run),
-    },
+    Command::new(gossip_keys::flags, gossip_keys::run),
+    Command::group(kv::flags, kv::run, kv::COMMANDS),
+    Command::new(leave::flags, leave::run),
+    Command::new(lock::flags, lock::run),
+    Command::new(man::flags, man::run),
+    Command::new(members::flags, members::run),
+    Command::group(migrate::flags, show_help, migrate::COMMANDS),
+    Command::new(monitor::flags, monitor::run),
+    Command::group(operator::flags, show_help, operator::COMMANDS),
+    Command::group(order::flags, order::run, order::COMMANDS),
+    Command::per_cell(publish::flags, publish::run),
+    Command::new(query::flags, query::run),
+    Command::new(reachability::flags, reachability::run),
+    Command::new(ready::flags, ready::run),
+    Command::new(reload::flags, reload::run),
+    Command::new(rtt::flags, rtt::run),
+    Command::group(services::flags, services::run, SERVICES),
+    Command::group(sim::flags, sim::run, sim::COMMANDS),
+    Command::new(subscribe::flags, subscribe::run),
+    Command::new(tags::flags, tags::run),
+    Command::new(template::flags, template::run),
+    Command::group(topics::flags, topics::run, topics::COMMANDS),
+    Command::new(ui::flags, ui::run),
+    Command::new(validate::flags, validate::run),
     Command {
         flags: version::flags,
         run: Run::Lenient(|parsed, output| version::run(COMMIT, parsed, output)),
     },
-    Command {
-        flags: voters::flags,
-        run: Run::Group(voters::run, voters::COMMANDS),
-    },
+    Command::group(voters::flags, voters::run, voters::COMMANDS),
 ];
 
 /// The subcommands of `services`, sorted by name.
 const SERVICES: &[Command] = &[
-    Command {
-        flags: services::deregister_flags,
-        run: Run::Parsed(services::deregister),
-    },
-    Command {
-        flags: services::list_flags,
-        run: Run::Parsed(services::list),
-    },
-    Command {
-        flags: services::maint_flags,
-        run: Run::Parsed(services::maint),
-    },
-    Command {
-        flags: services::register_flags,
-        run: Run::Parsed(services::register),
-    },
-    Command {
-        flags: services::show_flags,
-        run: Run::Parsed(services::show),
-    },
-    Command {
-        flags: validate::services_flags,
-        run: Run::Parsed(validate::run_services),
-    },
+    Command::new(services::deregister_flags, services::deregister),
+    Command::new(services::list_flags, services::list),
+    Command::new(services::maint_flags, services::maint),
+    Command::new(services::register_flags, services::register),
+    Command::new(services::show_flags, services::show),
+    Command::new(validate::services_flags, validate::run_services),
 ];
 
 /// The commands that handle SIGTERM themselves, because they must clean up.

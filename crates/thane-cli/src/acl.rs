@@ -9,25 +9,16 @@ use thane_api::documents::operator::{AclDocument, TokenEntry};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
+use super::Command;
 use super::connection::{connect, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::signed_change::fetch;
-use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: list_flags,
-        run: Run::Parsed(list),
-    },
-    Command {
-        flags: policy::flags,
-        run: Run::Parsed(policy::run),
-    },
-    Command {
-        flags: token::flags,
-        run: Run::Parsed(token::run),
-    },
+    Command::new(list_flags, list),
+    Command::new(policy::flags, policy::run),
+    Command::new(token::flags, token::run),
 ];
 
 pub fn flags() -> FlagSet {
@@ -41,10 +32,6 @@ pub fn flags() -> FlagSet {
     ))
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
-}
-
-pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    Err(Failure::NothingToDo)
 }
 
 fn list_flags() -> FlagSet {

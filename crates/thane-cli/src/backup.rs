@@ -20,7 +20,14 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 use super::signed_change::{refuse_on_terminal, warn};
-use super::{Command, Run, remedy};
+use super::{Command, remedy};
+
+thane_term::flags! {
+    STALE: bool = "stale",
+    FORCE: bool = "force",
+    ONLY: [String] = "only",
+    ABOVE: i64 = "above",
+}
 
 /// The size of one part of an upload.
 const PART_BYTES: u64 = 1 << 20;
@@ -29,18 +36,9 @@ const STANDARD: &str = "-";
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: inspect_flags,
-        run: Run::Parsed(inspect),
-    },
-    Command {
-        flags: restore_flags,
-        run: Run::Parsed(restore),
-    },
-    Command {
-        flags: save_flags,
-        run: Run::Parsed(save),
-    },
+    Command::new(inspect_flags, inspect),
+    Command::new(restore_flags, restore),
+    Command::new(save_flags, save),
 ];
 
 pub fn flags() -> FlagSet {
@@ -51,10 +49,6 @@ pub fn flags() -> FlagSet {
          external services, its prepared queries, and its policies and tokens.",
     )))
     .example("thane backup save nightly.backup")
-}
-
-pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    Err(Failure::NothingToDo)
 }
 
 fn file_name(parsed: &Parsed) -> Result<&str, Failure> {
@@ -75,14 +69,12 @@ fn save_flags() -> FlagSet {
          owner can read it. With -, the backup goes to standard output.",
     )))
     .mixed()
-    .bool(
-        "stale",
-        false,
+    .flag(
+        STALE,
         "Save the data that this agent has, even if it is cut off or the voters have no quorum.",
     )
-    .bool(
-        "force",
-        false,
+    .flag(
+        FORCE,
         "Replace FILE even if the new backup seems to be of an empty or different cluster.",
     )
     .example("thane backup save nightly.backup")
@@ -110,7 +102,7 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     download(parsed, |data| target.append(data).map_err(unwritable))?;
     let summary = verify(name, target.read_back().map_err(unwritable)?)?;
     // A missing or damaged file has nothing to lose.
-    if !parsed.bool("force")
+    if !parsed[FORCE]
         && let Ok(earlier) = open(name).and_then(|file| verify(name, file))
         && let Some(reason) = summary.discontinuity(&earlier)
     {
@@ -137,7 +129,7 @@ fn download(
 ) -> Result<(), Failure> {
     let mut client = connect(parsed)?;
     let request = SaveBackup {
-        is_stale: parsed.bool("stale"),
+        is_stale: parsed[STALE],
     };
     let progress = Progress::start("Taking a backup");
     loop {
@@ -199,14 +191,13 @@ fn restore_flags() -> FlagSet {
          their messages are published again. A damaged file is rejected before anything changes.",
     )))
     .mixed()
-    .list(
-        "only",
+    .flag(
+        ONLY,
         "Restore only this section: consistent, store, topics, catalog, queries or \
                    operator. Can be repeated.",
     )
-    .int(
-        "above",
-        0,
+    .flag(
+        ABOVE,
         "Continue revisions and fencing tokens above this number.",
     )
     .example("thane backup restore nightly.backup")
@@ -217,14 +208,12 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let name = file_name(parsed)?;
     let format = Format::of(parsed)?;
     let request = RestoreBackup {
-        only: parsed
-            .list("only")
+        only: parsed[ONLY]
             .iter()
             .flat_map(|names| names.split(','))
             .map(str::to_owned)
             .collect(),
-        above: parsed
-            .int("above")
+        above: parsed[ABOVE]
             .try_into()
             .map_err(|_negative| Failure::Usage("-above must not be negative."))?,
     };

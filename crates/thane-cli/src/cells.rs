@@ -9,17 +9,18 @@ use thane_term::output::{Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{CellEntry, ListCells, RemoveCell};
 
+use super::Command;
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
-use super::{Command, Run};
+
+thane_term::flags! {
+    CACHED: bool = "cached",
+}
 
 const STATUS: usize = 1;
 
-pub const COMMANDS: &[Command] = &[Command {
-    flags: remove_flags,
-    run: Run::Parsed(remove),
-}];
+pub const COMMANDS: &[Command] = &[Command::new(remove_flags, remove)];
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -30,9 +31,8 @@ pub fn flags() -> FlagSet {
          unreachable, and after an hour as silent. Its member counts are then the last that it \
          reported, accurate to about an eighth.",
     )))
-    .bool(
-        "cached",
-        false,
+    .flag(
+        CACHED,
         "Show what this agent already knows, without querying the cells.",
     )
     .example("thane cells")
@@ -45,7 +45,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         parsed,
         "listing the cells",
         &ListCells {
-            pings: !parsed.bool("cached"),
+            pings: !parsed[CACHED],
         },
     )?;
     drop(progress);

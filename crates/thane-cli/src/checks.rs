@@ -9,6 +9,11 @@ use thane_wire::rpc::{CheckEntry, ListChecks};
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 
+thane_term::flags! {
+    NODE: str = "node",
+    FAILING: bool = "failing",
+}
+
 /// The index of the output column, which may be long.
 const OUTPUT: usize = 4;
 
@@ -21,8 +26,8 @@ pub fn flags() -> FlagSet {
          agents, the output dates from the last change of status.",
     )))
     .mixed()
-    .string("node", "", "Show only the checks of this node.")
-    .bool("failing", false, "Show only checks that are not passing.")
+    .flag(NODE, "Show only the checks of this node.")
+    .flag(FAILING, "Show only checks that are not passing.")
     .example("thane checks -failing")
     .example("thane checks web")
 }
@@ -36,7 +41,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let request = ListChecks {
         service: service.to_owned(),
-        node: parsed.string("node").to_owned(),
+        node: parsed[NODE].to_owned(),
     };
     let mut checks = call(parsed, "listing checks", &request)?;
     if checks.is_empty() && !(service.is_empty() && request.node.is_empty()) {
@@ -46,7 +51,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "List them with 'thane services' and 'thane members'.",
         ));
     }
-    if parsed.bool("failing") {
+    if parsed[FAILING] {
         checks.retain(|check| check.health != "passing");
     }
     checks.sort_by_key(|check| rank(&check.health));

@@ -11,6 +11,12 @@ use thane_wire::rpc::RpcCommand;
 
 use super::remedy;
 
+thane_term::flags! {
+    pub(crate) RPC_ADDR: str = "rpc-addr",
+    RPC_AUTH: str = "rpc-auth",
+    pub(crate) CELL: str = "cell",
+}
+
 /// The default address of an agent.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7373";
 
@@ -33,16 +39,15 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
     let address = from_environment(&["SERF_RPC_ADDR", ADDRESS_VARIABLE])
         .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
     flags
-        .string(
-            "rpc-addr",
+        .flag_or(
+            RPC_ADDR,
             &address,
             "RPC address of the agent. Can also be set with $THANE_RPC_ADDR or $SERF_RPC_ADDR.",
         )
         // The default is filled in later, so that the help does not reveal a token from the
         // environment.
-        .string(
-            "rpc-auth",
-            "",
+        .flag(
+            RPC_AUTH,
             "ACL token, or the agent's rpc_auth. Can also be set with $THANE_TOKEN or \
              $SERF_RPC_AUTH.",
         )
@@ -50,7 +55,7 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
 
 /// Connects to the agent selected by the flags.
 pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
-    try_connect(parsed).map_err(|error| unconnected(parsed.string("rpc-addr"), &error))
+    try_connect(parsed).map_err(|error| unconnected(&parsed[RPC_ADDR], &error))
 }
 
 /// Like [`connect`], for a command that a user who can read the agent's data directory may run
@@ -58,23 +63,23 @@ pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
 pub(super) fn connect_as_host(parsed: &Parsed) -> Result<Client, Failure> {
     let mut client = connect(parsed)?;
     if token(parsed).is_empty() && cell(parsed).is_none() {
-        client.log_in_as_host(parsed.string("rpc-addr"));
+        client.log_in_as_host(&parsed[RPC_ADDR]);
     }
     Ok(client)
 }
 
 /// Like [`connect`], for a caller that acts on the cause of a failure.
 pub(super) fn try_connect(parsed: &Parsed) -> Result<Client, ConnectError> {
-    Ok(Client::connect(parsed.string("rpc-addr"), &token(parsed))?
-        .in_cell(cell(parsed).map(str::to_owned)))
+    Ok(
+        Client::connect(&parsed[RPC_ADDR], &token(parsed))?
+            .in_cell(cell(parsed).map(str::to_owned)),
+    )
 }
 
 /// Returns the value of `-cell`. An empty name is passed on as an invalid name, so that an unset
 /// variable in a script does not select the local cell.
 pub(super) fn cell(parsed: &Parsed) -> Option<&str> {
-    parsed
-        .optional_string("cell")
-        .filter(|_| parsed.is_set("cell"))
+    parsed.given(CELL)
 }
 
 /// Connects to the agent at `address`, using the token from the flags.
@@ -92,8 +97,8 @@ pub(super) fn unconnected(address: &str, error: &ConnectError) -> Failure {
 
 /// Returns the token from the flags or the environment, or an empty string if there is none.
 pub fn token(parsed: &Parsed) -> String {
-    if parsed.is_set("rpc-auth") {
-        parsed.string("rpc-auth").to_owned()
+    if parsed.is_set(RPC_AUTH) {
+        parsed[RPC_AUTH].to_owned()
     } else {
         from_environment(&["SERF_RPC_AUTH", TOKEN_VARIABLE]).unwrap_or_default()
     }

@@ -11,11 +11,16 @@ use thane_term::output::{Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{Diagnose, ExamineMember, Explain, OrderStatus};
 
-use super::connection::{connect_as_host, connect_to, failed, with_connection};
+use super::connection::{RPC_ADDR, connect_as_host, connect_to, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::explain::width;
 use super::fan_out::with_cells;
 use super::progress::Progress;
+
+thane_term::flags! {
+    MEMBER: str = "member",
+    PEER_RPC: [String] = "peer-rpc",
+}
 
 /// Maximum time to wait for voters that have never had a leader. Operators run this command as soon
 /// as the last one starts.
@@ -36,14 +41,13 @@ pub fn flags() -> FlagSet {
          Exits with status 0 if there are no errors or warnings, and 1 if there are any or the \
          agent cannot be queried.",
     ))))
-    .string(
-        "member",
-        "",
+    .flag(
+        MEMBER,
         "Show the findings of this member instead. The agent fetches them, so the member never \
          sees your token.",
     )
-    .list(
-        "peer-rpc",
+    .flag(
+        PEER_RPC,
         "RPC address of another agent in the cluster, whose view to compare. May be repeated.",
     )
     .example("thane doctor")
@@ -53,16 +57,16 @@ pub fn flags() -> FlagSet {
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    if parsed.is_set("member") && parsed.is_set("peer-rpc") {
+    if parsed.is_set(MEMBER) && parsed.is_set(PEER_RPC) {
         return Err(Failure::Usage(
             "-member and -peer-rpc cannot be used together.",
         ));
     }
     let progress = Progress::start("querying the agent...");
     let mut client = connect_as_host(parsed)?;
-    if parsed.is_set("member") {
+    if parsed.is_set(MEMBER) {
         let request = ExamineMember {
-            member: parsed.string("member").to_owned(),
+            member: parsed[MEMBER].to_owned(),
             width: width() as u64,
         };
         let findings = client
@@ -79,12 +83,12 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Err(Failure::Aside(findings.problems + "."))
         };
     }
-    let mut own = view(parsed.string("rpc-addr"), &mut client)?;
+    let mut own = view(&parsed[RPC_ADDR], &mut client)?;
     let deadline = Instant::now() + FIRST_ELECTION_MAX;
     while own.awaits_voters() && Instant::now() < deadline {
         progress.note("waiting for the voters' first election...");
         thread::sleep(RECHECK_INTERVAL);
-        own = view(parsed.string("rpc-addr"), &mut client)?;
+        own = view(&parsed[RPC_ADDR], &mut client)?;
     }
     let mut troubled = Vec::new();
     for name in own.troubled_members() {
@@ -101,7 +105,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let voters = client.call(&OrderStatus).unwrap_or_default();
     let mut peers = Vec::new();
     let mut silent = Vec::new();
-    for address in parsed.list("peer-rpc") {
+    for address in &parsed[PEER_RPC] {
         progress.note(&format!("querying {address}..."));
         match connect_to(address, parsed).and_then(|mut client| view(address, &mut client)) {
             Ok(peer) => peers.push(peer),

@@ -5,6 +5,10 @@ use thane_term::format::{go_quote, json, json_line};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::Failure;
 
+thane_term::flags! {
+    pub FORMAT: str = "format",
+}
+
 /// The value of `-format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
@@ -14,7 +18,7 @@ pub enum Format {
 
 /// Adds `-format` to a command.
 pub fn with_format(flags: FlagSet) -> FlagSet {
-    flags.string("format", "text", "Output format: text or json.")
+    flags.flag_or(FORMAT, "text", "Output format: text or json.")
 }
 
 impl Format {
@@ -23,7 +27,7 @@ impl Format {
     /// # Errors
     /// Serf's message, if the format is unknown.
     pub fn of(parsed: &Parsed) -> Result<Self, Failure> {
-        match parsed.string("format") {
+        match &parsed[FORMAT] {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
             other => Err(Failure::with_hint(
@@ -36,7 +40,7 @@ impl Format {
     /// Whether to print errors as JSON, which requires that the command has `-format` and that it
     /// is set to `json`.
     pub(super) fn wants_json(parsed: &Parsed) -> bool {
-        parsed.optional_string("format") == Some("json")
+        &parsed[FORMAT] == "json"
     }
 }
 

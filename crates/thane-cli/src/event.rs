@@ -9,6 +9,10 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::{self, with_cells};
 
+thane_term::flags! {
+    COALESCE: bool = "coalesce",
+}
+
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "event [flags] NAME [PAYLOAD]",
@@ -17,8 +21,8 @@ pub fn flags() -> FlagSet {
          it when they return. Flags must come before the name: the argument after the name is the \
          payload, even if it looks like a flag.",
     ))))
-    .bool(
-        "coalesce",
+    .flag_or(
+        COALESCE,
         true,
         "Allow members to deliver only the newest of several events with this name.",
     )
@@ -38,7 +42,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         }
     };
     let format = Format::of(parsed)?;
-    let coalesce = parsed.bool("coalesce");
+    let coalesce = parsed[COALESCE];
     let text = match format {
         Format::Text => format!("Event '{name}' dispatched! Coalescing enabled: {coalesce}"),
         Format::Json => as_json(&SentEvent {

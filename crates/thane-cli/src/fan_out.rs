@@ -13,9 +13,14 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{ListCells, Request};
 
-use super::connection::{call, cell, connect, failed};
+use super::connection::{CELL, call, cell, connect, failed};
 use super::encoding::{Format, as_json};
+use super::kv::RAW;
 use super::progress::Progress;
+
+thane_term::flags! {
+    ALL_CELLS: bool = "all-cells",
+}
 
 /// Maximum number of cells in which a multi-request command runs concurrently. Each uses one of the
 /// agent's 256 connections.
@@ -25,20 +30,19 @@ const PARALLEL_MAX: usize = 64;
 const FIRST_BATCH: Duration = Duration::from_millis(500);
 
 pub(super) fn with_cell(flags: FlagSet) -> FlagSet {
-    flags.string("cell", "", "Run the command in this cell.")
+    flags.flag(CELL, "Run the command in this cell.")
 }
 
 pub(super) fn with_cells(flags: FlagSet) -> FlagSet {
-    with_cell(flags).bool(
-        "all-cells",
-        false,
+    with_cell(flags).flag(
+        ALL_CELLS,
         "Run the command in all cells, and exit with status 1 if any cell does not respond.",
     )
 }
 
 /// Whether the flags of [`with_cells`] select any cells.
 pub(super) fn is_wanted(parsed: &Parsed) -> Result<bool, Failure> {
-    match (cell(parsed), parsed.bool("all-cells")) {
+    match (cell(parsed), parsed[ALL_CELLS]) {
         (Some(_), true) => Err(Failure::Usage(
             "-cell and -all-cells cannot be used together.",
         )),
@@ -52,14 +56,12 @@ pub(super) fn each(
     output: &mut Output,
     run: fn(&Parsed, &mut Output) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if !is_wanted(parsed)? || cell(parsed).is_some() && parsed.is_on("raw") {
+    if !is_wanted(parsed)? || cell(parsed).is_some() && parsed[RAW] {
         return run(parsed, output);
     }
     let cells = match cell(parsed) {
         Some(cell) => vec![cell.to_owned()],
-        None if parsed.is_on("raw")
-            || parsed.args().get(1).is_some_and(|argument| argument == "-") =>
-        {
+        None if parsed[RAW] || parsed.args().get(1).is_some_and(|argument| argument == "-") => {
             return Err(Failure::Usage(
                 "Standard input and -raw work with only one cell; select it with -cell.",
             ));
@@ -79,7 +81,7 @@ pub(super) fn each(
             threads.spawn(move || {
                 while let Some(cell) = cells.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let ran =
-                        Output::capture(|output| run(&parsed.with_string("cell", cell), output));
+                        Output::capture(|output| run(&parsed.with_string(CELL, cell), output));
                     _ = tell.send((cell.clone(), ran));
                 }
             });

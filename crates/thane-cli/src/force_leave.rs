@@ -10,6 +10,10 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 
+thane_term::flags! {
+    PRUNE: bool = "prune",
+}
+
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "force-leave [flags] NAME",
@@ -18,9 +22,8 @@ pub fn flags() -> FlagSet {
          member that is still alive refutes this and stays in the cluster. An unknown name causes \
          a warning, not an error.",
     )))
-    .bool(
-        "prune",
-        false,
+    .flag(
+        PRUNE,
         "Also remove the member from the member list immediately.",
     )
     .example("thane force-leave -prune web-3")
@@ -33,7 +36,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ));
     };
     let format = Format::of(parsed)?;
-    let prune = parsed.bool("prune");
+    let prune = parsed[PRUNE];
     let mut client = connect(parsed)?;
     let progress = Progress::start("waiting for the broadcast");
     // Check this first, because the forced leave may remove the member from the list.

@@ -17,6 +17,14 @@ use super::progress::Progress;
 use super::remedy::remedy;
 use super::signed_change::is_on_terminal;
 
+thane_term::flags! {
+    INSTALL_FLAG: str = "install",
+    USE_FLAG: str = "use",
+    REMOVE_FLAG: str = "remove",
+    LIST_FLAG: bool = "list",
+    FORCE: bool = "force",
+}
+
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "keys [flags]",
@@ -29,25 +37,18 @@ pub fn flags() -> FlagSet {
          -remove rejects a key that a live member still encrypts with. On a terminal, both are \
          also rejected while members are down. A script gets a warning instead.",
     )))
-    .string(
-        "install",
-        "",
+    .flag(
+        INSTALL_FLAG,
         "Add this base64 key to the keyring, without encrypting with it yet.",
     )
-    .string(
-        "use",
-        "",
+    .flag(
+        USE_FLAG,
         "Encrypt with this key, which must be installed on all members.",
     )
-    .string("remove", "", "Remove this key, which must not be in use.")
-    .bool(
-        "list",
-        false,
-        "List the keys, and how many members have each.",
-    )
-    .bool(
-        "force",
-        false,
+    .flag(REMOVE_FLAG, "Remove this key, which must not be in use.")
+    .flag(LIST_FLAG, "List the keys, and how many members have each.")
+    .flag(
+        FORCE,
         "Use or remove the key even if members have failed or recently left, which may lock them \
          out.",
     )
@@ -93,16 +94,13 @@ const REMOVE: Words = Words {
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut actions = Vec::new();
     for (flag, action) in [
-        ("install", KeyAction::Install as fn(_) -> _),
-        ("use", KeyAction::Use),
-        ("remove", KeyAction::Remove),
+        (INSTALL_FLAG, KeyAction::Install as fn(_) -> _),
+        (USE_FLAG, KeyAction::Use),
+        (REMOVE_FLAG, KeyAction::Remove),
     ] {
-        let key = parsed.string(flag);
-        if !key.is_empty() {
-            actions.push(action(key));
-        }
+        actions.extend(parsed.non_empty(flag).map(action));
     }
-    if parsed.bool("list") {
+    if parsed[LIST_FLAG] {
         actions.push(KeyAction::List);
     }
     let action = match actions[..] {
@@ -127,7 +125,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         output.line(words.begin)?;
     }
     let progress = Progress::start("waiting for all members to respond");
-    let is_careful = is_on_terminal() && !parsed.bool("force");
+    let is_careful = is_on_terminal() && !parsed[FORCE];
     let mut result = match action {
         KeyAction::Use(_) | KeyAction::Remove(_) if is_careful && client.is_thane() => {
             // An earlier release closes the connection after this command.

@@ -14,37 +14,28 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{IdentityList, ListIdentities};
 
+use super::Command;
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cells;
 use super::signed_change::{SignedChange, read_key, warn, with_key_file, with_operator_key};
-use super::{Command, Run};
+
+thane_term::flags! {
+    ROLE: str = "role",
+    SHORT_LIVED: bool = "short-lived",
+    OFF: bool = "off",
+}
 
 /// The number of digits of a member's key, and of its token's ID, that the table of members shows.
 const SHORT_DIGITS: usize = 12;
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: close::flags,
-        run: Run::Parsed(close::run),
-    },
-    Command {
-        flags: list_flags,
-        run: Run::PerCell(list),
-    },
-    Command {
-        flags: revoke::flags,
-        run: Run::Parsed(revoke::run),
-    },
-    Command {
-        flags: short_lived_flags,
-        run: Run::Parsed(short_lived),
-    },
-    Command {
-        flags: token_flags,
-        run: Run::Parsed(token),
-    },
+    Command::new(close::flags, close::run),
+    Command::per_cell(list_flags, list),
+    Command::new(revoke::flags, revoke::run),
+    Command::new(short_lived_flags, short_lived),
+    Command::new(token_flags, token),
 ];
 
 pub fn flags() -> FlagSet {
@@ -59,10 +50,6 @@ pub fn flags() -> FlagSet {
     .example("thane identity revoke -operator-key=operator.key web-3")
 }
 
-pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    Err(Failure::NothingToDo)
-}
-
 fn token_flags() -> FlagSet {
     with_key_file(FlagSet::new(
         "identity token [flags] NAME|PREFIX*",
@@ -71,15 +58,13 @@ fn token_flags() -> FlagSet {
          needs no agent. Until the\n\
          token is closed, anyone who has it can join under the names that it covers.",
     ))
-    .string(
-        "role",
-        "",
+    .flag(
+        ROLE,
         "Required. 'member' has no access to consistent keys and locks, 'locks' has, and 'voter' \
          may also be a voter and change the voters.",
     )
-    .bool(
-        "short-lived",
-        false,
+    .flag(
+        SHORT_LIVED,
         "Let agents forget the token's members after a day's absence, as for an autoscaling group.",
     )
     .example("thane identity token -operator-key=operator.key -role=member 'web-*' > web.token")
@@ -92,15 +77,14 @@ fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "Specify exactly one name, or one prefix in quotes, such as 'web-*'.",
         ));
     };
-    if parsed.string("role").is_empty() {
+    if parsed[ROLE].is_empty() {
         return Err(Failure::Usage(
             "This command requires -role: member, locks or voter.",
         ));
     }
     let failed = |error: Error| Failure::new(format!("Error creating the token: {error}"));
-    let grant =
-        Grant::new(names, parsed.string("role").parse().map_err(failed)?).map_err(failed)?;
-    let grant = grant.short_lived(parsed.bool("short-lived"));
+    let grant = Grant::new(names, parsed[ROLE].parse().map_err(failed)?).map_err(failed)?;
+    let grant = grant.short_lived(parsed[SHORT_LIVED]);
     let token = read_key(parsed)?
         .join_token(&grant, SystemTime::now())
         .map_err(failed)?;
@@ -125,17 +109,13 @@ fn short_lived_flags() -> FlagSet {
          such a member after a day's absence. It can still return, unless the token has been \
          closed by then.",
     ))
-    .bool(
-        "off",
-        false,
-        "Remember the token's members again from now on.",
-    )
+    .flag(OFF, "Remember the token's members again from now on.")
     .example("thane identity short-lived -operator-key=operator.key ID")
 }
 
 fn short_lived(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let token = close::token_argument(parsed)?;
-    let is_on = !parsed.bool("off");
+    let is_on = !parsed[OFF];
     let change = SignedChange::begin_identities(parsed, "changing the token")?;
     change.ensure_key_is_deployed(parsed, None)?;
     let signed = change.key.set_short_lived(&change.known, &token, is_on);

@@ -12,6 +12,10 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 
+thane_term::flags! {
+    REPLAY: bool = "replay",
+}
+
 /// Maximum time to wait for a member to reach the agent, and the polling interval. Reaching the
 /// agent normally takes one round of gossip.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,9 +29,8 @@ pub fn flags() -> FlagSet {
          'host:port' or 'name/host:port', and the port defaults to the agent's own. The command \
          succeeds if at least one address responds.",
     )))
-    .bool(
-        "replay",
-        false,
+    .flag(
+        REPLAY,
         "Also deliver user events that were sent before the join.",
     )
     .example("thane join 10.0.0.7 10.0.0.8:7946")
@@ -43,7 +46,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut client = connect(parsed)?;
     let progress = Progress::start("waiting for the addresses to respond");
     let contacted = client
-        .join(parsed.args(), parsed.bool("replay"))
+        .join(parsed.args(), parsed[REPLAY])
         .map_err(|error| failed("joining the cluster", &error))?;
     drop(progress);
     let asked = parsed.args().len();

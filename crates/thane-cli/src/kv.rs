@@ -15,7 +15,7 @@ use thane_api::client::{Client, RpcError};
 use thane_api::documents::store::{KeyDocument, StoreStatus, shown};
 use thane_api::key_space::KeySpace;
 use thane_term::exit::Exit;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{
     ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate,
@@ -24,54 +24,41 @@ use thane_wire::rpc::{
 
 pub use self::import::consul_value;
 use self::space::{Keys, with_spaces};
+use super::Command;
 use super::connection::{failed, warn_if_stale, with_connection};
-use super::encoding::{Format, as_json, as_json_line, with_format};
+use super::encoding::{FORMAT, Format, as_json, as_json_line, with_format};
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
-use super::{Command, Run};
+
+thane_term::flags! {
+    SHARED: bool = "shared",
+    STALE: bool = "stale",
+    FIELD: str = "field",
+    ELEMENT: str = "element",
+    ALL: bool = "all",
+    pub(crate) RAW: bool = "raw",
+    CAS: str = "cas",
+    FILE: str = "file",
+    TTL: GoDuration = "ttl",
+    BY: i64 = "by",
+    RECURSE: bool = "recurse",
+    FORCE: bool = "force",
+    VALUES: bool = "values",
+    ONLY_CHANGES: bool = "only-changes",
+}
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: count_flags,
-        run: Run::PerCell(count),
-    },
-    Command {
-        flags: delete_flags,
-        run: Run::PerCell(delete),
-    },
-    Command {
-        flags: export::flags,
-        run: Run::Parsed(export::run),
-    },
-    Command {
-        flags: get_flags,
-        run: Run::PerCell(get),
-    },
-    Command {
-        flags: import::flags,
-        run: Run::Parsed(import::run),
-    },
-    Command {
-        flags: list_flags,
-        run: Run::PerCell(list),
-    },
-    Command {
-        flags: transfer::flags,
-        run: Run::Parsed(transfer::run),
-    },
-    Command {
-        flags: put_flags,
-        run: Run::PerCell(put),
-    },
-    Command {
-        flags: status_flags,
-        run: Run::PerCell(status),
-    },
-    Command {
-        flags: watch_flags,
-        run: Run::Parsed(watch),
-    },
+    Command::per_cell(count_flags, count),
+    Command::per_cell(delete_flags, delete),
+    Command::new(export::flags, export::run),
+    Command::per_cell(get_flags, get),
+    Command::new(import::flags, import::run),
+    Command::per_cell(list_flags, list),
+    Command::new(transfer::flags, transfer::run),
+    Command::per_cell(put_flags, put),
+    Command::per_cell(status_flags, status),
+    Command::new(watch_flags, watch),
 ];
 
 pub fn flags() -> FlagSet {
@@ -95,7 +82,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Adds the flags that select a key space.
 fn with_space(flags: FlagSet) -> FlagSet {
-    with_spaces(flags).bool("shared", false, "Use the small store that all cells share.")
+    with_spaces(flags).flag(SHARED, "Use the small store that all cells share.")
 }
 
 /// Returns the key space that the agent serves at `/v1/kv`, or `None` if it serves no HTTP. The
@@ -122,9 +109,8 @@ pub fn consul_space(client: &mut Client, prefix: &str) -> Result<Option<KeySpace
 }
 
 fn with_stale(flags: FlagSet) -> FlagSet {
-    flags.bool(
-        "stale",
-        false,
+    flags.flag(
+        STALE,
         "For consistent keys: use this agent's local copy, even without a quorum.",
     )
 }
@@ -132,14 +118,9 @@ fn with_stale(flags: FlagSet) -> FlagSet {
 /// Adds `-field` and `-element`.
 fn with_part(flags: FlagSet) -> FlagSet {
     flags
-        .string(
-            "field",
-            "",
-            "Treat the key as a map, and operate on this field.",
-        )
-        .string(
-            "element",
-            "",
+        .flag(FIELD, "Treat the key as a map, and operate on this field.")
+        .flag(
+            ELEMENT,
             "Treat the key as a set, and operate on this element.",
         )
 }
@@ -154,9 +135,9 @@ fn get_flags() -> FlagSet {
          standard error and exits with status 1.",
     ))))))
     .mixed()
-    .string("field", "", "Treat the key as a map, and print only this field.")
-    .bool("all", false, "Print all concurrently written values, newest first.")
-    .bool("raw", false, "Print the exact bytes of the value, without a trailing newline.")
+    .flag(FIELD, "Treat the key as a map, and print only this field.")
+    .flag(ALL, "Print all concurrently written values, newest first.")
+    .flag(RAW, "Print the exact bytes of the value, without a trailing newline.")
     .example("thane kv get config/color")
 }
 
@@ -178,17 +159,13 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if format == Format::Json {
         return Ok(output.line(&as_json(&KeyDocument::of(entry))?)?);
     }
-    let field = parsed.string("field");
+    let field = &parsed[FIELD];
     let text = |value: &KeyValue| match value {
         KeyValue::Map(fields) if !field.is_empty() => fields.get(field).cloned(),
         _ if !field.is_empty() => None,
         value => Some(shown(value)),
     };
-    let others: &[KeyValue] = if parsed.bool("all") {
-        &entry.others
-    } else {
-        &[]
-    };
+    let others: &[KeyValue] = if parsed[ALL] { &entry.others } else { &[] };
     let mut values = std::iter::once(&entry.value)
         .chain(others)
         .filter_map(text)
@@ -197,7 +174,7 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Err(Failure::Aside(format!("'{key}' has no field '{field}'.")));
     }
     for value in values {
-        if parsed.bool("raw") {
+        if parsed[RAW] {
             output.bytes(&value)?;
         } else {
             output.line_with_bytes("", &value)?;
@@ -216,16 +193,15 @@ fn put_flags() -> FlagSet {
          standard input. The argument after the key is the value, even if it looks like a flag.",
     )))))
     .with_payload()
-    .string(
-        "cas",
-        "",
+    .flag(
+        CAS,
         "Write only if the key still has this version, as shown by 'get -format=json'; 0 means \
          that the key must not exist. In the store, only this agent checks the version, so other \
          members can still write concurrently.",
     )
-    .string("file", "", "Read the value from this file.")
-    .duration(
-        "ttl",
+    .flag(FILE, "Read the value from this file.")
+    .flag(
+        TTL,
         "Expire the value after this duration. The minimum is 1ms.",
     )
     .example("thane kv put config/color blue")
@@ -238,13 +214,13 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let [key, rest @ ..] = parsed.args() else {
         return Err(Failure::Usage("Expected a key and a value."));
     };
-    let field = parsed.string("field");
-    let element = parsed.string("element");
-    let file = parsed.string("file");
+    let field = &parsed[FIELD];
+    let element = &parsed[ELEMENT];
+    let file = &parsed[FILE];
     let value = match rest {
-        [] if parsed.is_set("file") && element.is_empty() => std::fs::read(file)
+        [] if parsed.is_set(FILE) && element.is_empty() => std::fs::read(file)
             .map_err(|error| Failure::new(format!("Cannot read '{file}': {error}")))?,
-        _ if parsed.is_set("file") => {
+        _ if parsed.is_set(FILE) => {
             return Err(Failure::Usage(
                 "-file cannot be combined with a value or -element.",
             ));
@@ -293,7 +269,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         element,
         [EditAction::Put, EditAction::PutField, EditAction::Insert],
     )?;
-    let expects = match parsed.string("cas") {
+    let expects = match &parsed[CAS] {
         "" => None,
         text => Some(text.parse().map_err(|_error| {
             Failure::with_hint(
@@ -302,12 +278,12 @@ fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             )
         })?),
     };
-    let lasts = parsed.duration("ttl").to_std().unwrap_or_default();
-    if parsed.is_set("ttl") && lasts < Duration::from_millis(1) {
+    let lasts = parsed[TTL].to_std().unwrap_or_default();
+    if parsed.is_set(TTL) && lasts < Duration::from_millis(1) {
         return Err(Failure::with_hint(
             format!(
                 "With -ttl={}, '{key}' would expire immediately; nothing was written.",
-                parsed.duration("ttl")
+                parsed[TTL]
             ),
             "Use a -ttl of at least 1ms, or omit it to keep the key indefinitely.",
         ));
@@ -366,14 +342,14 @@ fn count_flags() -> FlagSet {
          are never lost.",
     ))))
     .mixed()
-    .int("by", 1, "Amount to add, which may be negative.")
+    .flag_or(BY, 1, "Amount to add, which may be negative.")
     .example("thane kv count deploys")
 }
 
 fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
     let edit = KeyEdit {
-        by: parsed.int("by"),
+        by: parsed[BY],
         ..KeyEdit::new(key, EditAction::Count)
     };
     let (_, sum) = write(parsed, edit)?;
@@ -388,14 +364,12 @@ fn delete_flags() -> FlagSet {
          not exist is not an error.",
     )))))
     .mixed()
-    .bool(
-        "recurse",
-        false,
+    .flag(
+        RECURSE,
         "Delete all keys that start with KEY. Consistent keys are deleted atomically.",
     )
-    .bool(
-        "force",
-        false,
+    .flag(
+        FORCE,
         "Allow -recurse with an empty KEY, which deletes every key.",
     )
     .example("thane kv delete config/color")
@@ -405,8 +379,8 @@ fn delete_flags() -> FlagSet {
 
 fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let key = the_key(parsed)?.to_owned();
-    let field = parsed.string("field");
-    let element = parsed.string("element");
+    let field = &parsed[FIELD];
+    let element = &parsed[ELEMENT];
     let (action, name) = part(
         field,
         element,
@@ -420,7 +394,7 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
         name: name.to_owned(),
         ..KeyEdit::new(&key, action)
     };
-    let is_tree = parsed.bool("recurse");
+    let is_tree = parsed[RECURSE];
     if is_tree {
         if action != EditAction::Delete {
             return Err(Failure::Usage(
@@ -428,7 +402,7 @@ fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
             ));
         }
         // An empty prefix is most often an unset variable.
-        if key.is_empty() && !parsed.bool("force") {
+        if key.is_empty() && !parsed[FORCE] {
             return Err(Failure::with_hint(
                 "An empty prefix matches every key; nothing was deleted.",
                 "To delete all keys, add -force.",
@@ -455,7 +429,7 @@ fn list_flags() -> FlagSet {
         ),
     )))))
     .mixed()
-    .bool("values", false, "Print a table that includes the values.")
+    .flag(VALUES, "Print a table that includes the values.")
     .example("thane kv list config/")
 }
 
@@ -470,7 +444,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         |entries: &[KeyEntry]| {
             match format {
                 Format::Json => documents.extend(entries.iter().map(KeyDocument::of)),
-                Format::Text if parsed.bool("values") => rows.extend(entries.iter().map(|entry| {
+                Format::Text if parsed[VALUES] => rows.extend(entries.iter().map(|entry| {
                     let value = String::from_utf8_lossy(&shown(&entry.value)).into_owned();
                     [entry.key.clone(), value.replace('\n', " ")]
                 })),
@@ -528,13 +502,9 @@ fn watch_flags() -> FlagSet {
          consistent keys fails if the agent loses the leader.",
     ))))
     .mixed()
-    .bool(
-        "only-changes",
-        false,
-        "Print only changes, not the existing keys.",
-    )
-    .string(
-        "format",
+    .flag(ONLY_CHANGES, "Print only changes, not the existing keys.")
+    .flag_or(
+        FORMAT,
         "text",
         "Output format: text, or json (one document per line).",
     )
@@ -547,7 +517,7 @@ fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut keys = Keys::connect(parsed, "watching keys")?;
     when_interrupted(Exit::Success, None);
     let mut number = 0;
-    let mut is_shown = !parsed.bool("only-changes");
+    let mut is_shown = !parsed[ONLY_CHANGES];
     loop {
         let KeyUpdates { watch, updates } = keys
             .watch(prefix, number)

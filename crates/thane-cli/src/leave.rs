@@ -4,7 +4,7 @@ use thane_api::documents::agent::Left;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{RPC_ADDR, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 
@@ -22,7 +22,7 @@ pub fn flags() -> FlagSet {
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     // Differs from Serf, which ignores the name and makes the contacted agent leave.
     if let Some(name) = parsed.args().first() {
-        let asked = parsed.string("rpc-addr");
+        let asked = &parsed[RPC_ADDR];
         return Err(Failure::with_hint(
             format!(
                 "No member has left: 'thane leave' takes no name, and would stop the agent at \

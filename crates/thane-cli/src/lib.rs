@@ -85,22 +85,22 @@ pub struct Command {
     pub run: Run,
 }
 
+/// The function that does the work of a command.
+pub type Action = fn(&Parsed, &mut Output) -> Result<(), Failure>;
+
 /// How a command is run.
 pub enum Run {
     /// The flags are parsed, and errors are printed, by this module.
-    Parsed(fn(&Parsed, &mut Output) -> Result<(), Failure>),
+    Parsed(Action),
     /// Like `Parsed`, but once for each cell selected by `-cell` or `-all-cells`.
-    PerCell(fn(&Parsed, &mut Output) -> Result<(), Failure>),
+    PerCell(Action),
     /// Like `Parsed`, but if any argument is invalid, all arguments are ignored.
-    Lenient(fn(&Parsed, &mut Output) -> Result<(), Failure>),
+    Lenient(Action),
     /// The command receives its arguments unparsed, and prints everything itself.
     Raw(fn(&[String]) -> Exit),
     /// The first argument selects a subcommand. Without one, the command itself runs like
     /// [`Run::Parsed`].
-    Group(
-        fn(&Parsed, &mut Output) -> Result<(), Failure>,
-        &'static [Command],
-    ),
+    Group(Action, &'static [Command]),
 }
 
 /// The commands that Serf also has, sorted by name. Their arguments and output match Serf's.
@@ -123,6 +123,30 @@ pub const SERFS: [&str; 15] = [
 ];
 
 impl Command {
+    /// Declares a [`Run::Parsed`] command.
+    pub const fn new(flags: fn() -> FlagSet, run: Action) -> Self {
+        Self {
+            flags,
+            run: Run::Parsed(run),
+        }
+    }
+
+    /// Declares a [`Run::PerCell`] command.
+    pub const fn per_cell(flags: fn() -> FlagSet, run: Action) -> Self {
+        Self {
+            flags,
+            run: Run::PerCell(run),
+        }
+    }
+
+    /// Declares a [`Run::Group`] command.
+    pub const fn group(flags: fn() -> FlagSet, run: Action, commands: &'static [Self]) -> Self {
+        Self {
+            flags,
+            run: Run::Group(run, commands),
+        }
+    }
+
     /// The word that selects the command: `put` for `kv put`.
     pub fn name(&self) -> &'static str {
         (self.flags)()
@@ -323,6 +347,11 @@ impl Command {
             Failure::Aside(_) | Failure::OutputClosed => None,
         }
     }
+}
+
+/// The action of a group that does nothing without a subcommand.
+pub fn show_help(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+    Err(Failure::NothingToDo)
 }
 
 /// Formats a warning about arguments that the command does not use. Serf ignores them silently.

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use thane::{ErrorCode, suspension};
 use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
 use thane_term::format::for_terminal;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::host;
 use thane_term::output::{Failure, Output, complain};
 
@@ -32,6 +32,12 @@ use self::requests::Requests;
 use self::signals::Received;
 use super::connection::{failed, with_connection};
 use super::fan_out::with_cell;
+
+thane_term::flags! {
+    WAIT: GoDuration = "wait",
+    LEASE: GoDuration = "lease",
+    IGNORE_BACKGROUND: bool = "ignore-background",
+}
 
 /// The exit status if the lock was not free in time: `EX_TEMPFAIL` of `sysexits`.
 const NOT_FREE: i32 = 75;
@@ -66,17 +72,16 @@ pub fn flags() -> FlagSet {
          decide.",
     )))
     .with_command()
-    .duration(
-        "wait",
+    .flag(
+        WAIT,
         "Maximum time to wait for the lock; 0 waits indefinitely.",
     )
-    .duration(
-        "lease",
+    .flag(
+        LEASE,
         "Time after the last renewal at which the lock passes to the next waiter; 15s by default.",
     )
-    .bool(
-        "ignore-background",
-        false,
+    .flag(
+        IGNORE_BACKGROUND,
         "Release the lock when the command exits, and leave its background processes running.",
     )
     .example("thane lock backup ./backup.sh")
@@ -90,18 +95,17 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let [name, program, ..] = parsed.args() else {
         return Err(Failure::Usage("Expected a lock name and a command."));
     };
-    let lease = match parsed.duration("lease").to_std() {
+    let lease = match parsed[LEASE].to_std() {
         Some(Duration::ZERO) => LEASE_DEFAULT,
         Some(lease) if lease >= LEASE_MIN => lease,
         _ => {
             return Err(Failure::with_hint(
-                format!("-lease={} is too short.", parsed.duration("lease")),
+                format!("-lease={} is too short.", parsed[LEASE]),
                 "The minimum lease is 2s, so that it survives a short outage.",
             ));
         }
     };
-    let wait = parsed
-        .duration("wait")
+    let wait = parsed[WAIT]
         .to_std()
         .ok_or(Failure::Usage("-wait must not be negative."))?;
     let claim = Claim::new(
@@ -124,7 +128,7 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
     let fence = lock.acquire(parsed)?;
     let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
     command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
-    let background = if parsed.bool("ignore-background") {
+    let background = if parsed[IGNORE_BACKGROUND] {
         Background::Ignored
     } else {
         Background::Awaited
@@ -206,7 +210,7 @@ impl Lock<'_> {
                 _ => {}
             }
         };
-        let wait = parsed.duration("wait");
+        let wait = parsed[WAIT];
         let failure = match outcome {
             Outcome::Acquired(fence) => return Ok(fence),
             Outcome::NotFree(holder) => {

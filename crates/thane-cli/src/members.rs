@@ -11,9 +11,17 @@ use thane_term::terminal::Style;
 use thane_wire::rpc::{Member, Request, ResponseBody};
 
 use super::connection::{connect_as_host, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{FORMAT, Format, as_json, with_format};
 use super::fan_out::{self, with_cells};
 use super::tags::tag_map;
+
+thane_term::flags! {
+    DETAILED: bool = "detailed",
+    NAME: str = "name",
+    STATUS_FLAG: str = "status",
+    ROLE: str = "role",
+    TAG: [String] = "tag",
+}
 
 const ROLE_WARNING: &str = "Deprecation warning: 'Role' has been replaced with 'Tags'";
 
@@ -26,28 +34,23 @@ pub fn flags() -> FlagSet {
          alive, and is named in a note on standard error. A filter is a regular expression that \
          must match the whole value; put alternatives in parentheses.",
     ))))
-    .bool(
-        "detailed",
-        false,
-        "Also show each member's protocol versions.",
-    )
-    .string("name", "", "List only members whose name matches.")
-    .string("status", "", "List only members whose status matches.")
-    .string(
-        "role",
-        "",
+    .flag(DETAILED, "Also show each member's protocol versions.")
+    .flag(NAME, "List only members whose name matches.")
+    .flag(STATUS_FLAG, "List only members whose status matches.")
+    .flag(
+        ROLE,
         "List only members whose 'role' tag matches. Equivalent to -tag role=REGEXP.",
     )
-    .list("tag", "List only members whose tag matches, as key=regexp.")
+    .flag(TAG, "List only members whose tag matches, as key=regexp.")
     .example("thane members -status=alive -tag role=web")
     .example("thane members -status='(left|failed)'")
     .example("thane members -format=json")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let wants_json = parsed.string("format") == "json";
-    let mut tags = tag_map(parsed, "tag")?;
-    let role = parsed.string("role");
+    let wants_json = &parsed[FORMAT] == "json";
+    let mut tags = tag_map(parsed, TAG)?;
+    let role = &parsed[ROLE];
     if !role.is_empty() {
         // Differs from Serf, which prints the warning before the JSON and so breaks parsers.
         if wants_json {
@@ -59,8 +62,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let filter = MemberFilter {
         tags,
-        status: parsed.string("status").to_owned(),
-        name: parsed.string("name").to_owned(),
+        status: parsed[STATUS_FLAG].to_owned(),
+        name: parsed[NAME].to_owned(),
     };
     if fan_out::is_wanted(parsed)? {
         return of_cells(parsed, filter, output);
@@ -72,7 +75,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     list.members.sort_by(|a, b| a.name.cmp(&b.name));
     let members = &list.members;
     match Format::of(parsed)? {
-        Format::Text if parsed.bool("detailed") => {
+        Format::Text if parsed[DETAILED] => {
             output.table(&detailed_rows(members), TAGS, colour)?;
         }
         Format::Text => output.table(
@@ -135,7 +138,7 @@ fn print_cells(
     let colour = |column: usize, text: &str| colour(column.checked_sub(1)?, text);
     if cells.values().all(Vec::is_empty) {
         Ok(())
-    } else if parsed.bool("detailed") {
+    } else if parsed[DETAILED] {
         Ok(output.table(&rows.collect::<Vec<_>>(), TAGS + 1, colour)?)
     } else {
         Ok(output.table(

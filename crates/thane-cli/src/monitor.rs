@@ -10,8 +10,13 @@ use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{Member, Record};
 
 use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json_line};
+use super::encoding::{FORMAT, Format, as_json_line};
 use super::interrupt::when_interrupted;
+
+thane_term::flags! {
+    LOG_LEVEL: str = "log-level",
+    FILTER: str = "filter",
+}
 
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
@@ -21,19 +26,19 @@ pub fn flags() -> FlagSet {
          interrupted or the agent stops. The level can be more verbose than the agent's own log \
          level.",
     ))
-    .string(
-        "log-level",
+    .flag_or(
+        LOG_LEVEL,
         "INFO",
         "Minimum log level: trace, debug, info, warn or err.",
     )
-    .string(
-        "filter",
+    .flag_or(
+        FILTER,
         "*",
         "Events to print, separated by commas, as for handlers. '*' excludes member-suspect, \
          member-unreachable and member-reachable.",
     )
-    .string(
-        "format",
+    .flag_or(
+        FORMAT,
         "text",
         "Output format: text, or json (one document per line).",
     )
@@ -46,10 +51,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
     client
-        .stream(parsed.string("filter"))
+        .stream(&parsed[FILTER])
         .map_err(|error| failed("starting stream", &error))?;
     client
-        .monitor(parsed.string("log-level"))
+        .monitor(&parsed[LOG_LEVEL])
         .map_err(|error| failed("starting monitor", &error))?;
     when_interrupted(Exit::Success, None);
     while let Ok(record) = client.next_record(None) {

@@ -12,24 +12,19 @@ use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport::error_text;
 use thane_term::output::{Failure, Output};
 
+use super::Command;
 use super::connection::with_connection;
-use super::signed_change::{SignedChange, warn, with_operator_key};
-use super::{Command, Run};
+use super::signed_change::{DRY_RUN, SignedChange, warn, with_operator_key};
+
+thane_term::flags! {
+    REVIEWED: str = "reviewed",
+}
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: checkpoint::flags,
-        run: Run::Parsed(checkpoint::run),
-    },
-    Command {
-        flags: keygen_flags,
-        run: Run::Parsed(keygen),
-    },
-    Command {
-        flags: resign_flags,
-        run: Run::Parsed(resign),
-    },
+    Command::new(checkpoint::flags, checkpoint::run),
+    Command::new(keygen_flags, keygen),
+    Command::new(resign_flags, resign),
 ];
 
 pub fn flags() -> FlagSet {
@@ -41,10 +36,6 @@ pub fn flags() -> FlagSet {
          no member can forge a token or undo a revocation.",
     ))
     .example("thane operator keygen operator.key")
-}
-
-pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    Err(Failure::NothingToDo)
 }
 
 fn keygen_flags() -> FlagSet {
@@ -96,14 +87,9 @@ fn resign_flags() -> FlagSet {
          remove the old public key. If the old key was stolen, review the list with -dry-run, and \
          then use -reviewed.",
     ))
-    .bool(
-        "dry-run",
-        false,
-        "List the records without changing anything.",
-    )
-    .string(
-        "reviewed",
-        "",
+    .flag(DRY_RUN, "List the records without changing anything.")
+    .flag(
+        REVIEWED,
         "The digest that -dry-run printed. Nothing is signed if any record has changed since.",
     )
     .example("thane operator resign -operator-key=new.key")
@@ -135,7 +121,10 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Ok(output.line("Every record that is in effect is already signed with this key.")?);
     }
     let digest = digest_of(&in_effect);
-    if parsed.is_set("reviewed") && parsed.string("reviewed") != digest {
+    if parsed
+        .given(REVIEWED)
+        .is_some_and(|reviewed| reviewed != digest)
+    {
         return Err(Failure::with_hint(
             "Nothing was signed, because the records differ from those that you reviewed.",
             "Repeat the command with -dry-run and without -reviewed, and review the records and \
@@ -156,7 +145,7 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     rows.insert(0, ["kind", "name", "previous signer"].map(str::to_owned));
     output.table(&rows, 1, |_column, _cell| None)?;
     let count = counted(signed.len(), "record", "records");
-    if parsed.bool("dry-run") {
+    if parsed[DRY_RUN] {
         output.line(&format!(
             "To sign these records only if they are unchanged, use -reviewed={digest}"
         ))?;

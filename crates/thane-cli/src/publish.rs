@@ -13,6 +13,10 @@ use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cells;
 
+thane_term::flags! {
+    KEY: str = "key",
+}
+
 pub fn flags() -> FlagSet {
     with_format(with_cells(with_connection(FlagSet::new(
         "publish [flags] TOPIC [PAYLOAD|-] [flags]",
@@ -25,9 +29,8 @@ pub fn flags() -> FlagSet {
          which lines were not sent.",
     ))))
     .with_payload()
-    .string(
-        "key",
-        "",
+    .flag(
+        KEY,
         "Ordering key. In a topic with shard=key, messages with the same key are totally ordered.",
     )
     .example("thane publish deploys 'v2 is out'")
@@ -51,7 +54,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let (first, count, doubt) = if payload == b"-" {
         Feed::new(parsed, topic, client).run()?
     } else {
-        let key = parsed.string("key").into();
+        let key = parsed[KEY].into();
         let publish = Publish {
             topic: topic.to_owned(),
             messages: vec![payload.to_vec()],

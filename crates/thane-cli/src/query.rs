@@ -5,16 +5,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use thane_api::client::RpcError;
 use thane_api::documents::queries::QueryAnswers;
 use thane_term::exit::Exit;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{Query, QueryRecord, QueryRecordKind, Record, Request};
 
 use super::connection::{connect, failed, with_connection};
-use super::encoding::as_json;
+use super::encoding::{FORMAT, as_json};
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
 use super::tags::tag_map;
+
+thane_term::flags! {
+    NODE: [String] = "node",
+    TAG: [String] = "tag",
+    TIMEOUT: GoDuration = "timeout",
+    NO_ACK: bool = "no-ack",
+    RELAY_FACTOR: i64 = "relay-factor",
+    FIRST: i64 = "first",
+    QUORUM: i64 = "quorum",
+    UNTIL_TIMEOUT: bool = "until-timeout",
+}
 
 pub fn flags() -> FlagSet {
     with_cells(with_connection(FlagSet::new(
@@ -28,39 +39,35 @@ pub fn flags() -> FlagSet {
          Flags must come before the name: the argument after the name is the payload, even if it \
          looks like a flag.",
     )))
-    .string(
-        "format",
+    .flag_or(
+        FORMAT,
         "text",
         "Output format: text (streamed), or json (printed at the end).",
     )
-    .list("node", "Query only the member with this name.")
-    .list(
-        "tag",
+    .flag(NODE, "Query only the member with this name.")
+    .flag(
+        TAG,
         "Query only members with this tag, as key=regexp. All tags must match.",
     )
-    .duration(
-        "timeout",
+    .flag(
+        TIMEOUT,
         "How long to wait for responses; 0 uses the agent's default.",
     )
-    .bool("no-ack", false, "Do not request acknowledgments.")
-    .int(
-        "relay-factor",
-        0,
+    .flag(NO_ACK, "Do not request acknowledgments.")
+    .flag(
+        RELAY_FACTOR,
         "Number of other members that also relay each response, 0 to 255.",
     )
-    .int(
-        "first",
-        0,
+    .flag(
+        FIRST,
         "Stop after this many responses; 0 waits for all members.",
     )
-    .int(
-        "quorum",
-        0,
+    .flag(
+        QUORUM,
         "Like -first, but exit with status 1 if fewer members respond in time.",
     )
-    .bool(
-        "until-timeout",
-        false,
+    .flag(
+        UNTIL_TIMEOUT,
         "Wait for the timeout even if all members have responded.",
     )
     .example("thane query uptime")
@@ -79,17 +86,17 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let tags = tag_map(parsed, "tag")?;
-    let relay_factor = u8::try_from(parsed.int("relay-factor")).map_err(|_out_of_range| {
+    let tags = tag_map(parsed, TAG)?;
+    let relay_factor = u8::try_from(parsed[RELAY_FACTOR]).map_err(|_out_of_range| {
         Failure::with_hint(
             "Relay factor must be between 0 and 255",
             "The default is 0, which disables relaying.",
         )
     })?;
-    let first = count(parsed, "first")?;
-    let quorum = count(parsed, "quorum")?;
+    let first = count(parsed, FIRST)?;
+    let quorum = count(parsed, QUORUM)?;
     let mut client = connect(parsed)?;
-    let is_json = match parsed.string("format") {
+    let is_json = match &parsed[FORMAT] {
         "text" => false,
         "json" => true,
         other => {
@@ -99,16 +106,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             ));
         }
     };
-    let nodes = parsed.list("node");
+    let nodes = &parsed[NODE];
     let query = Query {
         filter_nodes: (!nodes.is_empty()).then(|| nodes.to_vec()),
         filter_tags: (!tags.is_empty()).then_some(tags),
-        request_ack: !parsed.bool("no-ack"),
+        request_ack: !parsed[NO_ACK],
         relay_factor,
-        timeout_ns: parsed.duration("timeout").as_nanos(),
+        timeout_ns: parsed[TIMEOUT].as_nanos(),
         name: name.clone(),
         payload,
-        end_when_answered: !parsed.bool("until-timeout"),
+        end_when_answered: !parsed[UNTIL_TIMEOUT],
     };
     // Serf exits silently with this status when interrupted.
     when_interrupted(Exit::Failure, None);
@@ -155,10 +162,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 type Records<'a> = dyn FnMut() -> Result<Option<Record>, RpcError> + 'a;
 
 /// Reads a flag whose value is a number of members.
-fn count(parsed: &Parsed, flag: &str) -> Result<usize, Failure> {
-    usize::try_from(parsed.int(flag)).map_err(|_negative| {
+fn count(parsed: &Parsed, flag: Flag<i64>) -> Result<usize, Failure> {
+    usize::try_from(parsed[flag]).map_err(|_negative| {
         Failure::with_hint(
-            format!("Invalid count for -{flag}: {}", parsed.int(flag)),
+            format!("Invalid count for -{flag}: {}", parsed[flag]),
             "Use a positive number of members, or 0.",
         )
     })

@@ -15,6 +15,10 @@ use super::encoding::{Format, as_json, with_format};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
 
+thane_term::flags! {
+    VERBOSE: bool = "verbose",
+}
+
 /// The query that every member acknowledges without responding. (Serf: `internal_query.go`.)
 const PING: &str = "_serf_ping";
 
@@ -42,17 +46,13 @@ pub fn flags() -> FlagSet {
          live members. The test ends shortly after the last ack, or when the query times out. A \
          Serf agent always waits for the timeout.",
     )))
-    .bool(
-        "verbose",
-        false,
-        "Print each ack as it arrives, and the total time.",
-    )
+    .flag(VERBOSE, "Print each ack as it arrives, and the total time.")
     .example("thane reachability -verbose")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let is_verbose = parsed.bool("verbose") && format == Format::Text;
+    let is_verbose = parsed[VERBOSE] && format == Format::Text;
     let mut client = connect(parsed)?;
     let members = client
         .members()

@@ -4,11 +4,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use thane_api::client::Client;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::CheckReady;
 
-use super::connection::{failed, unconnected, with_connection};
+use super::connection::{RPC_ADDR, failed, unconnected, with_connection};
+
+thane_term::flags! {
+    WAIT: GoDuration = "wait",
+}
 
 /// The time between two checks with `-wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -20,20 +24,19 @@ pub fn flags() -> FlagSet {
         "Exits with status 0 if the agent's views are current and, on a voter, if it has caught up \
          with the leader. It needs no token.",
     ))
-    .duration(
-        "wait",
+    .flag(
+        WAIT,
         "Maximum time to wait for the agent to start and become ready.",
     )
     .example("systemctl restart thane && thane ready -wait=1m")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let wait = parsed
-        .duration("wait")
+    let wait = parsed[WAIT]
         .to_std()
         .ok_or(Failure::Usage("-wait must not be negative."))?;
     let started = Instant::now();
-    while let Err(failure) = check(parsed.string("rpc-addr")) {
+    while let Err(failure) = check(&parsed[RPC_ADDR]) {
         if started.elapsed() >= wait {
             return Err(failure);
         }

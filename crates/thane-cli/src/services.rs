@@ -17,6 +17,21 @@ use thane_wire::rpc::{
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 
+thane_term::flags! {
+    NAME: str = "name",
+    ID: str = "id",
+    ADDRESS: str = "address",
+    PORT: i64 = "port",
+    TAG: [String] = "tag",
+    META: [String] = "meta",
+    CHECK_HTTP: str = "check-http",
+    CHECK_TCP: str = "check-tcp",
+    CHECK_INTERVAL: str = "check-interval",
+    CHECK_TTL: str = "check-ttl",
+    DISABLE: bool = "disable",
+    REASON: str = "reason",
+}
+
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "services [flags] [COMMAND]",
@@ -203,34 +218,26 @@ pub fn register_flags() -> FlagSet {
          they are deregistered. They survive a restart if the agent has a -data-dir.",
     ))
     .mixed()
-    .string("name", "", "Name of the service.")
-    .string(
-        "id",
-        "",
-        "ID of the service on this agent. Defaults to the name.",
-    )
-    .string(
-        "address",
-        "",
+    .flag(NAME, "Name of the service.")
+    .flag(ID, "ID of the service on this agent. Defaults to the name.")
+    .flag(
+        ADDRESS,
         "Address of the service. Defaults to the node's address.",
     )
-    .int("port", 0, "Its port.")
-    .list("tag", "Tag of the service. Can be repeated.")
-    .list("meta", "Metadata as KEY=VALUE. Can be repeated.")
-    .string(
-        "check-http",
-        "",
+    .flag(PORT, "Its port.")
+    .flag(TAG, "Tag of the service. Can be repeated.")
+    .flag(META, "Metadata as KEY=VALUE. Can be repeated.")
+    .flag(
+        CHECK_HTTP,
         "URL that responds with 2xx while the service is healthy.",
     )
-    .string(
-        "check-tcp",
-        "",
+    .flag(
+        CHECK_TCP,
         "HOST:PORT that accepts connections while the service is healthy.",
     )
-    .string("check-interval", "10s", "Interval between checks.")
-    .string(
-        "check-ttl",
-        "",
+    .flag_or(CHECK_INTERVAL, "10s", "Interval between checks.")
+    .flag(
+        CHECK_TTL,
         "How long the service stays healthy after each heartbeat that it sends over HTTP.",
     )
     .example(
@@ -302,32 +309,41 @@ fn flag_problem(problem: &Problem) -> String {
 
 /// Builds a definition from the flags. Returns `None` if no name was given.
 fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
-    let text = |flag: &str| Some(parsed.string(flag)).filter(|text| !text.is_empty());
-    let Some(name) = text("name") else {
+    let Some(name) = parsed.non_empty(NAME) else {
         return Ok(None);
     };
-    if u16::try_from(parsed.int("port")).is_err() {
+    if u16::try_from(parsed[PORT]).is_err() {
         return Err(Failure::Usage("Specify a -port from 0 to 65535."));
     }
-    if parsed.is_set("check-interval") && text("check-http").or(text("check-tcp")).is_none() {
+    if parsed.is_set(CHECK_INTERVAL)
+        && parsed
+            .non_empty(CHECK_HTTP)
+            .or(parsed.non_empty(CHECK_TCP))
+            .is_none()
+    {
         return Err(Failure::Usage(
             "Specify -check-http or -check-tcp with -check-interval.",
         ));
     }
     let meta = parsed
-        .tags("meta")
+        .tags(META)
         .map_err(|invalid| Failure::with_hint(invalid, "Write -meta KEY=VALUE."))?;
-    let mut service = json!({ "name": name, "port": parsed.int("port"), "tags": parsed.list("tag"), "meta": meta });
-    for key in ["id", "address"] {
-        if let Some(text) = text(key) {
-            service[key] = text.into();
+    let mut service =
+        json!({ "name": name, "port": parsed[PORT], "tags": &parsed[TAG], "meta": meta });
+    for flag in [ID, ADDRESS] {
+        if let Some(text) = parsed.non_empty(flag) {
+            service[flag.name] = text.into();
         }
     }
-    let interval = parsed.string("check-interval");
+    let interval = &parsed[CHECK_INTERVAL];
     let checks = [
-        text("check-http").map(|url| json!({ "http": url, "interval": interval })),
-        text("check-tcp").map(|address| json!({ "tcp": address, "interval": interval })),
-        text("check-ttl").map(|ttl| json!({ "ttl": ttl })),
+        parsed
+            .non_empty(CHECK_HTTP)
+            .map(|url| json!({ "http": url, "interval": interval })),
+        parsed
+            .non_empty(CHECK_TCP)
+            .map(|address| json!({ "tcp": address, "interval": interval })),
+        parsed.non_empty(CHECK_TTL).map(|ttl| json!({ "ttl": ttl })),
     ];
     service["checks"] = checks.into_iter().flatten().collect();
     Ok(Some(json!({ "service": service })))
@@ -364,12 +380,8 @@ pub fn maint_flags() -> FlagSet {
          applies to all of the agent's services. Use -disable to end maintenance.",
     ))
     .mixed()
-    .bool("disable", false, "Disable maintenance mode.")
-    .string(
-        "reason",
-        "",
-        "Reason for the maintenance, shown to operators.",
-    )
+    .flag(DISABLE, "Disable maintenance mode.")
+    .flag(REASON, "Reason for the maintenance, shown to operators.")
     .example("thane services maint -reason='new disk' web-1")
 }
 
@@ -379,11 +391,11 @@ pub fn maint(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         [id] => id,
         _ => return Err(Failure::Usage("Specify at most one service ID.")),
     };
-    let begins = !parsed.bool("disable");
+    let begins = !parsed[DISABLE];
     let request = MaintainService {
         id: id.to_owned(),
         begins,
-        reason: parsed.string("reason").to_owned(),
+        reason: parsed[REASON].to_owned(),
     };
     call(parsed, "setting maintenance mode", &request)?;
     let what = if id.is_empty() {

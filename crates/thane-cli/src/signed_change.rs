@@ -22,21 +22,26 @@ use thane_wire::rpc::{
 };
 
 use super::connection::{
-    connect, failed, from_environment, token, try_connect, unconnected, with_connection,
+    RPC_ADDR, connect, failed, from_environment, token, try_connect, unconnected, with_connection,
 };
+
+thane_term::flags! {
+    IGNORE_MEMBER: [String] = "ignore-member",
+    pub OPERATOR_KEY: str = "operator-key",
+    pub DRY_RUN: bool = "dry-run",
+}
 
 /// Adds the flags that select the agent and the operator key.
 pub fn with_operator_key(flags: FlagSet) -> FlagSet {
-    with_key_file(with_connection(flags)).list(
-        "ignore-member",
+    with_key_file(with_connection(flags)).flag(
+        IGNORE_MEMBER,
         "Name of a member that may miss the change because it does not trust the operator key.",
     )
 }
 
 pub(super) fn with_key_file(flags: FlagSet) -> FlagSet {
-    flags.string(
-        "operator-key",
-        "",
+    flags.flag(
+        OPERATOR_KEY,
         "File with the private operator key. Can also be set with $THANE_OPERATOR_KEY.",
     )
 }
@@ -87,7 +92,7 @@ impl SignedChange {
         let mut client = connect(parsed)?;
         let known = fetch_pages(&mut client, what, |from| ListIdentityRecords { from })?;
         let change = Self {
-            is_dry_run: parsed.is_on("dry-run"),
+            is_dry_run: parsed[DRY_RUN],
             ..Self::new(key, known, client, what)
         };
         change.warn_of_other_key();
@@ -111,8 +116,8 @@ impl SignedChange {
                 Ok(known) => return Self::new(key, known, client, what).checked(parsed),
                 Err(failure) => failure,
             },
-            Err(error @ ConnectError::Refused(_)) => unconnected(parsed.string("rpc-addr"), &error),
-            Err(error) => return Err(unconnected(parsed.string("rpc-addr"), &error)),
+            Err(error @ ConnectError::Refused(_)) => unconnected(&parsed[RPC_ADDR], &error),
+            Err(error) => return Err(unconnected(&parsed[RPC_ADDR], &error)),
         };
         let mut client = log_in(parsed, &key).ok_or(refusal)?;
         let known = fetch(&mut client, what)?;
@@ -169,7 +174,7 @@ impl SignedChange {
             return Ok(());
         }
         let own = own.to_string();
-        let ignored = parsed.list("ignore-member");
+        let ignored = &parsed[IGNORE_MEMBER];
         let mut lagging = Vec::new();
         for diagnosis in diagnoses(&mut self.connect(parsed)?) {
             let Diagnosis {
@@ -272,7 +277,7 @@ impl SignedChange {
 }
 
 fn log_in(parsed: &Parsed, key: &OperatorKey) -> Option<Client> {
-    let mut client = Client::connect(parsed.string("rpc-addr"), "").ok()?;
+    let mut client = Client::connect(&parsed[RPC_ADDR], "").ok()?;
     client.log_in_with(key).then_some(client)
 }
 
@@ -340,8 +345,8 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
 /// Returns the path of the operator key, or an empty string.
 pub(super) fn key_file(parsed: &Parsed) -> String {
     let default =
-        from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set("operator-key"));
-    default.unwrap_or_else(|| parsed.string("operator-key").to_owned())
+        from_environment(&["THANE_OPERATOR_KEY"]).filter(|_| !parsed.is_set(OPERATOR_KEY));
+    default.unwrap_or_else(|| parsed[OPERATOR_KEY].to_owned())
 }
 
 pub(super) fn read_key(parsed: &Parsed) -> Result<OperatorKey, Failure> {

@@ -11,14 +11,24 @@ use thane::topics::PortableCursor;
 use thane_api::client::{Client, ConnectError, RpcError};
 use thane_api::documents::topics::MessageDocument;
 use thane_term::exit::Exit;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{Message, ReadTopic};
 
 use super::connection::{connect, failed, try_connect, with_connection};
-use super::encoding::{Format, as_json_line};
+use super::encoding::{FORMAT, Format, as_json_line};
 use super::interrupt::when_interrupted;
 use super::signed_change::warn;
+
+thane_term::flags! {
+    FROM: str = "from",
+    CURSOR_FILE: str = "cursor-file",
+    RECONNECT: bool = "reconnect",
+    PORTABLE: bool = "portable",
+    COUNT: i64 = "count",
+    UNTIL_NOW: bool = "until-now",
+    TIMEOUT: GoDuration = "timeout",
+}
 
 /// How long one request waits for a message.
 const WAIT: Duration = Duration::from_secs(5);
@@ -32,45 +42,37 @@ pub fn flags() -> FlagSet {
          messages are reported on standard error.",
     ))
     .mixed()
-    .string(
-        "from",
+    .flag_or(
+        FROM,
         "now",
         "Where to start: now, oldest, or a cursor from the output of -format=json.",
     )
-    .string(
-        "cursor-file",
-        "",
+    .flag(
+        CURSOR_FILE,
         "Save the position in this file, and resume from it on the next run.",
     )
-    .bool(
-        "reconnect",
-        false,
+    .flag(
+        RECONNECT,
         "Wait for the agent and the topic if they are unavailable, and resume after the last \
          message.",
     )
-    .bool(
-        "portable",
-        false,
+    .flag(
+        PORTABLE,
         "With -format=json: print longer cursors that are also exact on other agents. Release \
          6973862 cannot read them.",
     )
-    .int(
-        "count",
-        0,
-        "Exit after this many messages; 0 means no limit.",
-    )
-    .bool(
-        "until-now",
-        false,
+    .flag(COUNT, "Exit after this many messages; 0 means no limit.")
+    .flag(
+        UNTIL_NOW,
         "Exit after printing the existing messages. Without a total order, these are the messages \
          that the agent has received so far.",
     )
-    .duration(
-        "timeout",
+    .flag(
+        TIMEOUT,
         "Fail if no message arrives for this long. By default, wait indefinitely.",
     )
-    .string(
-        "format",
+    .flag_or(
+        FORMAT,
         "text",
         "Output format: text, or json (one document per line).",
     )
@@ -84,23 +86,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Err(Failure::Usage("Expected one topic name."));
     };
     let format = Format::of(parsed)?;
-    let count = u64::try_from(parsed.int("count"))
-        .ok()
-        .filter(|count| *count > 0);
-    let timeout = parsed
-        .duration("timeout")
-        .to_std()
-        .filter(|time| !time.is_zero());
-    let file = Some(parsed.string("cursor-file"))
-        .filter(|path| !path.is_empty())
-        .map(Path::new);
+    let count = u64::try_from(parsed[COUNT]).ok().filter(|count| *count > 0);
+    let timeout = parsed[TIMEOUT].to_std().filter(|time| !time.is_zero());
+    let file = parsed.non_empty(CURSOR_FILE).map(Path::new);
     // Two commands that shared a cursor would each miss what the other printed.
     let _claim = file.map(claim).transpose()?;
     let saved_cursor = file.map(saved_cursor).transpose()?.flatten();
     let mut is_saved = saved_cursor.is_some();
-    let mut from = saved_cursor.unwrap_or_else(|| parsed.string("from").to_owned());
-    let reconnects = parsed.bool("reconnect");
-    if reconnects && parsed.bool("until-now") {
+    let mut from = saved_cursor.unwrap_or_else(|| parsed[FROM].to_owned());
+    let reconnects = parsed[RECONNECT];
+    if reconnects && parsed[UNTIL_NOW] {
         return Err(Failure::Usage(
             "-reconnect and -until-now cannot be used together.",
         ));
@@ -114,9 +109,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     when_interrupted(Exit::Success, None);
     let mut shown = 0;
     let mut last = Instant::now();
-    let shows_portable = parsed.bool("portable");
+    let shows_portable = parsed[PORTABLE];
     let is_portable = shows_portable || file.is_some() || reconnects;
-    let ends = parsed.bool("until-now");
+    let ends = parsed[UNTIL_NOW];
     let end = client
         .as_mut()
         .filter(|_| ends)
@@ -203,7 +198,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         } else if timeout.is_some_and(|timeout| last.elapsed() >= timeout) {
             return Err(Failure::Aside(format!(
                 "No message arrived on '{topic}' for {}.",
-                parsed.duration("timeout")
+                parsed[TIMEOUT]
             )));
         }
     }

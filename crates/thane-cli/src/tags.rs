@@ -2,12 +2,17 @@
 
 use thane::Tags;
 use thane_api::documents::agent::TagsChange;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
 use super::connection::{connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
+
+thane_term::flags! {
+    SET: [String] = "set",
+    DELETE: [String] = "delete",
+}
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -16,20 +21,20 @@ pub fn flags() -> FlagSet {
         "Changes the tags of a running agent, and broadcasts them to the cluster. If a tag is both \
          set and deleted, it is set.",
     )))
-    .list("set", "Tag to set, as key=value.")
-    .list("delete", "Key of a tag to delete.")
+    .flag(SET, "Tag to set, as key=value.")
+    .flag(DELETE, "Key of a tag to delete.")
     .example("thane tags -set role=web -set version=7 -delete old")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    if parsed.list("set").is_empty() && parsed.list("delete").is_empty() {
+    if parsed[SET].is_empty() && parsed[DELETE].is_empty() {
         return Err(Failure::NothingToDo);
     }
     let format = Format::of(parsed)?;
     // Serf connects before it checks the tags. A script may depend on which error comes first.
     let mut client = connect(parsed)?;
-    let set = tag_map(parsed, "set")?;
-    let deleted = parsed.list("delete");
+    let set = tag_map(parsed, SET)?;
+    let deleted = &parsed[DELETE];
     let progress = Progress::start("waiting for the broadcast");
     client
         .tags(&set, deleted)
@@ -46,7 +51,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Parses a flag's values as tags.
-pub(super) fn tag_map(parsed: &Parsed, flag: &str) -> Result<Tags, Failure> {
+pub(super) fn tag_map(parsed: &Parsed, flag: Flag<[String]>) -> Result<Tags, Failure> {
     parsed
         .tags(flag)
         .map_err(|invalid| Failure::with_hint(invalid, format!("Write -{flag} KEY=VALUE.")))

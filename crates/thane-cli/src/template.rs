@@ -9,7 +9,7 @@ mod watch;
 
 use std::time::{Duration, Instant};
 
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 
 use self::data::Data;
@@ -18,6 +18,13 @@ use self::target::Target;
 use self::watch::Watch;
 use super::connection::with_connection;
 use super::kv::space::with_spaces;
+
+thane_term::flags! {
+    CHECK: str = "check",
+    QUIET: GoDuration = "quiet",
+    TIMEOUT: GoDuration = "timeout",
+    ONCE: bool = "once",
+}
 
 /// The delay before a failed update is retried, unless the data changes first.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -40,20 +47,19 @@ pub fn flags() -> FlagSet {
          service(NAME, tag=TAG, health='any'), services(), members(), key(NAME), keys(PREFIX)",
     )))
     .mixed()
-    .string(
-        "check",
-        "",
+    .flag(
+        CHECK,
         "Command that must succeed before a file is replaced; {} is the path of the new file.",
     )
-    .duration(
-        "quiet",
+    .flag(
+        QUIET,
         "How long the data must be stable before files are written. Default 200ms.",
     )
-    .duration(
-        "timeout",
+    .flag(
+        TIMEOUT,
         "Maximum run time of COMMAND and of the check, or 0 for no limit. Default 30s.",
     )
-    .bool("once", false, "Render the files once, and exit.")
+    .flag(ONCE, "Render the files once, and exit.")
     .example(
         "thane template -check='nginx -t -c {}' nginx.conf.j2:/etc/nginx/nginx.conf:'nginx -s \
               reload'",
@@ -61,9 +67,8 @@ pub fn flags() -> FlagSet {
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let check = Some(parsed.string("check")).filter(|command| !command.is_empty());
-    let timeout =
-        Some(duration(parsed, "timeout", TIMEOUT_DEFAULT)).filter(|limit| !limit.is_zero());
+    let check = parsed.non_empty(CHECK);
+    let timeout = Some(duration(parsed, TIMEOUT, TIMEOUT_DEFAULT)).filter(|limit| !limit.is_zero());
     let jobs = parsed
         .args()
         .iter()
@@ -72,16 +77,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     if jobs.is_empty() {
         return Err(Failure::Usage("Specify at least one IN:OUT."));
     }
-    if parsed.bool("once") {
+    if parsed[ONCE] {
         run_once(parsed, &mut jobs, output)
     } else {
         follow(parsed, &mut jobs, output)
     }
 }
 
-fn duration(parsed: &Parsed, flag: &str, default: Duration) -> Duration {
+fn duration(parsed: &Parsed, flag: Flag<GoDuration>, default: Duration) -> Duration {
     if parsed.is_set(flag) {
-        parsed.duration(flag).to_std().unwrap_or_default()
+        parsed[flag].to_std().unwrap_or_default()
     } else {
         default
     }
@@ -109,7 +114,7 @@ fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<()
 }
 
 fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
-    let quiet = duration(parsed, "quiet", QUIET_DEFAULT);
+    let quiet = duration(parsed, QUIET, QUIET_DEFAULT);
     // Start watching first, so that a change during the first render is not missed.
     let mut watch = Watch::start(
         parsed,

@@ -3,49 +3,37 @@
 use std::collections::BTreeMap;
 
 use thane_api::documents::topics::TopicEntry;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{CreateTopic, DeleteTopic, ListTopics, Topic};
 
 use super::connection::{call, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::{self, with_cells};
-use super::{Command, Run, signing_keys};
+use super::{Command, signing_keys};
+
+thane_term::flags! {
+    ORDER: str = "order",
+    TOKEN: str = "token",
+    AUTHORITY: str = "authority",
+    START: str = "start",
+    SHARD: str = "shard",
+    STOP: str = "stop",
+    KEEP: i64 = "keep",
+    KEEP_BYTES: i64 = "keep-bytes",
+    KEEP_AGE: GoDuration = "keep-age",
+}
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: create_flags,
-        run: Run::PerCell(create),
-    },
-    Command {
-        flags: delete_flags,
-        run: Run::PerCell(delete),
-    },
-    Command {
-        flags: signing_keys::distrust_flags,
-        run: Run::Parsed(signing_keys::distrust),
-    },
-    Command {
-        flags: signing_keys::keys_flags,
-        run: Run::Parsed(signing_keys::keys),
-    },
-    Command {
-        flags: list_flags,
-        run: Run::PerCell(list),
-    },
-    Command {
-        flags: signing_keys::renew_flags,
-        run: Run::Parsed(signing_keys::renew),
-    },
-    Command {
-        flags: show_flags,
-        run: Run::PerCell(show),
-    },
-    Command {
-        flags: signing_keys::trust_flags,
-        run: Run::Parsed(signing_keys::trust),
-    },
+    Command::per_cell(create_flags, create),
+    Command::per_cell(delete_flags, delete),
+    Command::new(signing_keys::distrust_flags, signing_keys::distrust),
+    Command::new(signing_keys::keys_flags, signing_keys::keys),
+    Command::per_cell(list_flags, list),
+    Command::new(signing_keys::renew_flags, signing_keys::renew),
+    Command::per_cell(show_flags, show),
+    Command::new(signing_keys::trust_flags, signing_keys::trust),
 ];
 
 pub fn flags() -> FlagSet {
@@ -75,51 +63,51 @@ fn create_flags() -> FlagSet {
          same settings.",
     )))
     .mixed()
-    .string(
-        "order",
+    .flag_or(
+        ORDER,
         "sender",
         "Delivery order: none, sender (each sender's messages in order), causal, or total (the \
          same order on all members).",
     )
-    .string(
-        "token",
+    .flag_or(
+        TOKEN,
         "hash",
         "Message verification: none, hash (detects corruption), hmac (proves that a member sent \
          it; requires encryption), or ed25519 (proves which member sent it). With order=total, the \
          default is ed25519.",
     )
-    .string(
-        "authority",
+    .flag_or(
+        AUTHORITY,
         "required",
         "With order=total: whether publishing needs the voters (required), or falls back to \
          unordered delivery (preferred).",
     )
-    .string(
-        "start",
+    .flag_or(
+        START,
         "committed",
         "With order=total: whether a message is sent to members once it is ordered (committed), or \
          while it is being ordered (optimistic). Either way, it is delivered only once it is \
          ordered.",
     )
-    .string(
-        "shard",
+    .flag_or(
+        SHARD,
         "topic",
         "With order=total and several Raft groups: the scope of the order, which is topic, sender \
          or key.",
     )
-    .string(
-        "stop",
+    .flag_or(
+        STOP,
         "auto",
         "Rule for when to stop gossiping a message; auto selects one by message size.",
     )
-    .int(
-        "keep",
+    .flag_or(
+        KEEP,
         10_000,
         "Maximum number of messages to retain for later subscribers.",
     )
-    .int("keep-bytes", 16 << 20, "Maximum number of bytes to retain.")
-    .duration(
-        "keep-age",
+    .flag_or(KEEP_BYTES, 16 << 20, "Maximum number of bytes to retain.")
+    .flag(
+        KEEP_AGE,
         "Maximum age of retained messages; 24h by default.",
     )
     .example("thane topics create deploys -order=causal -keep=1000")
@@ -128,18 +116,22 @@ fn create_flags() -> FlagSet {
 fn create(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let name = the_name(parsed)?;
     let mut settings = BTreeMap::new();
-    let texts = ["order", "token", "stop", "authority", "start", "shard"];
-    for text in texts.into_iter().filter(|flag| parsed.is_set(flag)) {
-        settings.insert(text.to_owned(), parsed.string(text).to_owned());
+    for flag in [ORDER, TOKEN, STOP, AUTHORITY, START, SHARD] {
+        settings.extend(
+            parsed
+                .given(flag)
+                .map(|text| (flag.to_string(), text.to_owned())),
+        );
     }
-    for number in ["keep", "keep-bytes"]
-        .into_iter()
-        .filter(|flag| parsed.is_set(flag))
-    {
-        settings.insert(number.to_owned(), parsed.int(number).to_string());
+    for flag in [KEEP, KEEP_BYTES] {
+        settings.extend(
+            parsed
+                .given(flag)
+                .map(|number| (flag.to_string(), number.to_string())),
+        );
     }
-    if parsed.is_set("keep-age") {
-        let age = parsed.duration("keep-age").to_std().unwrap_or_default();
+    if let Some(age) = parsed.given(KEEP_AGE) {
+        let age = age.to_std().unwrap_or_default();
         settings.insert("keep-seconds".to_owned(), age.as_secs().to_string());
     }
     call(

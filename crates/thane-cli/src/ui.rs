@@ -7,6 +7,10 @@ use thane_wire::rpc::PageAddress;
 
 use super::connection::{call, token, with_connection};
 
+thane_term::flags! {
+    PRINT: bool = "print",
+}
+
 pub fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "ui [flags]",
@@ -14,7 +18,7 @@ pub fn flags() -> FlagSet {
         "Opens the web UI, a live view of the cluster as the agent sees it. The agent must run \
          with -http-addr. If no display is available, only prints the URL.",
     ))
-    .bool("print", false, "Print the URL without opening a browser.")
+    .flag(PRINT, "Print the URL without opening a browser.")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
@@ -28,7 +32,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     let address = format!("{address}/ui/{token}");
     output.line(&address)?;
-    if !parsed.bool("print") {
+    if !parsed[PRINT] {
         browser::open(&address);
     }
     Ok(())

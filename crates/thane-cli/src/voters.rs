@@ -18,38 +18,28 @@ use thane_wire::rpc::{
 };
 
 use self::directory::Change;
+use super::Command;
 use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cell;
 use super::signed_change::with_key_file;
-use super::{Command, Run};
+
+thane_term::flags! {
+    KEEP_TOKEN: bool = "keep-token",
+    NODE: str = "node",
+    RENAME: bool = "rename",
+    LOOK: bool = "look",
+    ABOVE: i64 = "above",
+}
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: add_flags,
-        run: Run::Parsed(add),
-    },
-    Command {
-        flags: recover_flags,
-        run: Run::Parsed(recover),
-    },
-    Command {
-        flags: remove_flags,
-        run: Run::Parsed(remove),
-    },
-    Command {
-        flags: resize::flags,
-        run: Run::Parsed(resize::run),
-    },
-    Command {
-        flags: status_flags,
-        run: Run::Parsed(status),
-    },
-    Command {
-        flags: transfer_flags,
-        run: Run::Parsed(transfer),
-    },
+    Command::new(add_flags, add),
+    Command::new(recover_flags, recover),
+    Command::new(remove_flags, remove),
+    Command::new(resize::flags, resize::run),
+    Command::new(status_flags, status),
+    Command::new(transfer_flags, transfer),
 ];
 
 pub fn flags() -> FlagSet {
@@ -237,9 +227,8 @@ pub(super) fn remove_flags() -> FlagSet {
          from 'thane init', the command updates the voters in that directory, and closes the \
          voter's join token.",
     )))
-    .bool(
-        "keep-token",
-        false,
+    .flag(
+        KEEP_TOKEN,
         "Leave the join token open, so that a machine with the same file can become the voter \
          again.",
     )
@@ -285,20 +274,14 @@ pub(super) fn recover_flags() -> FlagSet {
          This starts a new log above that number. Do this on one voter only, then add the others.",
     )
     .mixed()
-    .string(
-        "node",
-        "",
-        "Node name of the agent that uses the directory.",
-    )
-    .bool(
-        "rename",
-        false,
+    .flag(NODE, "Node name of the agent that uses the directory.")
+    .flag(
+        RENAME,
         "Accept a -node name that differs from the name that the voter had.",
     )
-    .bool("look", false, "Show the last entry, and change nothing.")
-    .int(
-        "above",
-        0,
+    .flag(LOOK, "Show the last entry, and change nothing.")
+    .flag(
+        ABOVE,
         "Start a new log above this number. Use it only if all voters have lost their disks.",
     )
     .example("thane voters recover -look /var/lib/thane/data")
@@ -309,15 +292,15 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     let [folder] = parsed.args() else {
         return Err(Failure::Usage("Expected the -data-dir of one agent."));
     };
-    let name = parsed.string("node");
-    let only_looks = parsed.bool("look");
+    let name = &parsed[NODE];
+    let only_looks = parsed[LOOK];
     if name.is_empty() && !only_looks {
         return Err(Failure::Usage(
             "-node is required: give the agent's node name.",
         ));
     }
-    if parsed.is_set("above") {
-        let Some(taken) = u64::try_from(parsed.int("above"))
+    if parsed.is_set(ABOVE) {
+        let Some(taken) = u64::try_from(parsed[ABOVE])
             .ok()
             .filter(|number| *number > 0 && !only_looks)
         else {
@@ -334,7 +317,7 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failur
         ))?);
     }
     if !only_looks
-        && !parsed.bool("rename")
+        && !parsed[RENAME]
         && let Some(known) =
             thane_order::voter_name(Path::new(folder)).filter(|known| known != name)
     {

@@ -15,30 +15,40 @@
 //! anywhere, and [`FlagSet::with_payload`] treats the second positional argument as data, whatever
 //! it looks like.
 //!
-//! A flag is defined once, with its default and its help; [`FlagSet::help`] prints what
-//! [`FlagSet::parse`] accepts.
+//! A [`Flag`] constant holds a flag's name and the type of its value, so the compiler checks both
+//! wherever the flag is used. A command adds the flag to its [`FlagSet`], with a default and a help
+//! text. [`FlagSet::help`] prints what [`FlagSet::parse`] accepts.
 //!
 //! ```text
-//! let flags = FlagSet::new("greet [flags] NAME", "Greet", "Prints a greeting.").int("times", 1, "How often.");
+//! flags! {
+//!     TIMES: i64 = "times",
+//! }
+//!
+//! let flags = FlagSet::new("greet [flags] NAME", "Greet", "Prints a greeting.")
+//!     .flag_or(TIMES, 1, "How often.");
 //! let parsed = flags.parse(&args)?;
-//! for _ in 0..parsed.int("times") { .. parsed.args() .. }
+//! for _ in 0..parsed[TIMES] { .. parsed.args() .. }
 //! ```
 
 mod duration;
+mod flag;
 mod value;
 mod width;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::Index;
 
 use anyhow::anyhow;
 pub use duration::{GoDuration, parse_duration};
+pub use flag::{AnyFlag, Flag, FlagType};
 pub use thane_config::suggest::nearest;
 use thiserror::Error;
 use value::Value;
 pub use width::Width;
 
 use crate::consul;
+
 use crate::format::{for_terminal, go_quote};
 
 /// An error while parsing arguments. Except for [`FlagError::Help`], `Display` gives Go's message,
@@ -84,7 +94,7 @@ pub enum FlagError {
 
 /// The definition of one flag.
 #[derive(Debug, Clone)]
-struct Flag {
+struct Definition {
     name: &'static str,
     help: &'static str,
     default: Value,
@@ -125,7 +135,7 @@ pub struct FlagSet {
     synopsis: &'static str,
     about: &'static str,
     examples: Vec<&'static str>,
-    flags: Vec<Flag>,
+    flags: Vec<Definition>,
     /// The heading for the flags that are added next.
     section: Option<&'static str>,
     placement: Placement,
@@ -198,7 +208,7 @@ impl FlagSet {
 
     /// Moves these flags to the start of the help, under `heading`.
     pub fn featured(mut self, heading: &'static str, names: &[&str]) -> Self {
-        let place = |flag: &Flag| names.iter().position(|name| *name == flag.name);
+        let place = |flag: &Definition| names.iter().position(|name| *name == flag.name);
         for flag in self.flags.iter_mut().filter(|flag| place(flag).is_some()) {
             flag.section = Some(heading);
         }
@@ -219,53 +229,43 @@ impl FlagSet {
         }
     }
 
-    /// Adds a string flag.
-    pub fn string(self, name: &'static str, default: &str, help: &'static str) -> Self {
-        self.flag(name, Value::Text(default.to_owned()), help)
+    /// Adds a flag whose default is empty, zero or `false`.
+    pub fn flag<T: FlagType + ?Sized>(self, flag: Flag<T>, help: &'static str) -> Self {
+        self.flag_or(flag, T::Owned::default(), help)
     }
 
-    /// Adds a switch, which takes a value only as `-name=VALUE`.
-    pub fn bool(self, name: &'static str, default: bool, help: &'static str) -> Self {
-        self.flag(name, Value::Bool(default), help)
-    }
-
-    /// Adds a flag that may be given more than once; its values keep their order. Empty by default.
-    pub fn list(self, name: &'static str, help: &'static str) -> Self {
-        self.flag(name, Value::List(Vec::new()), help)
+    /// Adds a flag with a default.
+    pub fn flag_or<T: FlagType + ?Sized>(
+        self,
+        flag: Flag<T>,
+        default: impl Into<T::Owned>,
+        help: &'static str,
+    ) -> Self {
+        self.define(flag.name, T::wrap(default.into()), help)
     }
 
     /// Adds a flag that appends to another flag's list, which preserves the relative order of their
     /// values.
     pub fn list_into(
         mut self,
-        name: &'static str,
-        target: &'static str,
+        flag: Flag<[String]>,
+        target: Flag<[String]>,
         help: &'static str,
     ) -> Self {
-        self = self.list(name, help);
+        self = self.flag(flag, help);
         if let Some(flag) = self.flags.last_mut() {
-            flag.target = target;
+            flag.target = target.name;
         }
         self
     }
 
-    /// Adds an integer flag.
-    pub fn int(self, name: &'static str, default: i64, help: &'static str) -> Self {
-        self.flag(name, Value::Int(default), help)
-    }
-
-    /// Adds a duration flag in Go's syntax. Zero by default.
-    pub fn duration(self, name: &'static str, help: &'static str) -> Self {
-        self.flag(name, Value::Duration(GoDuration::ZERO), help)
-    }
-
-    fn flag(mut self, name: &'static str, default: Value, help: &'static str) -> Self {
+    fn define(mut self, name: &'static str, default: Value, help: &'static str) -> Self {
         assert!(
             self.flags.iter().all(|flag| flag.name != name),
             "flag -{name} of {} is defined twice",
             self.command()
         );
-        self.flags.push(Flag {
+        self.flags.push(Definition {
             name,
             help,
             default,
@@ -374,7 +374,7 @@ impl FlagSet {
     }
 
     /// Returns the definition of the flag that an argument names, if any.
-    fn named_by(&self, argument: &str) -> Option<&Flag> {
+    fn named_by(&self, argument: &str) -> Option<&Definition> {
         let name = argument.strip_prefix('-')?;
         let name = name.strip_prefix('-').unwrap_or(name);
         let name = name.split_once('=').map_or(name, |(name, _value)| name);
@@ -444,7 +444,7 @@ impl FlagSet {
 
     /// Describes the flags, in the order of their definition.
     pub fn infos(&self) -> impl Iterator<Item = FlagInfo> {
-        self.flags.iter().map(Flag::info)
+        self.flags.iter().map(Definition::info)
     }
 
     /// The command's name, including its group.
@@ -496,7 +496,7 @@ impl FlagSet {
             .chunk_by(|a, b| a.section == b.section)
             .map(|flags| Section {
                 heading: flags[0].section,
-                flags: flags.iter().map(Flag::info).collect(),
+                flags: flags.iter().map(Definition::info).collect(),
             })
     }
 
@@ -540,7 +540,7 @@ impl FlagSet {
     }
 }
 
-impl Flag {
+impl Definition {
     fn info(&self) -> FlagInfo {
         FlagInfo {
             name: self.name,
@@ -588,8 +588,8 @@ impl Entry {
     }
 }
 
-/// The parsed arguments. The getters take the name of a flag that the [`FlagSet`] defines with that
-/// type. Any other name is a bug, and panics.
+/// The parsed arguments. Index them with a [`Flag`] to get its value. A flag that the command does
+/// not have cannot be given, so its value is empty, zero or `false`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     entries: Vec<Entry>,
@@ -620,36 +620,14 @@ impl Parsed {
             .then(|| self.arguments[1].as_str())
     }
 
-    /// The value of a string flag.
-    pub fn string(&self, name: &str) -> &str {
-        match self.value(name) {
-            Value::Text(text) => text,
-            other => wrong_type(name, other),
-        }
+    /// The flag's value if the flag was given, even if that value equals the default.
+    pub fn given<T: FlagType + ?Sized>(&self, flag: Flag<T>) -> Option<&T> {
+        self.is_set(flag).then(|| &self[flag])
     }
 
-    /// The value of a string flag, or `None` if the command does not define it.
-    pub fn optional_string(&self, name: &str) -> Option<&str> {
-        self.entries
-            .iter()
-            .any(|entry| entry.name == name)
-            .then(|| self.string(name))
-    }
-
-    /// The value of a switch.
-    pub fn bool(&self, name: &str) -> bool {
-        match self.value(name) {
-            Value::Bool(on) => *on,
-            other => wrong_type(name, other),
-        }
-    }
-
-    /// The values of a list flag, in the order given.
-    pub fn list(&self, name: &str) -> &[String] {
-        match self.value(name) {
-            Value::List(values) => values,
-            other => wrong_type(name, other),
-        }
+    /// The value of a string flag, unless it is empty.
+    pub fn non_empty(&self, flag: Flag<str>) -> Option<&str> {
+        Some(&self[flag]).filter(|text| !text.is_empty())
     }
 
     /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last
@@ -657,42 +635,22 @@ impl Parsed {
     ///
     /// # Errors
     /// Serf's message for the first value that is not `KEY=VALUE` with a nonempty key.
-    pub fn tags(&self, name: &str) -> anyhow::Result<BTreeMap<String, String>> {
-        let pairs = self
-            .list(name)
-            .iter()
-            .map(|text| match text.split_once('=') {
-                Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-                _ => Err(anyhow!("Error: Invalid tag: '{text}'")),
-            });
+    pub fn tags(&self, flag: Flag<[String]>) -> anyhow::Result<BTreeMap<String, String>> {
+        let pairs = self[flag].iter().map(|text| match text.split_once('=') {
+            Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+            _ => Err(anyhow!("Error: Invalid tag: '{text}'")),
+        });
         pairs.collect()
     }
 
-    /// The value of an integer flag.
-    pub fn int(&self, name: &str) -> i64 {
-        match self.value(name) {
-            Value::Int(number) => *number,
-            other => wrong_type(name, other),
-        }
-    }
-
-    /// The value of a duration flag.
-    pub fn duration(&self, name: &str) -> GoDuration {
-        match self.value(name) {
-            Value::Duration(span) => *span,
-            other => wrong_type(name, other),
-        }
-    }
-
-    /// Whether the command has this switch, and it is on.
-    pub fn is_on(&self, name: &str) -> bool {
-        self.entries.iter().any(|entry| entry.name == name) && self.bool(name)
-    }
-
     /// Returns a copy in which this flag is set to `value`.
-    pub fn with_string(&self, name: &str, value: &str) -> Self {
+    pub fn with_string(&self, flag: Flag<str>, value: &str) -> Self {
         let mut parsed = self.clone();
-        for entry in parsed.entries.iter_mut().filter(|entry| entry.name == name) {
+        for entry in parsed
+            .entries
+            .iter_mut()
+            .filter(|entry| entry.name == flag.name)
+        {
             entry.value = Value::Text(value.to_owned());
             entry.is_set = true;
         }
@@ -700,8 +658,14 @@ impl Parsed {
     }
 
     /// Whether the flag was given, even if its value equals the default.
-    pub fn is_set(&self, name: &str) -> bool {
-        self.entry(name).is_set
+    pub fn is_set<T: ?Sized>(&self, flag: Flag<T>) -> bool {
+        self.first_set(&[&flag]).is_some()
+    }
+
+    /// Returns the name of the first of these flags that was given.
+    pub fn first_set(&self, flags: &[&dyn AnyFlag]) -> Option<&'static str> {
+        let mut entries = flags.iter().filter_map(|flag| self.entry(flag.name()));
+        Some(entries.find(|entry| entry.is_set)?.name)
     }
 
     /// Whether there were no flags and no arguments.
@@ -733,15 +697,16 @@ impl Parsed {
         }
     }
 
-    fn value(&self, name: &str) -> &Value {
-        &self.entry(name).value
+    fn entry(&self, name: &str) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.name == name)
     }
+}
 
-    fn entry(&self, name: &str) -> &Entry {
-        self.entries
-            .iter()
-            .find(|entry| entry.name == name)
-            .unwrap_or_else(|| panic!("no flag -{name} is defined"))
+impl<T: FlagType + ?Sized> Index<Flag<T>> for Parsed {
+    type Output = T;
+
+    fn index(&self, flag: Flag<T>) -> &T {
+        T::extract(self.entry(flag.name).map(|entry| &entry.value))
     }
 }
 
@@ -753,10 +718,6 @@ pub fn asks_for_version(argument: &str) -> bool {
 /// Whether an argument requests help, by Serf's rules.
 pub fn asks_for_help(argument: &str) -> bool {
     matches!(argument, "-h" | "-help" | "--help")
-}
-
-fn wrong_type(name: &str, value: &Value) -> ! {
-    panic!("flag -{name} does not have the requested type: {value:?}")
 }
 
 #[cfg(test)]

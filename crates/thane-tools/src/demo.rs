@@ -28,6 +28,12 @@ use self::process::Scratch;
 use self::show::Show;
 use self::story::{Problem, Story};
 
+thane_term::flags! {
+    PLAIN: bool = "plain",
+    UI: bool = "ui",
+    KEEP: bool = "keep",
+}
+
 /// The number of trailing log lines printed for an agent when a step fails.
 const LOG_TAIL_LINES: usize = 15;
 
@@ -41,33 +47,30 @@ pub fn flags() -> FlagSet {
          cleans up afterward.\n\
          Exits with status 0 only if every step succeeds.",
     )
-    .bool(
-        "plain",
-        false,
+    .flag(
+        PLAIN,
         "Print plain lines instead of a live table. This is the default if standard output is not \
          a terminal.",
     )
-    .bool(
-        "ui",
-        false,
+    .flag(
+        UI,
         "Also show the demo in the web UI, with longer pauses between steps.",
     )
-    .bool(
-        "keep",
-        false,
+    .flag(
+        KEEP,
         "Leave the cluster running at the end, and print commands to try on it.",
     )
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let mut show = if parsed.bool("plain") || is_dumb() || !io::stdout().is_terminal() {
+    let mut show = if parsed[PLAIN] || is_dumb() || !io::stdout().is_terminal() {
         Show::plain()
     } else {
         Show::live()
     };
     let mut scratch = Scratch::new()
         .map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
-    let outcome = Story::perform(&mut show, &scratch, parsed.bool("keep"), parsed.bool("ui"));
+    let outcome = Story::perform(&mut show, &scratch, parsed[KEEP], parsed[UI]);
     show.end()?;
     match outcome {
         Ok(None) => Ok(()),

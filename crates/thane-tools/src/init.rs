@@ -15,13 +15,20 @@ use thane_cli::init_directory::{ENV_FILE, KEY_FILE, render_env};
 use thane_cli::signed_change::warn;
 use thane_daemon::agent::seeds::EXEC;
 use thane_term::format::for_terminal;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::hostport;
 use thane_term::output::{Failure, Output};
 
 use self::cluster::Cluster;
 use self::host::{Host, Kind};
 use crate::new_files::{self, Access, NewFile};
+
+thane_term::flags! {
+    VOTERS: [String] = "voters",
+    SEEDS: [String] = "seeds",
+    GROUP: [String] = "group",
+    SHORT_LIVED: bool = "short-lived",
+}
 
 /// The group of machines that every cluster has.
 const MEMBERS: &str = "member";
@@ -39,22 +46,21 @@ pub fn flags() -> FlagSet {
          Run it again on the same directory to add voters or groups. It never overwrites a file, \
          and needs no agent.",
     )
-    .list(
-        "voters",
+    .flag(
+        VOTERS,
         "Node names of the voters, as a,b,c. Without voters, there are no locks and no \
                      consistent keys.",
     )
-    .list(
-        "seeds",
+    .flag(
+        SEEDS,
         "Addresses to join, separated by commas. Defaults to the voters' names.",
     )
-    .list(
-        "group",
+    .flag(
+        GROUP,
         "Also write GROUP.toml: like member.toml, but with a separate join token.",
     )
-    .bool(
-        "short-lived",
-        false,
+    .flag(
+        SHORT_LIVED,
         "Let agents forget the machines of these groups after a day's absence, as for autoscaling \
          groups.",
     )
@@ -74,16 +80,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let existing = Cluster::read(directory)?;
     let present = existing.as_ref().map_or(&[][..], |cluster| &cluster.hosts);
     let hosts = host::missing(wanted, present)?;
-    let groups = parsed
-        .list("group")
+    let groups = parsed[GROUP]
         .iter()
         .flat_map(|names| names.split(','))
         .map(str::trim);
-    let short_lived: Vec<_> = groups.filter(|_| parsed.bool("short-lived")).collect();
+    let short_lived: Vec<_> = groups.filter(|_| parsed[SHORT_LIVED]).collect();
     let is_new_host = |name: &&str| hosts.iter().any(|host| host.name == *name);
-    if parsed.bool("short-lived")
-        && (short_lived.is_empty() || !short_lived.iter().all(is_new_host))
-    {
+    if parsed[SHORT_LIVED] && (short_lived.is_empty() || !short_lived.iter().all(is_new_host)) {
         return Err(Failure::with_hint(
             "Nothing was written: -short-lived applies only to the new groups that -group names.",
             "For an existing group, run 'thane identity short-lived' with the token ID in its \
@@ -201,15 +204,14 @@ fn unsigned(error: &thane::Error) -> Failure {
 
 /// Returns the voters and groups that the flags name, and the group [`MEMBERS`].
 fn wanted_hosts(parsed: &Parsed) -> Result<Vec<Host>, Failure> {
-    let named = |flag, kind| {
-        parsed
-            .list(flag)
+    let named = |flag: Flag<[String]>, kind| {
+        parsed[flag]
             .iter()
             .flat_map(|names| names.split(','))
             .map(move |name| Host::new(name.trim(), kind))
     };
-    let mut hosts = named("voters", Kind::Voter)
-        .chain(named("group", Kind::Group))
+    let mut hosts = named(VOTERS, Kind::Voter)
+        .chain(named(GROUP, Kind::Group))
         .collect::<Result<Vec<_>, _>>()?;
     let members = Host::new(MEMBERS, Kind::Group)?;
     if !hosts.contains(&members) {
@@ -228,7 +230,7 @@ fn seeds(parsed: &Parsed) -> Result<Vec<String>, Failure> {
         })
     };
     let mut seeds = Vec::new();
-    for given in parsed.list("seeds") {
+    for given in &parsed[SEEDS] {
         // A command may contain commas.
         if given
             .strip_prefix(EXEC)

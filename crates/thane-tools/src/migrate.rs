@@ -3,20 +3,13 @@
 mod consul_config;
 mod consul_data;
 
-use thane_cli::{Command, Run};
-use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_cli::Command;
+use thane_term::goflags::FlagSet;
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: consul_config::flags,
-        run: Run::Parsed(consul_config::run),
-    },
-    Command {
-        flags: consul_data::flags,
-        run: Run::Parsed(consul_data::run),
-    },
+    Command::new(consul_config::flags, consul_config::run),
+    Command::new(consul_data::flags, consul_data::run),
 ];
 
 pub fn flags() -> FlagSet {
@@ -28,8 +21,4 @@ pub fn flags() -> FlagSet {
     )
     .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
     .example("thane migrate consul-data -from=127.0.0.1:8500")
-}
-
-pub fn run(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
-    Err(Failure::NothingToDo)
 }

@@ -20,56 +20,23 @@ mod run;
 mod sweep;
 mod ui;
 
-use thane_cli::{Command, Run};
+use thane_cli::Command;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: age::flags,
-        run: Run::Parsed(age::run),
-    },
-    Command {
-        flags: compare::flags,
-        run: Run::Parsed(compare::run),
-    },
-    Command {
-        flags: fleet::flags,
-        run: Run::Parsed(fleet::run),
-    },
-    Command {
-        flags: heal::flags,
-        run: Run::Parsed(heal::run),
-    },
-    Command {
-        flags: gallery::keys_flags,
-        run: Run::Parsed(gallery::keys),
-    },
-    Command {
-        flags: gallery::list_flags,
-        run: Run::Parsed(gallery::list),
-    },
-    Command {
-        flags: paper::flags,
-        run: Run::Parsed(paper::run),
-    },
-    Command {
-        flags: replay::flags,
-        run: Run::Parsed(replay::run),
-    },
-    Command {
-        flags: rules::flags,
-        run: Run::Parsed(rules::run),
-    },
-    Command {
-        flags: run::flags,
-        run: Run::Parsed(run::run),
-    },
-    Command {
-        flags: sweep::flags,
-        run: Run::Parsed(sweep::run),
-    },
+    Command::new(age::flags, age::run),
+    Command::new(compare::flags, compare::run),
+    Command::new(fleet::flags, fleet::run),
+    Command::new(heal::flags, heal::run),
+    Command::new(gallery::keys_flags, gallery::keys),
+    Command::new(gallery::list_flags, gallery::list),
+    Command::new(paper::flags, paper::run),
+    Command::new(replay::flags, replay::run),
+    Command::new(rules::flags, rules::run),
+    Command::new(run::flags, run::run),
+    Command::new(sweep::flags, sweep::run),
 ];
 
 pub fn flags() -> FlagSet {

@@ -13,6 +13,10 @@ use crate::signed_change::{
     SignedChange, fetch, read_text, refuse_on_terminal, warn, with_operator_key,
 };
 
+thane_term::flags! {
+    FORCE: bool = "force",
+}
+
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
         "acl policy set|show|delete [flags] NAME [FILE|-]",
@@ -24,9 +28,8 @@ pub(super) fn flags() -> FlagSet {
          tokens keep what their other policies grant. The policies admin, dashboard and discovery \
          are built in.",
     ))
-    .bool(
-        "force",
-        false,
+    .flag(
+        FORCE,
         "Delete the policy even if tokens gain access because its restrictions end.",
     )
     .example("thane acl policy set -operator-key=operator.key vault vault.hcl")
@@ -99,7 +102,7 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
         .collect();
     let users = users.len();
     let signed = change.key.delete_policy(&change.known, name, now);
-    if signed.is_ok() && !gains.is_empty() && !parsed.bool("force") {
+    if signed.is_ok() && !gains.is_empty() && !parsed[FORCE] {
         gains.sort_unstable();
         refuse_on_terminal(
             &format!(

@@ -5,13 +5,19 @@ use std::time::SystemTime;
 use thane::Error;
 use thane::access::{NewToken, Record, UNKNOWN_TOKEN};
 use thane_api::client::{Client, ConnectError};
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 
-use crate::connection::token;
+use crate::connection::{RPC_ADDR, token};
 use crate::init_directory::InitDirectory;
 use crate::operator::checkpoint::sign_if_due;
 use crate::signed_change::{SignedChange, read_text, warn, with_operator_key};
+
+thane_term::flags! {
+    POLICY: [String] = "policy",
+    TTL: GoDuration = "ttl",
+    SECRET_FILE: str = "secret-file",
+}
 
 /// The name of the built-in policy with all permissions, and of the token that `thane init`
 /// creates.
@@ -36,14 +42,13 @@ pub(super) fn flags() -> FlagSet {
          or expired token. If the\n\
          key is in a directory from 'thane init', these commands update that directory.",
     ))
-    .list("policy", "Name of a policy for the new token.")
-    .duration(
-        "ttl",
+    .flag(POLICY, "Name of a policy for the new token.")
+    .flag(
+        TTL,
         "How long the new token is valid. By default it never expires.",
     )
-    .string(
-        "secret-file",
-        "",
+    .flag(
+        SECRET_FILE,
         "File with an existing secret of at least 32 characters to keep, or - for standard input.",
     )
     .example("thane acl token create -operator-key=operator.key -policy=vault vault-1")
@@ -56,19 +61,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
     match words[..] {
         ["create", name] => create(parsed, name, output),
-        ["rotate", _] if parsed.is_set("secret-file") => {
+        ["rotate", _] if parsed.is_set(SECRET_FILE) => {
             Err(Failure::Usage("-secret-file applies only to 'create'."))
         }
         ["rotate", name] => rotate(parsed, name, output),
-        ["revoke", _]
-            if ["policy", "ttl", "secret-file"]
-                .iter()
-                .any(|flag| parsed.is_set(flag)) =>
-        {
-            Err(Failure::Usage(
-                "-policy, -ttl and -secret-file apply only to 'create'.",
-            ))
-        }
+        ["revoke", _] if parsed.first_set(&[&POLICY, &TTL, &SECRET_FILE]).is_some() => Err(
+            Failure::Usage("-policy, -ttl and -secret-file apply only to 'create'."),
+        ),
         ["revoke", name] => revoke(parsed, name, output),
         _ => Err(Failure::Usage(
             "Specify 'create NAME', 'rotate NAME' or 'revoke NAME'.",
@@ -77,21 +76,16 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
-    let policies = parsed
-        .list("policy")
-        .iter()
-        .flat_map(|names| names.split(','));
+    let policies = parsed[POLICY].iter().flat_map(|names| names.split(','));
     let mut token = NewToken::generate(name, policies)
         .map_err(|error| Failure::new(format!("Error creating the token: {error}")))?;
-    if parsed.is_set("secret-file") {
-        read_text(parsed.string("secret-file"))?
-            .trim()
-            .clone_into(&mut token.secret);
+    if let Some(file) = parsed.given(SECRET_FILE) {
+        read_text(file)?.trim().clone_into(&mut token.secret);
     }
     // A negative TTL becomes zero, which is rejected.
     token.ttl = parsed
-        .is_set("ttl")
-        .then(|| parsed.duration("ttl").to_std().unwrap_or_default());
+        .given(TTL)
+        .map(|ttl| ttl.to_std().unwrap_or_default());
     Ok(token)
 }
 
@@ -135,7 +129,7 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
         }
     };
     token.ttl = token.ttl.or(ttl);
-    if !parsed.is_set("policy") {
+    if !parsed.is_set(POLICY) {
         token.policies = policies;
     }
     let with_env = directory.as_ref().filter(|directory| {
@@ -196,7 +190,7 @@ fn report(
 /// Whether the agent enforces ACLs and refuses this token. The agent's clock decides whether the
 /// token has expired, and may differ from the local clock.
 fn is_refused(parsed: &Parsed, secret: &str) -> bool {
-    let connected = Client::connect(parsed.string("rpc-addr"), secret);
+    let connected = Client::connect(&parsed[RPC_ADDR], secret);
     matches!(connected, Err(ConnectError::Refused(error)) if error.message() == UNKNOWN_TOKEN)
 }
 

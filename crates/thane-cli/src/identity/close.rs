@@ -10,7 +10,7 @@ use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{ListIdentities, MemberIdentity};
 
 use super::census::{Census, has_left, list};
-use crate::signed_change::{SignedChange, warn, with_operator_key};
+use crate::signed_change::{DRY_RUN, SignedChange, warn, with_operator_key};
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
@@ -22,9 +22,8 @@ pub(super) fn flags() -> FlagSet {
          data directory. All cells\n\
          must respond.",
     ))
-    .bool(
-        "dry-run",
-        false,
+    .flag(
+        DRY_RUN,
         "List the members that would stay, without changing anything.",
     )
     .example("thane identity close-token -operator-key=operator.key ID")

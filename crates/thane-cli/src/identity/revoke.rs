@@ -14,7 +14,12 @@ use thane_wire::rpc::{
 use super::census::{Census, has_left, list};
 use super::close::close_token;
 use crate::connection::connect;
-use crate::signed_change::{SignedChange, warn, with_operator_key};
+use crate::signed_change::{DRY_RUN, SignedChange, warn, with_operator_key};
+
+thane_term::flags! {
+    KEEP_TOKEN: bool = "keep-token",
+    FORCE: bool = "force",
+}
 
 pub(super) fn flags() -> FlagSet {
     with_operator_key(FlagSet::new(
@@ -26,19 +31,13 @@ pub(super) fn flags() -> FlagSet {
          key is still banned,\n\
          but the token stays open and the exit status is 1.",
     ))
-    .bool(
-        "keep-token",
-        false,
+    .flag(
+        KEEP_TOKEN,
         "Leave the member's join token open, as for a machine that is merely retired.",
     )
-    .bool(
-        "dry-run",
-        false,
-        "Show the whole effect without changing anything.",
-    )
-    .bool(
-        "force",
-        false,
+    .flag(DRY_RUN, "Show the whole effect without changing anything.")
+    .flag(
+        FORCE,
         "Revoke a voter even if the other voters then have no quorum.",
     )
     .example("thane identity revoke -operator-key=operator.key -dry-run web-3")
@@ -58,11 +57,11 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         member,
         other_cell,
     } = find(&mut change, wanted)?;
-    if member.role == Role::Voter.as_str() && !parsed.bool("force") {
+    if member.role == Role::Voter.as_str() && !parsed[FORCE] {
         ensure_quorum_survives(parsed, &member.name, other_cell.clone())?;
     }
     change.ensure_key_is_deployed(parsed, Some(&member.name))?;
-    if parsed.bool("keep-token") {
+    if parsed[KEEP_TOKEN] {
         warn(
             "-keep-token bans only this one key: while the join token is open, any earlier disk of \
              this member, and any machine with a copy of the token, can still join; to prevent \
@@ -107,7 +106,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             ),
         ));
     }
-    if parsed.bool("keep-token") {
+    if parsed[KEEP_TOKEN] {
         return Ok(());
     }
     let Some(token) = parse_key(&member.token) else {

@@ -7,7 +7,7 @@ use thane_term::output::{Failure, Output, complain};
 use thane_wire::rpc::{ExportKeys, ExportPage, ExportedKey, KeyEntry};
 
 use super::space::{Keys, is_unsupported};
-use super::{for_each_page, the_prefix, with_space, with_stale};
+use super::{SHARED, STALE, for_each_page, the_prefix, with_space, with_stale};
 use crate::connection::{cell, failed, with_connection};
 use crate::encoding::as_json_line;
 use crate::fan_out::with_cell;
@@ -33,7 +33,7 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let prefix = the_prefix(parsed)?;
     let mut keys = Keys::connect(parsed, "reading keys")?;
-    let space = if parsed.bool("shared") {
+    let space = if parsed[SHARED] {
         "shared"
     } else {
         keys.space.name()
@@ -42,7 +42,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         space: space.to_owned(),
         prefix: prefix.to_owned(),
         after: String::new(),
-        is_stale: parsed.bool("stale"),
+        is_stale: parsed[STALE],
     };
     let client = &mut keys.client;
     let mut page = match client.call(&request) {
@@ -129,8 +129,8 @@ fn write<'a>(
 ) -> Result<(), Failure> {
     // Skip the directory entries that each cell writes about itself, because an import would reject
     // them.
-    let keys = keys
-        .filter(|(entry, _)| !(parsed.bool("shared") && entry.key.starts_with(DIRECTORY_PREFIX)));
+    let keys =
+        keys.filter(|(entry, _)| !(parsed[SHARED] && entry.key.starts_with(DIRECTORY_PREFIX)));
     let lines =
         keys.map(|(entry, flags)| as_json_line(&KeyDocument::exported(entry).with_flags(flags)));
     let lines: Vec<String> = lines.collect::<Result<_, Failure>>()?;

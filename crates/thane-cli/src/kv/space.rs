@@ -13,8 +13,13 @@ use thane_wire::rpc::{
     Shared, WatchConsistentKeys, WatchKeys, WriteKeys,
 };
 
-use super::consistent;
+use super::{SHARED, STALE, consistent};
 use crate::connection::{self, cell, failed};
+
+thane_term::flags! {
+    STORE: bool = "store",
+    CONSISTENT: bool = "consistent",
+}
 
 /// The timeout of a long poll for updates.
 const WAIT: Duration = Duration::from_secs(20);
@@ -22,14 +27,12 @@ const WAIT: Duration = Duration::from_secs(20);
 /// Adds `-store` and `-consistent`.
 pub(crate) fn with_spaces(flags: FlagSet) -> FlagSet {
     flags
-        .bool(
-            "store",
-            false,
+        .flag(
+            STORE,
             "Use the eventually consistent store, whatever the agent's kv setting.",
         )
-        .bool(
-            "consistent",
-            false,
+        .flag(
+            CONSISTENT,
             "Use the strongly consistent keys, whatever the agent's kv setting.",
         )
 }
@@ -37,12 +40,8 @@ pub(crate) fn with_spaces(flags: FlagSet) -> FlagSet {
 /// Returns the key space that the flags select, if any. The store that all cells share counts as a
 /// store.
 pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
-    let is_negated = |flag| parsed.is_set(flag) && !parsed.bool(flag);
-    match (
-        parsed.bool("store"),
-        parsed.bool("consistent"),
-        parsed.is_on("shared"),
-    ) {
+    let is_negated = |flag| parsed.given(flag) == Some(&false);
+    match (parsed[STORE], parsed[CONSISTENT], parsed[SHARED]) {
         (true, true, _) => Err(Failure::Usage(
             "-store and -consistent cannot be used together.",
         )),
@@ -53,10 +52,10 @@ pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
             "-shared and -store cannot be used together.",
         )),
         (_, true, _) => Ok(Some(KeySpace::Consistent)),
-        (store, _, shared) if store || shared || is_negated("consistent") => {
+        (store, _, shared) if store || shared || is_negated(CONSISTENT) => {
             Ok(Some(KeySpace::Store))
         }
-        _ => Ok(is_negated("store").then_some(KeySpace::Consistent)),
+        _ => Ok(is_negated(STORE).then_some(KeySpace::Consistent)),
     }
 }
 
@@ -92,7 +91,7 @@ impl Keys {
 
     pub(super) fn in_space(parsed: &Parsed, space: KeySpace) -> Result<Self, Failure> {
         let client = connection::connect(parsed)?;
-        let is_stale = parsed.is_on("stale");
+        let is_stale = parsed[STALE];
         Ok(Self {
             client,
             space,
@@ -145,7 +144,7 @@ impl Keys {
     where
         Shared<C>: RpcCommand<Answer = C::Answer>,
     {
-        if self.parsed.is_on("shared") {
+        if self.parsed[SHARED] {
             self.client.call(&Shared(command))
         } else {
             self.client.call(&command)
@@ -224,7 +223,7 @@ impl Keys {
             prefix: prefix.to_owned(),
             is_whole,
         };
-        let is_found = !self.parsed.is_on("shared")
+        let is_found = !self.parsed[SHARED]
             && match self.call_if_known(&find) {
                 Err(RpcError::Agent(error))
                     if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Disabled) =>

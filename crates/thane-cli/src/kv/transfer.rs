@@ -21,6 +21,12 @@ use super::space::Keys;
 use super::the_prefix;
 use crate::connection::{failed, with_connection};
 
+thane_term::flags! {
+    TO: str = "to",
+    COPY: bool = "copy",
+    FORCE: bool = "force",
+}
+
 pub(super) fn flags() -> FlagSet {
     with_connection(FlagSet::new(
         "kv move [flags] [PREFIX]",
@@ -31,23 +37,21 @@ pub(super) fn flags() -> FlagSet {
          only copied.",
     ))
     .mixed()
-    .string("to", "", "Destination: consistent or store.")
-    .bool(
-        "copy",
-        false,
+    .flag(TO, "Destination: consistent or store.")
+    .flag(
+        COPY,
         "Copy the keys before this agent is switched. Stop writes first, because the copies do not \
          follow them.",
     )
-    .bool(
-        "force",
-        false,
+    .flag(
+        FORCE,
         "Delete the originals even if other agents may still serve them.",
     )
     .example("thane kv move -to=consistent")
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let to = KeySpace::named(parsed.string("to"))
+    let to = KeySpace::named(&parsed[TO])
         .ok_or(Failure::Usage("Specify -to=consistent or -to=store."))?;
     let from = to.other();
     let prefix = the_prefix(parsed)?;
@@ -57,7 +61,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let client = &mut keys.client;
     let is_served_here = [&spaces.default, &spaces.consul].contains(&&from.name().to_owned())
         || spaces.default.is_empty();
-    if is_served_here && !parsed.bool("copy") {
+    if is_served_here && !parsed[COPY] {
         return Err(Failure::with_hint(
             format!(
                 "Nothing was moved, because this agent still serves {}. Copies would miss later \
@@ -124,7 +128,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     replace(client, to, writes)?;
     // Deleting keys that are still served would take them from templates and clients, and run their
     // handlers.
-    let objection = match (parsed.bool("copy"), parsed.bool("force")) {
+    let objection = match (parsed[COPY], parsed[FORCE]) {
         (true, _) => Some("-copy was given".to_owned()),
         (_, true) => None,
         _ => still_served(client, from),

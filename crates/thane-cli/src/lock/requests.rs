@@ -14,7 +14,7 @@ use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, SessionChange, TakeLock
 
 use super::claim::{Reply, Request, Response};
 use super::{Event, lease_time};
-use crate::connection::{try_connect, unconnected};
+use crate::connection::{RPC_ADDR, try_connect, unconnected};
 
 pub(super) struct Requests {
     shared: Arc<Shared>,
@@ -53,7 +53,7 @@ impl Requests {
         let sent = lease_time();
         let started = thread::Builder::new().spawn(move || {
             let open = lock(&shared.idle).pop().filter(Client::is_open);
-            let address = shared.parsed.string("rpc-addr");
+            let address = &shared.parsed[RPC_ADDR];
             let result = match open.map_or_else(|| try_connect(&shared.parsed), Ok) {
                 Ok(client) => shared.execute(client, &request),
                 // A wrong address or token should not look like an outage.

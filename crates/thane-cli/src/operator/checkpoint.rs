@@ -8,7 +8,7 @@ use thane::access::checkpoint::{Plan, RETENTION, Scope};
 use thane::access::{Record, Snapshot, kind};
 use thane::identity::{PublicKey, format_key, parse_key};
 use thane_term::format::counted;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{Failure, Output};
 use thane_wire::rpc::{
     ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords,
@@ -16,7 +16,13 @@ use thane_wire::rpc::{
 
 use crate::connection::failed;
 use crate::identity::census::{Census, list};
-use crate::signed_change::{SignedChange, fetch, warn, with_operator_key};
+use crate::signed_change::{DRY_RUN, SignedChange, fetch, warn, with_operator_key};
+
+thane_term::flags! {
+    MIN_AGE: GoDuration = "min-age",
+    RETIRE_JOIN_TOKENS: bool = "retire-join-tokens",
+    FORCE: bool = "force",
+}
 
 const WHAT: &str = "signing a checkpoint";
 /// Lower bound of `-min-age`. A change that is in progress must stay ahead of the horizon, even if
@@ -31,24 +37,18 @@ pub(super) fn flags() -> FlagSet {
          revoked.\n\
          'thane acl token create' and 'thane acl policy set' do this automatically.",
     ))
-    .bool(
-        "dry-run",
-        false,
-        "Count the records without changing anything.",
-    )
-    .duration(
-        "min-age",
+    .flag(DRY_RUN, "Count the records without changing anything.")
+    .flag(
+        MIN_AGE,
         "Use this age instead of 7 days. It must be at least 1h.",
     )
-    .bool(
-        "retire-join-tokens",
-        false,
+    .flag(
+        RETIRE_JOIN_TOKENS,
         "Also invalidate the old join tokens that no listed member uses, even unused ones, and \
          forget their revoked members.",
     )
-    .bool(
-        "force",
-        false,
+    .flag(
+        FORCE,
         "Ignore that the agent or a cell is cut off. Old join tokens that the agent is missing may \
          be retired.",
     )
@@ -57,8 +57,8 @@ pub(super) fn flags() -> FlagSet {
 }
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
-    let age = if parsed.is_set("min-age") {
-        parsed.duration("min-age").to_std()
+    let age = if parsed.is_set(MIN_AGE) {
+        parsed[MIN_AGE].to_std()
     } else {
         Some(RETENTION)
     };
@@ -66,7 +66,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .filter(|age| *age >= AGE_MIN)
         .ok_or(Failure::Usage("-min-age must be at least 1h."))?;
     let mut change = SignedChange::begin(parsed, WHAT)?;
-    let (until, gaps) = if parsed.bool("force") {
+    let (until, gaps) = if parsed[FORCE] {
         (SystemTime::now(), Vec::new())
     } else {
         coverage(&mut change)?
@@ -81,8 +81,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
              permanently, add -force.",
         ));
     }
-    let in_use = parsed
-        .bool("retire-join-tokens")
+    let in_use = parsed[RETIRE_JOIN_TOKENS]
         .then(|| tokens_in_use(parsed, &mut change))
         .transpose()?;
     let identities = in_use.as_ref().map(|in_use| Scope::Identities { in_use });
@@ -98,7 +97,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .iter()
         .map(|plan| change.key.sign_checkpoint(&change.known, plan))
         .collect();
-    let [retired, forgot] = if parsed.bool("dry-run") {
+    let [retired, forgot] = if parsed[DRY_RUN] {
         ["Would retire", "Would forget"]
     } else {
         change.ensure_key_is_deployed(parsed, None)?;
@@ -193,7 +192,7 @@ fn tokens_in_use(
     let census = Census::take(&mut change.client, own, ListIdentities::default());
     // An agent that has left its cluster and restarted has the cluster's tokens, but knows none of
     // their users.
-    if census.members().count() < 2 && !parsed.bool("force") {
+    if census.members().count() < 2 && !parsed[FORCE] {
         return Err(Failure::with_hint(
             "Nothing was forgotten, because the agent knows no other member, so it would retire \
              all of their tokens.",

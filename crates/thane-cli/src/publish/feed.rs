@@ -12,7 +12,7 @@ use thane_term::goflags::Parsed;
 use thane_term::output::{Failure, complain};
 use thane_wire::rpc::{Publish, Published};
 
-use super::Doubt;
+use super::{Doubt, KEY};
 use crate::connection::{connect, failed};
 
 /// Maximum number of bytes per read. The lines from one read are published together.
@@ -200,7 +200,7 @@ impl<'a> Feed<'a> {
         };
         let client = open.map_or_else(|| connect(self.parsed).map_err(away), Ok)?;
         let client = self.client.insert(client);
-        let key = self.parsed.string("key").into();
+        let key = self.parsed[KEY].into();
         let publish = Publish {
             topic: self.topic.to_owned(),
             messages: messages.to_vec(),

@@ -9,6 +9,7 @@ use thane_term::goflags::Parsed;
 use thane_term::output::{Failure, complain};
 use thane_wire::rpc::{OrderStatus, VoterState};
 
+use super::KEEP_TOKEN;
 use crate::connection::failed;
 use crate::identity::close::close_token;
 use crate::init_directory::InitDirectory;
@@ -56,7 +57,7 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Res
 
     let retired = directory
         .file_of(member)
-        .filter(|_| change == Change::Removed && !parsed.bool("keep-token"));
+        .filter(|_| change == Change::Removed && !parsed[KEEP_TOKEN]);
     let closing = retired
         .as_ref()
         .map(|(_, token)| close(parsed, &mut signed, &token.id()))

@@ -12,6 +12,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::config::Layer;
+use super::config::keys::{
+    ACL, ACL_ANONYMOUS_POLICY, ACL_DNS_POLICY, AUDIT_LOG, DATA_DIR, OPERATOR_PUBLIC_KEYS,
+    OPERATOR_RECORDS,
+};
 use crate::audit_log::AuditLog;
 use crate::base64_key;
 use crate::operations::agent::HostToken;
@@ -36,14 +40,14 @@ impl AccessSettings {
     /// # Errors
     /// If `acl` is set without the settings that it requires.
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
-        let is_enforced = config.bool("acl");
+        let is_enforced = config.bool(ACL);
         let decode = |text: &String| {
             Record::decode(&base64_key::decode(text).ok()?)
                 .ok()
                 .filter(Record::has_valid_signature)
         };
         let Some(records) = config
-            .list("operator_records")
+            .list(OPERATOR_RECORDS)
             .iter()
             .map(decode)
             .collect::<Option<Vec<_>>>()
@@ -56,9 +60,9 @@ impl AccessSettings {
         let required = [
             (
                 "operator_public_keys",
-                !config.list("operator_public_keys").is_empty(),
+                !config.list(OPERATOR_PUBLIC_KEYS).is_empty(),
             ),
-            ("data_dir", config.text("data_dir").is_some()),
+            ("data_dir", config.text(DATA_DIR).is_some()),
         ];
         let missing: Vec<_> = required
             .into_iter()
@@ -73,9 +77,9 @@ impl AccessSettings {
         }
         Ok(Self {
             is_enforced,
-            anonymous_policy: config.text("acl_anonymous_policy").map(str::to_owned),
-            dns_policy: config.text("acl_dns_policy").map(str::to_owned),
-            audit_log: config.text("audit_log").map(PathBuf::from),
+            anonymous_policy: config.text(ACL_ANONYMOUS_POLICY).map(str::to_owned),
+            dns_policy: config.text(ACL_DNS_POLICY).map(str::to_owned),
+            audit_log: config.text(AUDIT_LOG).map(PathBuf::from),
             records,
         })
     }

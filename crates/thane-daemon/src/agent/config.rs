@@ -7,7 +7,7 @@
 pub(super) mod consul;
 mod decode;
 mod files;
-mod keys;
+pub(super) mod keys;
 mod layer;
 mod meant;
 #[cfg(test)]
@@ -17,26 +17,30 @@ use std::collections::BTreeMap;
 
 use anyhow::{anyhow, bail};
 pub(super) use files::{file_errors, understand};
-use keys::{ENCRYPTION, Form, KEYS, Kind};
+use keys::{Form, KEYS, Kind};
 use layer::Setting;
 pub(super) use layer::{Layer, Override};
 pub(super) use meant::flag_remedy;
 pub(super) use thane_config::document::folder::contents;
 use thane_config::document::{Value, hint, json, position};
 use thane_services::definition::Specs;
-use thane_term::goflags::{FlagSet, Parsed, parse_duration};
+use thane_term::goflags::{Flag, FlagSet, Parsed, parse_duration};
 use thane_term::host;
 use thane_wire::text;
 
 use super::dev;
 
-/// The flag that collects both files and directories, in order.
-pub(super) const FILES_FLAG: &str = "config-file";
+thane_term::flags! {
+    /// Collects both files and directories, in order.
+    pub(super) CONFIG_FILE: [String] = "config-file",
+    CONFIG_DIR: [String] = "config-dir",
+    pub(super) DEV: bool = "dev",
+}
 
 /// The flags that most users need, which the help lists first.
 const COMMON_FLAGS: [&str; 10] = [
-    "config-dir",
-    dev::FLAG,
+    CONFIG_DIR.name,
+    DEV.name,
     "node",
     "bind",
     "advertise",
@@ -51,20 +55,19 @@ const COMMON_FLAGS: [&str; 10] = [
 pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = set
         .section("Configuration files")
-        .list(
-            FILES_FLAG,
+        .flag(
+            CONFIG_FILE,
             "Configuration file, read as JSON or TOML according to its extension. A directory is \
              read like -config-dir.",
         )
         .list_into(
-            "config-dir",
-            FILES_FLAG,
+            CONFIG_DIR,
+            CONFIG_FILE,
             "Directory of configuration files. Its *.json, *.toml and *.hcl files are read in \
              order of name.",
         )
-        .bool(
-            dev::FLAG,
-            false,
+        .flag(
+            DEV,
             "Start from settings for development: loopback only, HTTP and the web UI on port 8500, \
              DNS on port 8600, this agent as the only voter, and a temporary data directory.",
         );
@@ -76,12 +79,14 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
     let set = flags.into_iter().fold(set, |set, (key, flag)| {
         let set = set.section(flag.topic.heading());
         match (key.kind, flag.form) {
-            (Kind::List, _) | (Kind::Map, Form::Pairs) => set.list(flag.name, key.help),
-            (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => {
-                set.bool(flag.name, false, key.help)
+            (Kind::List, _) | (Kind::Map, Form::Pairs) => {
+                set.flag::<[String]>(Flag::new(flag.name), key.help)
             }
-            (Kind::Int | Kind::PositiveInt, _) => set.int(flag.name, 0, key.help),
-            _ => set.string(flag.name, key.default, key.help),
+            (Kind::Bool, _) | (Kind::Switch, Form::Opposite) => {
+                set.flag::<bool>(Flag::new(flag.name), key.help)
+            }
+            (Kind::Int | Kind::PositiveInt, _) => set.flag::<i64>(Flag::new(flag.name), key.help),
+            _ => set.flag_or::<str>(Flag::new(flag.name), key.default, key.help),
         }
     });
     set.featured("Common flags", &COMMON_FLAGS)
@@ -95,24 +100,30 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
 pub(super) fn read(given: &Parsed) -> anyhow::Result<(Layer, Specs)> {
     let flags = from_flags(given)?;
     let mut config = Layer::defaults();
-    let is_dev = given.bool(dev::FLAG);
+    let is_dev = given[DEV];
     if is_dev {
         config.merge(dev_defaults());
     }
-    let (files, definitions) = files::read(given.list(FILES_FLAG))?;
+    let (files, definitions) = files::read(&given[CONFIG_FILE])?;
     for file in files {
         config.merge(file);
     }
     config.merge(flags);
     config.origins.clear();
-    if is_dev && config.list("voters").is_empty() && config.list("order_voters").is_empty() {
+    if is_dev && config.list(keys::VOTERS).is_empty() && config.list(keys::ORDER_VOTERS).is_empty()
+    {
         let name = config
-            .text("node_name")
+            .text(keys::NODE_NAME)
             .map_or_else(host::name, str::to_owned);
-        config.set("voters", Setting::List(vec![name]));
+        config.set(keys::VOTERS.name, Setting::List(vec![name]));
     }
-    if is_dev && config.text("kv").or(config.text("http_kv")).is_none() {
-        config.set("http_kv", Setting::Text("order".to_owned()));
+    if is_dev
+        && config
+            .text(keys::KV)
+            .or(config.text(keys::HTTP_KV))
+            .is_none()
+    {
+        config.set(keys::HTTP_KV.name, Setting::Text("order".to_owned()));
     }
     Ok((config, definitions))
 }
@@ -133,14 +144,14 @@ pub(super) fn read_contents(files: &[(String, Vec<u8>)]) -> anyhow::Result<(Laye
 
 fn dev_defaults() -> Layer {
     let mut layer = Layer::default();
-    for (name, value) in dev::DEFAULTS {
-        layer.set(name, Setting::Text(value.to_owned()));
+    for (key, value) in dev::DEFAULTS {
+        layer.set(key.name, Setting::Text(value.to_owned()));
     }
     layer.set(
-        "data_dir",
+        keys::DATA_DIR.name,
         Setting::Text(dev::DATA_DIR.display().to_string()),
     );
-    layer.set("leave_on_terminate", Setting::Bool(true));
+    layer.set(keys::LEAVE_ON_TERMINATE.name, Setting::Bool(true));
     layer
 }
 
@@ -148,22 +159,23 @@ fn dev_defaults() -> Layer {
 fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
     let mut layer = Layer::default();
     for (key, flag) in KEYS.iter().filter_map(|key| Some((key, key.flag?))) {
-        if !given.is_set(flag.name) {
+        let text = Flag::<str>::new(flag.name);
+        if !given.is_set(text) {
             continue;
         }
         // `-encrypt="$(cat FILE)"` yields an empty value if the file is missing.
-        if ENCRYPTION.contains(&key.name) && given.string(flag.name).trim().is_empty() {
+        if key.enables_encryption() && given[text].trim().is_empty() {
             layer.empty_key_sources.push(format!("-{}", flag.name));
             continue;
         }
         let setting = match (key.kind, flag.form) {
-            (Kind::List, _) => Setting::List(given.list(flag.name).to_vec()),
-            (Kind::Map, _) => Setting::Map(pairs(given, flag.name)?),
+            (Kind::List, _) => Setting::List(given[Flag::<[String]>::new(flag.name)].to_vec()),
+            (Kind::Map, _) => Setting::Map(pairs(given, Flag::new(flag.name))?),
             (Kind::Bool | Kind::Switch | Kind::Ignored, form) => {
-                Setting::Bool(given.bool(flag.name) != (form == Form::Opposite))
+                Setting::Bool(given[Flag::<bool>::new(flag.name)] != (form == Form::Opposite))
             }
-            (Kind::Int | Kind::PositiveInt, _) => Setting::Int(given.int(flag.name)),
-            (Kind::Duration, _) => match given.string(flag.name) {
+            (Kind::Int | Kind::PositiveInt, _) => Setting::Int(given[Flag::new(flag.name)]),
+            (Kind::Duration, _) => match &given[text] {
                 "" => continue,
                 text => Setting::Duration(parse_duration(text).map_err(|reason| {
                     anyhow!(
@@ -173,7 +185,7 @@ fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
                 })?),
             },
             (Kind::Text | Kind::Addresses | Kind::Secret, _) => {
-                Setting::Text(given.string(flag.name).to_owned())
+                Setting::Text(given[text].to_owned())
             }
         };
         layer.set(key.name, setting);
@@ -181,7 +193,7 @@ fn from_flags(given: &Parsed) -> anyhow::Result<Layer> {
     Ok(layer)
 }
 
-fn pairs(given: &Parsed, flag: &str) -> anyhow::Result<BTreeMap<String, String>> {
+fn pairs(given: &Parsed, flag: Flag<[String]>) -> anyhow::Result<BTreeMap<String, String>> {
     let pairs = given
         .tags(flag)
         .map_err(|invalid| anyhow!("{invalid}; write KEY=VALUE"))?;

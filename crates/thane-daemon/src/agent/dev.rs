@@ -10,14 +10,14 @@ use thane::Node;
 use thane_term::hostport::error_text;
 use tracing::warn;
 
-/// The flag's name.
-pub(super) const FLAG: &str = "dev";
+use super::config::keys::value_type::Text;
+use super::config::keys::{self, TypedKey};
 
 /// The defaults that `-dev` changes. Files and flags still override them.
-pub(super) const DEFAULTS: [(&str, &str); 3] = [
-    ("bind", "127.0.0.1"),
-    ("http_addr", "127.0.0.1:8500"),
-    ("dns_addr", "127.0.0.1:8600"),
+pub(super) const DEFAULTS: [(TypedKey<Text>, &str); 3] = [
+    (keys::BIND, "127.0.0.1"),
+    (keys::HTTP_ADDR, "127.0.0.1:8500"),
+    (keys::DNS_ADDR, "127.0.0.1:8600"),
 ];
 
 /// The default data directory. It is the same at every reload, and other users cannot predict its

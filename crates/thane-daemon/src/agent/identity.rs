@@ -13,6 +13,7 @@ use thane_term::hostport::error_text;
 use tracing::info;
 
 use super::config::Layer;
+use super::config::keys::{DATA_DIR, IDENTITY, JOIN_TOKEN, JOIN_TOKEN_FILE, OPERATOR_PUBLIC_KEYS};
 use super::home;
 use super::operator_keys::{NAMED_MAX, RESIGN_FIRST, read_token_record};
 use super::settings::Settings;
@@ -41,24 +42,23 @@ impl IdentitySettings {
         data_dir: Option<&Path>,
         warnings: &mut Vec<String>,
     ) -> anyhow::Result<Self> {
-        let mode = config.text("identity").map_or(Ok(Mode::Off), str::parse);
+        let mode = config.text(IDENTITY).map_or(Ok(Mode::Off), str::parse);
         let mode = mode.map_err(|reason| anyhow!("Invalid identity: {reason}"))?;
-        let token_file = config
-            .text("join_token_file")
-            .map(home::expand)
-            .transpose()?;
-        let token_text = config.text("join_token").map(str::to_owned);
+        let token_file = config.text(JOIN_TOKEN_FILE).map(home::expand).transpose()?;
+        let token_text = config.text(JOIN_TOKEN).map(str::to_owned);
         if mode == Mode::Off {
-            let unused = ["join_token_file", "join_token"]
+            let unused = [JOIN_TOKEN_FILE, JOIN_TOKEN]
                 .into_iter()
-                .filter(|key| config.text(key).is_some());
+                .filter(|key| config.text(*key).is_some());
             warnings.extend(
-                unused.map(|key| format!("Warning: {key} has no effect while identity is off")),
+                unused.map(|key| {
+                    format!("Warning: {} has no effect while identity is off", key.name)
+                }),
             );
             return Ok(Self::default());
         }
         let missing = match data_dir {
-            _ if config.list("operator_public_keys").is_empty() => "set operator_public_keys",
+            _ if config.list(OPERATOR_PUBLIC_KEYS).is_empty() => "set operator_public_keys",
             Some(directory) => {
                 return Ok(Self {
                     mode,
@@ -67,7 +67,7 @@ impl IdentitySettings {
                     token_text,
                 });
             }
-            None if config.text("data_dir").is_some() => {
+            None if config.text(DATA_DIR).is_some() => {
                 "remove disable_topics, which turns data_dir off"
             }
             None => "set data_dir",

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 
 use super::config::Layer;
+use super::config::keys::{
+    DATA_DIR, DISABLE_TOPICS, KEYRING_FILE, RECORD, SNAPSHOT_PATH, TAGS_FILE,
+};
 use super::home;
 
 /// The files that the agent writes.
@@ -29,13 +32,13 @@ impl OwnFiles {
         configurations: &[String],
         warnings: &mut Vec<String>,
     ) -> anyhow::Result<Self> {
-        let path = |key: &str| config.text(key).map(home::expand).transpose();
+        let path = |key| config.text(key).map(home::expand).transpose();
         let mut files = Self {
-            tags: path("tags_file")?,
-            keyring: path("keyring_file")?,
-            snapshot: path("snapshot_path")?,
-            record: path("record")?,
-            data_dir: path("data_dir")?,
+            tags: path(TAGS_FILE)?,
+            keyring: path(KEYRING_FILE)?,
+            snapshot: path(SNAPSHOT_PATH)?,
+            record: path(RECORD)?,
+            data_dir: path(DATA_DIR)?,
         };
         let named = [
             ("-tags-file", &files.tags),
@@ -68,7 +71,7 @@ impl OwnFiles {
             warnings.push("Warning: -snapshot=/dev/null has no effect; omit the flag".to_owned());
             files.snapshot = None;
         }
-        if files.data_dir.is_some() && config.bool("disable_topics") {
+        if files.data_dir.is_some() && config.bool(DISABLE_TOPICS) {
             warnings
                 .push("Warning: -data-dir has no effect because disable_topics is set".to_owned());
             files.data_dir = None;

@@ -18,6 +18,11 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::config::Layer;
+use super::config::keys::{
+    ACL, DATACENTER, DISABLE_KV, DISABLE_TOPICS, DNS_ADDR, DNS_ONLY_PASSING, DNS_TTL, DOMAIN,
+    ENABLE_SERVICES, HTTP_ADDR, HTTP_CERT_FILE, HTTP_HOSTS, HTTP_KEY_FILE, HTTP_KV,
+    HTTP_TRUSTED_NETWORK, KV, RECURSORS, RPC_AUTH,
+};
 use super::dns_thread::DnsThread;
 use super::file_limit::FileLimit;
 use super::listeners::{self, HttpAddress, HttpListener, Reach};
@@ -60,48 +65,43 @@ impl ServingSettings {
     /// # Errors
     /// If the settings conflict.
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
-        let text = |key: &str| {
-            config
-                .text(key)
-                .filter(|text| !text.is_empty())
-                .map(str::to_owned)
-        };
-        let tls = match (text("http_cert_file"), text("http_key_file")) {
+        let text = |key| config.text(key).map(str::to_owned);
+        let tls = match (text(HTTP_CERT_FILE), text(HTTP_KEY_FILE)) {
             (Some(cert), Some(key)) => Some((cert.into(), key.into())),
             (None, None) => None,
             _ => bail!("HTTPS needs both http_cert_file and http_key_file"),
         };
         let (key_space, keys) = key_spaces(config)?;
-        let dns_ttl = config.duration("dns_ttl").unwrap_or_default();
+        let dns_ttl = config.duration(DNS_TTL).unwrap_or_default();
         let dns_ttl = dns_ttl.to_std().ok_or_else(|| {
             anyhow!("Invalid dns_ttl: the value is negative; use a duration such as 10s")
         })?;
         let recursors = config
-            .list("recursors")
+            .list(RECURSORS)
             .iter()
             .map(|text| recursor(text))
             .collect::<Result<_, _>>()?;
-        let has_tokens = config.text("rpc_auth").is_some() || config.bool("acl");
+        let has_tokens = config.text(RPC_AUTH).is_some() || config.bool(ACL);
         Ok(Self {
-            is_enabled: config.bool("enable_services"),
+            is_enabled: config.bool(ENABLE_SERVICES),
             http_addrs: HttpAddress::parse_all(
-                config.text("http_addr").unwrap_or_default(),
+                config.text(HTTP_ADDR).unwrap_or_default(),
                 tls.is_some(),
             )?,
-            reach: if has_tokens || config.bool("http_trusted_network") {
+            reach: if has_tokens || config.bool(HTTP_TRUSTED_NETWORK) {
                 Reach::Anywhere
             } else {
                 Reach::Loopback
             },
-            http_hosts: config.list("http_hosts").to_vec(),
+            http_hosts: config.list(HTTP_HOSTS).to_vec(),
             key_space,
             keys,
             tls,
-            dns_addrs: listeners::split("dns_addr", config.text("dns_addr").unwrap_or_default())?,
-            domain: text("domain").unwrap_or_default(),
-            datacenter: text("datacenter").unwrap_or_default(),
+            dns_addrs: listeners::split("dns_addr", config.text(DNS_ADDR).unwrap_or_default())?,
+            domain: text(DOMAIN).unwrap_or_default(),
+            datacenter: text(DATACENTER).unwrap_or_default(),
             dns_ttl,
-            dns_only_passing: config.bool("dns_only_passing"),
+            dns_only_passing: config.bool(DNS_ONLY_PASSING),
             recursors,
         })
     }
@@ -192,20 +192,20 @@ impl ServingSettings {
 
 /// Returns the `kv` setting, and the backend of `/v1/kv`, which follows that setting.
 fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
-    let chosen = config.text("kv").map(|name| {
+    let chosen = config.text(KV).map(|name| {
         KeySpace::named(name)
             .ok_or_else(|| anyhow!("Invalid kv: '{name}' is neither consistent nor store"))
     });
     let chosen = chosen.transpose()?;
-    let served = match config.text("http_kv") {
+    let served = match config.text(HTTP_KV) {
         None => chosen.unwrap_or(KeySpace::Store),
         Some("store") => KeySpace::Store,
         Some("order") => KeySpace::Consistent,
         Some(other) => bail!("Invalid http_kv: '{other}' is neither store nor order"),
     };
     let (keys, opposite) = match served {
-        KeySpace::Store => (KeysFrom::Store, "disable_kv"),
-        KeySpace::Consistent => (KeysFrom::Order, "disable_topics"),
+        KeySpace::Store => (KeysFrom::Store, DISABLE_KV),
+        KeySpace::Consistent => (KeysFrom::Order, DISABLE_TOPICS),
     };
     match chosen.map(KeySpace::name) {
         Some(name) if chosen != Some(served) => {
@@ -216,8 +216,9 @@ fn key_spaces(config: &Layer) -> anyhow::Result<(Option<KeySpace>, KeysFrom)> {
         }
         Some(name) if config.bool(opposite) => {
             bail!(
-                "Invalid kv: {opposite} turns off the key space '{name}'; remove one of the two \
-                 settings"
+                "Invalid kv: {} turns off the key space '{name}'; remove one of the two \
+                 settings",
+                opposite.name
             )
         }
         _ => Ok((chosen, keys)),

@@ -19,13 +19,14 @@ use thane_term::{host, hostport, unix_socket};
 use thane_wire::limits::LABEL_BYTES_MAX;
 
 use super::access::AccessSettings;
-use super::config::{self, Layer};
+use super::address;
+use super::config::keys::{TypedKey, value_type};
+use super::config::{self, Layer, keys};
 use super::identity::IdentitySettings;
 use super::own_files::OwnFiles;
 use super::seeds::{Seeds, bracketed};
 use super::serving::ServingSettings;
 use super::tags_file::TagsFile;
-use super::{address, dev};
 use crate::base64_key;
 use crate::handlers::HandlerSpec;
 use crate::metrics::MetricsConfig;
@@ -198,30 +199,30 @@ impl Settings {
             );
         }
         let handlers = config
-            .list("event_handlers")
+            .list(keys::EVENT_HANDLERS)
             .iter()
             .map(|spec| HandlerSpec::parse(spec));
         let handlers = handlers.collect::<Result<_, _>>()?;
         let discovery = discovery(&config)?;
 
         let mut warnings = config.warnings.clone();
-        let mut tags = config.map("tags");
-        if let Some(role) = config.text("role") {
+        let mut tags = config.map(keys::TAGS);
+        if let Some(role) = config.text(keys::ROLE) {
             warnings.push("Deprecation warning: 'Role' has been replaced with 'Tags'".to_owned());
             tags.insert("role".to_owned(), role.to_owned());
         }
-        let mut raised = |key: &str, serfs_name: &str| {
+        let mut raised = |key, serfs_name: &str| {
             let (duration, is_low) = at_least_the_minimum(config.duration(key).unwrap_or_default());
             if is_low {
                 warnings.push(format!("Warning: '{serfs_name}' is too low. Setting to 1s"));
             }
             duration
         };
-        let retry_interval = raised("retry_interval", "RetryInterval");
-        let broadcast_timeout = raised("broadcast_timeout", "BroadcastTimeout");
-        let own_files = OwnFiles::read(&config, given.list(config::FILES_FLAG), &mut warnings)?;
+        let retry_interval = raised(keys::RETRY_INTERVAL, "RetryInterval");
+        let broadcast_timeout = raised(keys::BROADCAST_TIMEOUT, "BroadcastTimeout");
+        let own_files = OwnFiles::read(&config, &given[config::CONFIG_FILE], &mut warnings)?;
         let snapshot_path = own_files.snapshot;
-        let rejoin_after_leave = config.bool("rejoin_after_leave");
+        let rejoin_after_leave = config.bool(keys::REJOIN_AFTER_LEAVE);
         if rejoin_after_leave && snapshot_path.is_none() && own_files.data_dir.is_none() {
             warnings.push("Warning: 'RejoinAfterLeave' enabled without snapshot file".to_owned());
         }
@@ -232,20 +233,20 @@ impl Settings {
                 "Warning: ignoring '{first}' and the arguments after it: the agent takes only flags"
             ));
         }
-        let node_name = owned(config.text("node_name"));
-        if config.bool("validate_node_names") {
+        let node_name = owned(config.text(keys::NODE_NAME));
+        if config.bool(keys::VALIDATE_NODE_NAMES) {
             validate_name(node_name.as_deref())?;
         }
-        let facility = config.text("syslog_facility").unwrap_or_default();
+        let facility = config.text(keys::SYSLOG_FACILITY).unwrap_or_default();
         Ok(Self {
-            is_dev: given.bool(dev::FLAG),
+            is_dev: given[config::DEV],
             node_name,
-            bind: bracketed(config.text("bind").unwrap_or_default()),
-            interface: owned(config.text("interface")),
-            advertise: config.text("advertise").map(bracketed),
-            networks: networks(config.list("advertise_networks"))?,
-            encrypt_key: owned(config.text("encrypt_key")),
-            profile: config.text("profile").unwrap_or_default().to_owned(),
+            bind: bracketed(config.text(keys::BIND).unwrap_or_default()),
+            interface: owned(config.text(keys::INTERFACE)),
+            advertise: config.text(keys::ADVERTISE).map(bracketed),
+            networks: networks(config.list(keys::ADVERTISE_NETWORKS))?,
+            encrypt_key: owned(config.text(keys::ENCRYPT_KEY)),
+            profile: config.text(keys::PROFILE).unwrap_or_default().to_owned(),
             keyring_file: own_files.keyring,
             snapshot_path,
             identity: IdentitySettings::read(
@@ -258,34 +259,36 @@ impl Settings {
             rejoin_after_leave,
             record: own_files.record.map(|path| (path, record_limit(&config))),
             handlers,
-            handler_timeout: span(&config, "event_handler_timeout")?
+            handler_timeout: span(&config, keys::EVENT_HANDLER_TIMEOUT)?
                 .filter(|limit| !limit.is_zero()),
-            start_join: Seeds::parse("join", config.list("start_join"))?,
-            retry_join: Seeds::parse("retry-join", config.list("retry_join"))?,
-            dns_servers: config.list("dns_servers").to_vec(),
-            replay_on_join: config.bool("replay_on_join"),
+            start_join: Seeds::parse("join", config.list(keys::START_JOIN))?,
+            retry_join: Seeds::parse("retry-join", config.list(keys::RETRY_JOIN))?,
+            dns_servers: config.list(keys::DNS_SERVERS).to_vec(),
+            replay_on_join: config.bool(keys::REPLAY_ON_JOIN),
             retry_interval,
-            retry_max: u64::try_from(config.int("retry_max_attempts")).unwrap_or(0),
-            log_level: config.text("log_level").unwrap_or_default().to_owned(),
-            syslog: config.bool("enable_syslog").then(|| facility.to_owned()),
-            protocol: config.int("protocol"),
+            retry_max: u64::try_from(config.int(keys::RETRY_MAX_ATTEMPTS)).unwrap_or(0),
+            log_level: config.text(keys::LOG_LEVEL).unwrap_or_default().to_owned(),
+            syslog: config
+                .bool(keys::ENABLE_SYSLOG)
+                .then(|| facility.to_owned()),
+            protocol: config.int(keys::PROTOCOL),
             tags,
             tags_file: own_files.tags.map(TagsFile::new),
-            rpc_addr: config.text("rpc_addr").unwrap_or_default().to_owned(),
-            rpc_auth: owned(config.text("rpc_auth")),
+            rpc_addr: config.text(keys::RPC_ADDR).unwrap_or_default().to_owned(),
+            rpc_auth: owned(config.text(keys::RPC_AUTH)),
             operator_keys: operator_keys(&config)?,
             access: AccessSettings::read(&config)?,
-            compression: config.bool("enable_compression"),
+            compression: config.bool(keys::ENABLE_COMPRESSION),
             broadcast_timeout,
-            leave_on_terminate: config.bool("leave_on_terminate"),
-            skip_leave_on_interrupt: config.bool("skip_leave_on_interrupt"),
+            leave_on_terminate: config.bool(keys::LEAVE_ON_TERMINATE),
+            skip_leave_on_interrupt: config.bool(keys::SKIP_LEAVE_ON_INTERRUPT),
             discovery,
             tuning: tuning(&config)?,
             metrics: MetricsConfig {
                 host: host::name(),
-                statsd_addr: owned(config.text("statsd_addr")),
-                statsite_addr: owned(config.text("statsite_addr")),
-                metrics_addr: owned(config.text("metrics_addr")),
+                statsd_addr: owned(config.text(keys::STATSD_ADDR)),
+                statsite_addr: owned(config.text(keys::STATSITE_ADDR)),
+                metrics_addr: owned(config.text(keys::METRICS_ADDR)),
             },
             serving: ServingSettings::read(&config)?,
             warnings,
@@ -374,7 +377,7 @@ impl Settings {
     /// The name of the failure detector if it is not the default, for the banner.
     pub(super) fn other_detector(&self) -> Option<&str> {
         self.config
-            .text("detector")
+            .text(keys::DETECTOR)
             .filter(|_| self.tuning.detector != Detector::default())
     }
 
@@ -386,15 +389,15 @@ impl Settings {
     }
 
     pub(super) fn has_cell(&self) -> bool {
-        self.config.text("cell").is_some()
+        self.config.text(keys::CELL).is_some()
     }
 
     /// Applies the cell and fleet settings to `builder`.
     pub(super) fn with_cell(&self, builder: thane::Builder) -> thane::Builder {
         let builder = builder
-            .fleet(self.config.text("fleet").unwrap_or_default())
-            .cell_gateway(self.config.bool("cell_gateway"));
-        match self.config.text("cell") {
+            .fleet(self.config.text(keys::FLEET).unwrap_or_default())
+            .cell_gateway(self.config.bool(keys::CELL_GATEWAY));
+        match self.config.text(keys::CELL) {
             Some(cell) => builder.cell(cell),
             None => builder,
         }
@@ -473,7 +476,7 @@ fn owned(text: Option<&str>) -> Option<String> {
 /// Returns the voters and the number of groups. One string may hold several comma-separated names,
 /// as in the flag.
 fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
-    let [names, older] = ["voters", "order_voters"].map(|key| {
+    let [names, older] = [keys::VOTERS, keys::ORDER_VOTERS].map(|key| {
         let names = config
             .list(key)
             .iter()
@@ -493,7 +496,7 @@ fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
              order_voters"
         );
     }
-    let groups: u32 = u32::try_from(config.int("order_groups")).unwrap_or(u32::MAX);
+    let groups: u32 = u32::try_from(config.int(keys::ORDER_GROUPS)).unwrap_or(u32::MAX);
     Ok((if names.is_empty() { older } else { names }, groups.max(1)))
 }
 
@@ -501,7 +504,7 @@ fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
 /// flag.
 fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
     let given = config
-        .list("operator_public_keys")
+        .list(keys::OPERATOR_PUBLIC_KEYS)
         .iter()
         .flat_map(|keys| keys.split(','));
     let keys: Result<BTreeSet<_>, thane::Error> = given.map(str::parse).collect();
@@ -518,15 +521,15 @@ fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
 /// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the
 /// default.
 fn record_limit(config: &Layer) -> Option<u64> {
-    let limit = u64::try_from(config.int("record_limit")).ok()?;
+    let limit = u64::try_from(config.int(keys::RECORD_LIMIT)).ok()?;
     (limit > 0).then(|| limit.saturating_mul(1 << 20))
 }
 
 fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
-    let interface = owned(config.text("mdns.interface"));
-    let disable_ipv4 = config.bool("mdns.disable_ipv4");
-    let disable_ipv6 = config.bool("mdns.disable_ipv6");
-    let Some(cluster) = config.text("discover") else {
+    let interface = owned(config.text(keys::MDNS_INTERFACE));
+    let disable_ipv4 = config.bool(keys::MDNS_DISABLE_IPV4);
+    let disable_ipv6 = config.bool(keys::MDNS_DISABLE_IPV6);
+    let Some(cluster) = config.text(keys::DISCOVER) else {
         return match interface {
             Some(_) => Err(anyhow!(
                 "mDNS interface specified without enabling mDNS discovery; name the cluster with \
@@ -546,7 +549,7 @@ fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
         );
     }
     // Default to the interface that the agent listens on.
-    let interface = interface.or_else(|| owned(config.text("interface")));
+    let interface = interface.or_else(|| owned(config.text(keys::INTERFACE)));
     Ok(Some(Discovery {
         cluster: cluster.to_owned(),
         interface,
@@ -583,43 +586,49 @@ fn networks(given: &[String]) -> anyhow::Result<Vec<(String, Option<String>)>> {
 }
 
 /// Reads an optional duration, rejecting negative values.
-fn span(config: &Layer, key: &str) -> anyhow::Result<Option<Duration>> {
+fn span(config: &Layer, key: TypedKey<value_type::Duration>) -> anyhow::Result<Option<Duration>> {
     match config.duration(key) {
         None => Ok(None),
         Some(duration) => duration.to_std().map(Some).ok_or_else(|| {
-            anyhow!("Invalid {key}: {duration} is negative; use a duration such as 30s or 24h")
+            anyhow!(
+                "Invalid {}: {duration} is negative; use a duration such as 30s or 24h",
+                key.name
+            )
         }),
     }
 }
 
 fn tuning(config: &Layer) -> anyhow::Result<Tuning> {
     // Serf accepts negative durations, and then forgets members immediately or never pauses.
-    let span = |key: &str| span(config, key);
-    let size = |key: &str| match config.int(key) {
+    let span = |key| span(config, key);
+    let size = |key| match config.int(key) {
         0 => Ok(None),
         number => usize::try_from(number).map(Some).map_err(|_negative| {
-            anyhow!("Invalid {key}: {number} is negative; write a number of bytes")
+            anyhow!(
+                "Invalid {}: {number} is negative; write a number of bytes",
+                key.name
+            )
         }),
     };
-    let detector = config.text("detector").unwrap_or_default();
+    let detector = config.text(keys::DETECTOR).unwrap_or_default();
     let detector = detector
         .parse()
         .map_err(|unknown| anyhow!("Invalid detector: {unknown} (-detector)"))?;
     Ok(Tuning {
-        label: config.text("label").unwrap_or_default().to_owned(),
+        label: config.text(keys::LABEL).unwrap_or_default().to_owned(),
         detector,
-        reconnect_interval: span("reconnect_interval")?,
-        reconnect_timeout: span("reconnect_timeout")?,
-        tombstone_timeout: span("tombstone_timeout")?,
-        dead_node_reclaim_time: span("dead_node_reclaim_time")?,
-        user_event_size_limit: size("user_event_size_limit")?,
-        query_size_limit: size("query_size_limit")?,
-        query_response_size_limit: size("query_response_size_limit")?,
-        disable_name_resolution: config.bool("disable_name_resolution"),
-        disable_coordinates: config.bool("disable_coordinates"),
-        disable_near_first: config.bool("disable_near_first"),
-        disable_topics: config.bool("disable_topics"),
-        disable_kv: config.bool("disable_kv"),
+        reconnect_interval: span(keys::RECONNECT_INTERVAL)?,
+        reconnect_timeout: span(keys::RECONNECT_TIMEOUT)?,
+        tombstone_timeout: span(keys::TOMBSTONE_TIMEOUT)?,
+        dead_node_reclaim_time: span(keys::DEAD_NODE_RECLAIM_TIME)?,
+        user_event_size_limit: size(keys::USER_EVENT_SIZE_LIMIT)?,
+        query_size_limit: size(keys::QUERY_SIZE_LIMIT)?,
+        query_response_size_limit: size(keys::QUERY_RESPONSE_SIZE_LIMIT)?,
+        disable_name_resolution: config.bool(keys::DISABLE_NAME_RESOLUTION),
+        disable_coordinates: config.bool(keys::DISABLE_COORDINATES),
+        disable_near_first: config.bool(keys::DISABLE_NEAR_FIRST),
+        disable_topics: config.bool(keys::DISABLE_TOPICS),
+        disable_kv: config.bool(keys::DISABLE_KV),
     })
 }
 

@@ -192,7 +192,7 @@ enum End {
 impl Supervisor<'_> {
     async fn run(mut self, held: Held) -> Exit {
         self.warn_of_exposure().await;
-        if self.settings.is_unconfigured() && self.flags.is_set(config::FILES_FLAG) {
+        if self.settings.is_unconfigured() && self.flags.is_set(config::CONFIG_FILE) {
             info!(target: "agent", "the configuration has no seeds, keys or tokens; to set up a secured cluster, see \
                  'thane init -h'");
         }

@@ -50,7 +50,7 @@ pub fn validate(paths: &[String], scope: Scope) -> Findings {
     }
     let arguments: Vec<_> = paths
         .iter()
-        .map(|path| format!("-{}={path}", config::FILES_FLAG))
+        .map(|path| format!("-{}={path}", config::CONFIG_FILE))
         .collect();
     let parsed = flags().parse(&arguments).map_err(Into::into);
     examine(parsed.and_then(|parsed| Settings::read(&parsed)), scope)

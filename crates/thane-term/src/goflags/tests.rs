@@ -1,14 +1,28 @@
 use super::*;
 
+crate::flags! {
+    NAME: str = "name",
+    FORMAT: str = "format",
+    COALESCE: bool = "coalesce",
+    REPLAY: bool = "replay",
+    TAG: [String] = "tag",
+    COUNT: i64 = "count",
+    TIMEOUT: GoDuration = "timeout",
+    BIND: str = "bind",
+    PORT: i64 = "port",
+    SYSLOG: bool = "syslog",
+    QUIET: bool = "quiet",
+}
+
 fn flags() -> FlagSet {
     FlagSet::new("test [flags] ARGS", "", "Tests.")
-        .string("name", "", "A name.")
-        .string("format", "text", "A format.")
-        .bool("coalesce", true, "A switch that is on.")
-        .bool("replay", false, "A switch that is off.")
-        .list("tag", "A tag.")
-        .int("count", 3, "A number.")
-        .duration("timeout", "A span of time.")
+        .flag(NAME, "A name.")
+        .flag_or(FORMAT, "text", "A format.")
+        .flag_or(COALESCE, true, "A switch that is on.")
+        .flag(REPLAY, "A switch that is off.")
+        .flag(TAG, "A tag.")
+        .flag_or(COUNT, 3, "A number.")
+        .flag(TIMEOUT, "A span of time.")
         .example("thane test -name=x")
 }
 
@@ -20,16 +34,21 @@ fn parse(arguments: &[&str]) -> Result<Parsed, FlagError> {
 #[test]
 fn defaults_hold_until_a_flag_is_given() {
     let parsed = parse(&[]).unwrap();
+    assert_eq!((&parsed[NAME], &parsed[FORMAT]), ("", "text"));
+    assert_eq!((parsed[COALESCE], parsed[REPLAY]), (true, false));
+    assert_eq!((parsed[TAG].len(), parsed[COUNT]), (0, 3));
+    assert!(!parsed.is_set(FORMAT) && parse(&["-format=text"]).unwrap().is_set(FORMAT));
+}
+
+#[test]
+fn a_flag_that_the_command_lacks_is_never_given() {
+    let parsed = parse(&["-count=3"]).unwrap();
     assert_eq!(
-        (parsed.string("name"), parsed.string("format")),
-        ("", "text")
+        (&parsed[BIND], parsed[PORT], parsed[SYSLOG]),
+        ("", 0, false)
     );
-    assert_eq!(
-        (parsed.bool("coalesce"), parsed.bool("replay")),
-        (true, false)
-    );
-    assert_eq!((parsed.list("tag").len(), parsed.int("count")), (0, 3));
-    assert!(!parsed.is_set("format") && parse(&["-format=text"]).unwrap().is_set("format"));
+    assert_eq!((parsed.given(PORT), parsed.given(COUNT)), (None, Some(&3)));
+    assert_eq!(parsed.first_set(&[&BIND, &FORMAT, &COUNT]), Some("count"));
 }
 
 #[test]
@@ -39,11 +58,11 @@ fn flags_may_follow_arguments_only_where_allowed() {
         .to_vec();
     let mixed = flags().mixed().parse(&arguments).unwrap();
     assert_eq!(
-        (mixed.string("name"), mixed.args()),
+        (&mixed[NAME], mixed.args()),
         ("x", &["a", "b", "-count"].map(String::from)[..])
     );
     let strict = flags().parse(&arguments).unwrap();
-    assert!(strict.args() == arguments && !strict.is_set("name"));
+    assert!(strict.args() == arguments && !strict.is_set(NAME));
     assert!(strict.without_args().is_empty() && !mixed.without_args().is_empty());
 }
 
@@ -56,18 +75,11 @@ fn every_spelling_of_a_flag_is_understood() {
         &["--name=x"],
         &["-name=y", "-name=x"],
     ] {
-        assert_eq!(
-            parse(arguments).unwrap().string("name"),
-            "x",
-            "{arguments:?}"
-        );
+        assert_eq!(&parse(arguments).unwrap()[NAME], "x", "{arguments:?}");
     }
-    assert_eq!(
-        parse(&["-name", "-replay"]).unwrap().string("name"),
-        "-replay"
-    );
-    assert_eq!(parse(&["-name="]).unwrap().string("name"), "");
-    assert_eq!(parse(&["-name=a=b"]).unwrap().string("name"), "a=b");
+    assert_eq!(&parse(&["-name", "-replay"]).unwrap()[NAME], "-replay");
+    assert_eq!(&parse(&["-name="]).unwrap()[NAME], "");
+    assert_eq!(&parse(&["-name=a=b"]).unwrap()[NAME], "a=b");
 }
 
 #[test]
@@ -85,7 +97,7 @@ fn reading_stops_where_go_stops() {
     ] {
         let parsed = parse(arguments).unwrap();
         assert_eq!(parsed.args(), rest, "{arguments:?}");
-        assert!(parsed.bool("coalesce"), "{arguments:?}");
+        assert!(parsed[COALESCE], "{arguments:?}");
     }
 }
 
@@ -93,15 +105,13 @@ fn reading_stops_where_go_stops() {
 fn switches_take_gos_spellings_after_an_equals_sign() {
     for yes in ["1", "t", "T", "true", "TRUE", "True"] {
         assert!(
-            parse(&[&format!("-replay={yes}")]).unwrap().bool("replay"),
+            parse(&[&format!("-replay={yes}")]).unwrap()[REPLAY],
             "{yes}"
         );
     }
     for no in ["0", "f", "F", "false", "FALSE", "False"] {
         assert!(
-            !parse(&[&format!("-coalesce={no}")])
-                .unwrap()
-                .bool("coalesce"),
+            !parse(&[&format!("-coalesce={no}")]).unwrap()[COALESCE],
             "{no}"
         );
     }
@@ -126,23 +136,19 @@ fn numbers_have_gos_prefixes_and_underscores() {
         ("9223372036854775807", i64::MAX),
         ("-9223372036854775808", i64::MIN),
     ] {
-        assert_eq!(
-            parse(&["-count", text]).unwrap().int("count"),
-            number,
-            "{text}"
-        );
+        assert_eq!(parse(&["-count", text]).unwrap()[COUNT], number, "{text}");
     }
 }
 
 #[test]
 fn lists_grow_and_keep_their_order() {
     let parsed = parse(&["-tag", "b=1", "-tag=a=2", "-tag", "b=3"]).unwrap();
-    assert_eq!(parsed.list("tag"), ["b=1", "a=2", "b=3"]);
+    assert_eq!(parsed[TAG], ["b=1", "a=2", "b=3"]);
 }
 
 #[test]
 fn spans_of_time_have_units() {
-    let nanos = |arguments: &[&str]| parse(arguments).unwrap().duration("timeout");
+    let nanos = |arguments: &[&str]| parse(arguments).unwrap()[TIMEOUT];
     assert_eq!(nanos(&[]), GoDuration::ZERO);
     assert_eq!(
         nanos(&["-timeout=1m30s"]),
@@ -260,10 +266,10 @@ Examples:
 fn help_lists_sections_under_their_headings() {
     let flags = FlagSet::new("test [flags]", "", "Tests.")
         .section("Network")
-        .string("bind", "", "An address.")
-        .int("port", 0, "A port.")
+        .flag(BIND, "An address.")
+        .flag(PORT, "A port.")
         .section("Logs")
-        .bool("syslog", false, "A switch.");
+        .flag(SYSLOG, "A switch.");
     let expected = "\
 Usage: thane test [flags]
 
@@ -311,7 +317,7 @@ fn a_non_utf8_argument_keeps_its_bytes() {
 fn a_command_starts_at_the_second_argument_or_after_a_separator() {
     let flags = FlagSet::new("lock [flags] NAME COMMAND", "", "")
         .with_command()
-        .bool("quiet", false, "");
+        .flag(QUIET, "");
     for (line, is_quiet, expected) in [
         ("job run -quiet", false, "job run -quiet"),
         ("job -- run -quiet", false, "job run -quiet"),
@@ -327,7 +333,7 @@ fn a_command_starts_at_the_second_argument_or_after_a_separator() {
             .parse(&line.split(' ').map(String::from).collect::<Vec<_>>())
             .unwrap();
         assert_eq!(
-            (parsed.bool("quiet"), &*parsed.args().join(" ")),
+            (parsed[QUIET], &*parsed.args().join(" ")),
             (is_quiet, expected),
             "{line}"
         );

@@ -7,7 +7,7 @@ const RANGE_ERROR: &str = "value out of range";
 
 /// The value of a flag. The variant is the flag's type, and never changes.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
+pub enum Value {
     Text(String),
     Bool(bool),
     List(Vec<String>),

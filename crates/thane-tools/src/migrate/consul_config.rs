@@ -5,16 +5,38 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 use thane_cli::encoding::{Format, as_json, with_format};
+use thane_cli::signed_change::DRY_RUN;
 use thane_config::document::folder::{self, FILE_BYTES_MAX};
 use thane_daemon::agent::home;
 use thane_term::format::wrap;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::hostport::error_text;
 use thane_term::output::{Failure, Output};
 use thane_term::terminal;
 use thane_wire::text;
 
 use crate::consul_config::{Destination, Migration, Options, Outcome, Report, translate};
+
+thane_term::flags! {
+    OUT: str = "out",
+    ACCEPT: [String] = "accept",
+    VOTERS: [String] = "voters",
+    DATA_DIR: str = "data-dir",
+    RETRY_JOIN: [String] = "retry-join",
+    GOSSIP_PORT: i64 = "gossip-port",
+    BIND: str = "bind",
+    ADVERTISE: str = "advertise",
+    CLIENT_ADDR: str = "client-addr",
+    ENCRYPT_FILE: str = "encrypt-file",
+    TOKEN_FILE: str = "token-file",
+    CERT_FILE: str = "cert-file",
+    KEY_FILE: str = "key-file",
+    JOIN_TOKEN_FILE: str = "join-token-file",
+    ACL: bool = "acl",
+    OPERATOR_PUBLIC_KEY: [String] = "operator-public-key",
+    ACL_ANONYMOUS_POLICY: str = "acl-anonymous-policy",
+    ACL_DNS_POLICY: str = "acl-dns-policy",
+}
 
 pub(super) fn flags() -> FlagSet {
     with_format(FlagSet::new(
@@ -26,95 +48,69 @@ pub(super) fn flags() -> FlagSet {
          the result would be less protected than the original, or the files lack something, it \
          names the flag to pass and writes nothing. It never overwrites a file.",
     ))
-    .string(
-        "out",
-        "",
-        "Directory to write to. It is created if necessary.",
-    )
-    .bool("dry-run", false, "Print the report, and write nothing.")
-    .list(
-        "accept",
+    .flag(OUT, "Directory to write to. It is created if necessary.")
+    .flag(DRY_RUN, "Print the report, and write nothing.")
+    .flag(
+        ACCEPT,
         "Consul setting whose protection may be lost, as named in the report.",
     )
     .section("Cluster")
-    .list(
-        "voters",
+    .flag(
+        VOTERS,
         "Node names of all Consul servers, as a,b,c. They become the Raft voters.",
     )
-    .string(
-        "data-dir",
-        "",
+    .flag(
+        DATA_DIR,
         "Thane's data directory. Defaults to a directory next to Consul's.",
     )
-    .list(
-        "retry-join",
+    .flag(
+        RETRY_JOIN,
         "Seed to use in place of Consul's seeds, as an address or exec=COMMAND.",
     )
     .section("Addresses")
-    .int(
-        "gossip-port",
-        0,
+    .flag(
+        GOSSIP_PORT,
         "Gossip port, if not Consul's. Set it to run Thane and Consul side by side.",
     )
-    .string(
-        "bind",
-        "",
+    .flag(
+        BIND,
         "IP address, interface or network for gossip, in place of bind_addr.",
     )
-    .string(
-        "advertise",
-        "",
+    .flag(
+        ADVERTISE,
         "IP address, interface or network to advertise, in place of advertise_addr.",
     )
-    .string(
-        "client-addr",
-        "",
+    .flag(
+        CLIENT_ADDR,
         "Addresses for HTTP and DNS, separated by spaces, in place of client_addr and addresses.",
     )
     .section("Security")
-    .string(
-        "encrypt-file",
-        "",
+    .flag(
+        ENCRYPT_FILE,
         "File with the gossip key, in place of Consul's.",
     )
-    .string(
-        "token-file",
-        "",
-        "File with the agent's root token, rpc_auth.",
-    )
-    .string(
-        "cert-file",
-        "",
-        "Certificate for HTTPS, in place of Consul's.",
-    )
-    .string(
-        "key-file",
-        "",
-        "Private key for HTTPS, in place of Consul's.",
-    )
-    .string(
-        "join-token-file",
-        "",
+    .flag(TOKEN_FILE, "File with the agent's root token, rpc_auth.")
+    .flag(CERT_FILE, "Certificate for HTTPS, in place of Consul's.")
+    .flag(KEY_FILE, "Private key for HTTPS, in place of Consul's.")
+    .flag(
+        JOIN_TOKEN_FILE,
         "This host's token from 'thane identity token', in place of Consul's agent certificate.",
     )
-    .bool(
-        "acl",
-        false,
+    .flag(
+        ACL,
         "Whether Consul's servers enforce ACLs. A client whose files do not show that needs -acl \
          or -acl=false.",
     )
-    .list(
-        "operator-public-key",
+    .flag(
+        OPERATOR_PUBLIC_KEY,
         "Public key from 'thane operator keygen'. ACLs and join tokens require one.",
     )
-    .string(
-        "acl-anonymous-policy",
-        "",
+    .flag(
+        ACL_ANONYMOUS_POLICY,
         "Policy for requests without a token, in place of Consul's default token.",
     )
-    .string(
-        "acl-dns-policy",
-        "",
+    .flag(
+        ACL_DNS_POLICY,
         "Policy that decides what DNS serves. 'discovery' serves everything.",
     )
     .example("thane migrate consul-config -out=/etc/thane.d /etc/consul.d")
@@ -133,7 +129,7 @@ struct Document<'a> {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
-    let is_dry_run = parsed.bool("dry-run");
+    let is_dry_run = parsed[DRY_RUN];
     if parsed.args().is_empty() {
         return Err(Failure::Usage(
             "Specify at least one of Consul's files or directories.",
@@ -144,7 +140,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .iter()
         .map(|path| expand(path))
         .collect::<Result<Vec<_>, _>>()?;
-    let destination = match parsed.string("out") {
+    let destination = match &parsed[OUT] {
         "" if is_dry_run => Destination::none(),
         "" => {
             return Err(Failure::Usage(
@@ -185,39 +181,39 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn options(parsed: &Parsed) -> Result<Options, Failure> {
-    let text = |flag: &str| Some(parsed.string(flag).to_owned()).filter(|text| !text.is_empty());
-    let names = |flag: &str| {
-        let names = parsed.list(flag).iter().flat_map(|names| names.split(','));
+    let text = |flag| parsed.non_empty(flag).map(str::to_owned);
+    let names = |flag: Flag<[String]>| {
+        let names = parsed[flag].iter().flat_map(|names| names.split(','));
         names
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .map(str::to_owned)
             .collect()
     };
-    let port = u16::try_from(parsed.int("gossip-port"))
+    let port = u16::try_from(parsed[GOSSIP_PORT])
         .ok()
         .filter(|port| *port > 0);
-    if parsed.is_set("gossip-port") && port.is_none() {
+    if parsed.is_set(GOSSIP_PORT) && port.is_none() {
         return Err(Failure::Usage("-gossip-port must be from 1 to 65535."));
     }
     Ok(Options {
-        voters: names("voters"),
-        data_dir: absolute(parsed, "data-dir")?,
-        bind: text("bind"),
-        advertise: text("advertise"),
-        client_addr: text("client-addr"),
+        voters: names(VOTERS),
+        data_dir: absolute(parsed, DATA_DIR)?,
+        bind: text(BIND),
+        advertise: text(ADVERTISE),
+        client_addr: text(CLIENT_ADDR),
         gossip_port: port,
-        retry_join: parsed.list("retry-join").to_vec(),
-        gossip_key: secret(parsed, "encrypt-file")?,
-        root_token: secret(parsed, "token-file")?,
-        cert_file: absolute(parsed, "cert-file")?,
-        key_file: absolute(parsed, "key-file")?,
-        join_token_file: absolute(parsed, "join-token-file")?,
-        acl: parsed.is_set("acl").then(|| parsed.bool("acl")),
-        operator_public_keys: names("operator-public-key"),
-        acl_anonymous_policy: text("acl-anonymous-policy"),
-        acl_dns_policy: text("acl-dns-policy"),
-        accept: names("accept"),
+        retry_join: parsed[RETRY_JOIN].to_vec(),
+        gossip_key: secret(parsed, ENCRYPT_FILE)?,
+        root_token: secret(parsed, TOKEN_FILE)?,
+        cert_file: absolute(parsed, CERT_FILE)?,
+        key_file: absolute(parsed, KEY_FILE)?,
+        join_token_file: absolute(parsed, JOIN_TOKEN_FILE)?,
+        acl: parsed.given(ACL).copied(),
+        operator_public_keys: names(OPERATOR_PUBLIC_KEY),
+        acl_anonymous_policy: text(ACL_ANONYMOUS_POLICY),
+        acl_dns_policy: text(ACL_DNS_POLICY),
+        accept: names(ACCEPT),
     })
 }
 
@@ -227,22 +223,21 @@ fn expand(path: &str) -> Result<PathBuf, Failure> {
 
 /// Returns a flag's value as an absolute path, so that it does not depend on the agent's working
 /// directory.
-fn absolute(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
+fn absolute(parsed: &Parsed, flag: Flag<str>) -> Result<Option<String>, Failure> {
     if !parsed.is_set(flag) {
         return Ok(None);
     }
-    let path = std::path::absolute(expand(parsed.string(flag))?);
+    let path = std::path::absolute(expand(&parsed[flag])?);
     path.map(|path| Some(path.display().to_string()))
         .map_err(|error| Failure::new(format!("Invalid -{flag}: {error}")))
 }
 
 /// Reads the file that a flag names. An empty file is an error, because it would silently turn the
 /// protection off.
-fn secret(parsed: &Parsed, flag: &str) -> Result<Option<String>, Failure> {
-    if !parsed.is_set(flag) {
+fn secret(parsed: &Parsed, flag: Flag<str>) -> Result<Option<String>, Failure> {
+    let Some(path) = parsed.given(flag) else {
         return Ok(None);
-    }
-    let path = parsed.string(flag);
+    };
     let unusable = |reason: String| Failure::new(format!("Cannot use -{flag}={path}: {reason}"));
     let bytes = folder::contents(&expand(path)?, FILE_BYTES_MAX)
         .map_err(|error| unusable(error_text(&error)))?;

@@ -20,7 +20,7 @@ mod report;
 use thane::access::{Kind, Level};
 use thane_cli::connection::{connect, token};
 use thane_cli::progress::Progress;
-use thane_cli::signed_change::with_operator_key;
+use thane_cli::signed_change::{DRY_RUN, OPERATOR_KEY, with_operator_key};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
@@ -29,6 +29,15 @@ use self::consul::Consul;
 use self::copier::Copier;
 use self::keys::KeyTarget;
 use self::merge::Preference;
+
+thane_term::flags! {
+    ONLY: [String] = "only",
+    PREFER: str = "prefer",
+    OVERWRITE: bool = "overwrite",
+    FORGET: bool = "forget",
+    ALLOW_OPEN_AGENTS: bool = "allow-open-agents",
+    VERBOSE: bool = "verbose",
+}
 
 pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
@@ -45,37 +54,29 @@ pub(super) fn flags() -> FlagSet {
          it, and exits with status 1.",
     );
     endpoint::with_consul(with_operator_key(flags))
-        .bool(
-            "dry-run",
-            false,
-            "Show what would change, and write nothing.",
-        )
-        .list(
-            "only",
+        .flag(DRY_RUN, "Show what would change, and write nothing.")
+        .flag(
+            ONLY,
             "Copy only this kind of data: keys, services, queries or acl.",
         )
-        .string(
-            "prefer",
-            "",
+        .flag(
+            PREFER,
             "The side that wins if an item was changed on both: consul or thane.",
         )
-        .bool(
-            "overwrite",
-            false,
+        .flag(
+            OVERWRITE,
             "Like -prefer=consul, but also undo changes made only in Thane to items that Consul \
              has.",
         )
-        .bool(
-            "forget",
-            false,
+        .flag(
+            FORGET,
             "Disregard earlier runs, in order to copy from a different Consul.",
         )
-        .bool(
-            "allow-open-agents",
-            false,
+        .flag(
+            ALLOW_OPEN_AGENTS,
             "Copy from a Consul with ACLs even if some agents do not enforce ACLs.",
         )
-        .bool("verbose", false, "List every item that is written or kept.")
+        .flag(VERBOSE, "List every item that is written or kept.")
         .example("thane migrate consul-data -from=127.0.0.1:8500 -dry-run")
         .example(
             "thane migrate consul-data -from=127.0.0.1:8500 -token-file=consul.token \
@@ -115,8 +116,8 @@ impl Part {
     }
 
     fn selected(parsed: &Parsed) -> Result<Vec<Self>, Failure> {
-        let has_key = !parsed.string("operator-key").is_empty();
-        if parsed.list("only").is_empty() {
+        let has_key = !parsed[OPERATOR_KEY].is_empty();
+        if parsed[ONLY].is_empty() {
             return Ok(Self::ALL
                 .into_iter()
                 .filter(|part| has_key || *part != Self::Acl)
@@ -128,8 +129,7 @@ impl Part {
                 "-only must be keys, services, queries or acl.",
             )),
         };
-        parsed
-            .list("only")
+        parsed[ONLY]
             .iter()
             .flat_map(|names| names.split(','))
             .map(named)
@@ -138,7 +138,7 @@ impl Part {
 }
 
 fn preference(parsed: &Parsed) -> Result<Preference, Failure> {
-    match (parsed.string("prefer"), parsed.bool("overwrite")) {
+    match (&parsed[PREFER], parsed[OVERWRITE]) {
         ("", false) => Ok(Preference::None),
         ("consul", false) => Ok(Preference::Consul),
         ("thane", false) => Ok(Preference::Thane),
@@ -171,9 +171,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     progress.note("Checking the agents");
     let exposure = consul
         .has_acls()
-        .then(|| protection::check(&mut client, parsed.bool("allow-open-agents")))
+        .then(|| protection::check(&mut client, parsed[ALLOW_OPEN_AGENTS]))
         .transpose()?;
-    let mut copier = Copier::new(client, &progress, preference, parsed.bool("dry-run"));
+    let mut copier = Copier::new(client, &progress, preference, parsed[DRY_RUN]);
     progress.note("Reading keys from Consul");
     let keys = key_target
         .map(|target| Ok::<_, Failure>((target, target.fetch(&mut consul)?)))
@@ -191,7 +191,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .transpose()?;
 
     progress.note("Reading the record of earlier runs");
-    copier.open_ledger(&consul.identity()?, parsed.bool("forget"))?;
+    copier.open_ledger(&consul.identity()?, parsed[FORGET])?;
     let key_index = keys.as_ref().map(|(_, keys)| keys.index);
     if let Some((target, keys)) = keys {
         copier.copy(&target, &keys.source)?;
@@ -211,7 +211,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     report.notes.extend(exposure.flatten());
     report
         .notes
-        .extend(consul.notes(has(Part::Acl), parsed.list("only").is_empty()));
+        .extend(consul.notes(has(Part::Acl), parsed[ONLY].is_empty()));
     // The copy is complete, so it does not matter if Consul has stopped in the meantime.
     if key_index.is_some_and(|copied| consul.key_index().is_ok_and(|now| now > copied)) {
         report.notes.push(
@@ -220,5 +220,5 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         );
     }
     drop(progress);
-    report.print(&consul.description(), parsed.bool("verbose"), output)
+    report.print(&consul.description(), parsed[VERBOSE], output)
 }

@@ -11,6 +11,12 @@ use thane_term::output::{Failure, Output};
 
 use super::asked::{count, count_up_to, no_arguments, number};
 
+thane_term::flags! {
+    MONTHS: i64 = "months",
+    MEMBERS: i64 = "members",
+    SEED: i64 = "seed",
+}
+
 /// Maximum deviation of the idle traffic from its mean, in percent.
 const FLAT: f64 = 10.0;
 const MEMBERS_PER_DAY_MAX: usize = 5000;
@@ -30,10 +36,10 @@ pub(super) fn flags() -> FlagSet {
          idle traffic varies by more\n\
          than 10% after three months.",
     )
-    .int("months", 36, "Number of months of 30 days.")
-    .int("members", 200, "Number of short-lived members per day.")
-    .int(
-        "seed",
+    .flag_or(MONTHS, 36, "Number of months of 30 days.")
+    .flag_or(MEMBERS, 200, "Number of short-lived members per day.")
+    .flag_or(
+        SEED,
         1,
         "Random seed. The same seed reproduces the same run.",
     )
@@ -47,9 +53,9 @@ fn violated(violation: &Violation) -> Failure {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let seed = number(parsed, "seed")?;
-    let months = count(parsed, "months")?;
-    let members = count_up_to(parsed, "members", MEMBERS_PER_DAY_MAX)?;
+    let seed = number(parsed, SEED)?;
+    let months = count(parsed, MONTHS)?;
+    let members = count_up_to(parsed, MEMBERS, MEMBERS_PER_DAY_MAX)?;
     let mut aging =
         Aging::new(Setup::new(seed, members as u32)).map_err(|violation| violated(&violation))?;
     output.line("month   members   memory kB   disk kB   idle B/s   join kB")?;

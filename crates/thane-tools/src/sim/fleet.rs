@@ -12,6 +12,18 @@ use thane_term::output::{Failure, Output};
 use super::asked::{count, invalid, no_arguments, none_of, number};
 use super::room;
 
+thane_term::flags! {
+    CELLS: i64 = "cells",
+    MEMBERS: i64 = "members",
+    SECONDS: i64 = "seconds",
+    SEED: i64 = "seed",
+    COLD: bool = "cold",
+    AGED: bool = "aged",
+    SHARED: bool = "shared",
+    END: i64 = "end",
+    FAULTS: i64 = "faults",
+}
+
 const SECOND: Duration = Duration::from_secs(1);
 /// The number of seconds for which members announce themselves after they start.
 const ANNOUNCING: u64 = 5;
@@ -36,47 +48,39 @@ pub(super) fn flags() -> FlagSet {
          take 20 to 120 ms. All\n\
          guarantees of cells are checked throughout the run.",
     )
-    .int(
-        "cells",
-        500,
-        "Number of cells. Defaults to 20 with -faults.",
-    )
-    .int(
-        "members",
+    .flag_or(CELLS, 500, "Number of cells. Defaults to 20 with -faults.")
+    .flag_or(
+        MEMBERS,
         200,
         "Number of members per cell. Defaults to 50 with -faults.",
     )
-    .int(
-        "seconds",
+    .flag_or(
+        SECONDS,
         60,
         "Duration of the idle (calm) phase, in seconds.",
     )
-    .int(
-        "seed",
+    .flag_or(
+        SEED,
         1,
         "Random seed. The same seed reproduces the same run.",
     )
-    .bool(
-        "cold",
-        false,
+    .flag(
+        COLD,
         "Start the members over one minute, each knowing only three seed members.",
     )
-    .bool(
-        "aged",
-        false,
+    .flag(
+        AGED,
         "Simulate a fleet that has run for hours, so that cells renew their summaries during the \
          idle phase.",
     )
-    .bool("shared", false, "Write a shared key after the idle phase.")
-    .int(
-        "end",
-        0,
+    .flag(SHARED, "Write a shared key after the idle phase.")
+    .flag(
+        END,
         "At the end, crash this percentage of the processes simultaneously, and send \
                     another event.",
     )
-    .int(
-        "faults",
-        0,
+    .flag(
+        FAULTS,
         "Run this many fault scenarios instead, each generated from a seed.",
     )
     .example("thane sim fleet")
@@ -90,20 +94,20 @@ fn violated(violation: &Violation) -> Failure {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let seed = number(parsed, "seed")?;
-    let seconds = count(parsed, "seconds")? as u64;
-    let end = number(parsed, "end")?;
+    let seed = number(parsed, SEED)?;
+    let seconds = count(parsed, SECONDS)? as u64;
+    let end = number(parsed, END)?;
     if end > 99 {
-        return Err(invalid("end", end, "a percentage between 0 and 99"));
+        return Err(invalid(END, end, "a percentage between 0 and 99"));
     }
     let shape = shape(parsed)?;
-    if parsed.is_set("faults") {
+    if parsed.is_set(FAULTS) {
         none_of(
             parsed,
-            &["seconds", "cold", "aged", "shared", "end"],
+            &[&SECONDS, &COLD, &AGED, &SHARED, &END],
             "with -faults",
         )?;
-        return drills(seed, count(parsed, "faults")?, shape, output);
+        return drills(seed, count(parsed, FAULTS)?, shape, output);
     }
     let members = shape.cells * shape.members;
     output.line(&format!(
@@ -123,7 +127,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         })
     };
     let mut fleet = Fleet::new(seed, shape, |_, _| ());
-    if parsed.bool("cold") {
+    if parsed[COLD] {
         fleet.start_cold(60 * SECOND);
         say(format!(
             "start   all cells converged {:.1?} after the last member started",
@@ -132,7 +136,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 .map_err(|violation| violated(&violation))?
         ))?;
     } else {
-        fleet.is_aged = parsed.bool("aged");
+        fleet.is_aged = parsed[AGED];
         fleet.start_warm(|cells| {
             progress.note(&format!("starting: {cells} of {} cells", shape.cells));
         });
@@ -161,7 +165,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         search.found_in.join(", "),
         search.took
     ))?;
-    if parsed.bool("shared") {
+    if parsed[SHARED] {
         fleet.edit_shared(asker, "color", thane::kv::Action::Put("blue".into()));
         say(format!(
             "shared  the key reached all members in {:.1?}",
@@ -182,7 +186,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
-    let is_drill = parsed.is_set("faults");
+    let is_drill = parsed.is_set(FAULTS);
     let size = |flag, drilled| {
         if is_drill && !parsed.is_set(flag) {
             Ok(drilled)
@@ -190,8 +194,8 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
             count(parsed, flag)
         }
     };
-    let cells = size("cells", DRILLED.cells)?;
-    let members = size("members", DRILLED.members)?;
+    let cells = size(CELLS, DRILLED.cells)?;
+    let members = size(MEMBERS, DRILLED.members)?;
     if !(2..=CELLS_MAX).contains(&cells) || !(3..=10_000).contains(&members) {
         return Err(Failure::with_hint(
             format!("Cannot simulate a fleet of {cells} cells with {members} members each."),
@@ -200,14 +204,12 @@ fn shape(parsed: &Parsed) -> Result<Shape, Failure> {
     }
     // Members share one copy of the directory until it changes.
     let changes_for_all = is_drill
-        || ["cold", "aged", "shared"]
-            .iter()
-            .any(|flag| parsed.bool(flag))
-        || parsed.int("seconds") > 3000;
+        || [COLD, AGED, SHARED].into_iter().any(|flag| parsed[flag])
+        || parsed[SECONDS] > 3000;
     let percent = if changes_for_all {
         100
     } else {
-        (100 - parsed.int("end") as u64) % 100
+        (100 - parsed[END] as u64) % 100
     };
     let each =
         MEMBER_BYTES + PEER_BYTES * members as u64 + SUMMARY_BYTES * cells as u64 * percent / 100;

@@ -11,8 +11,20 @@ use thane_sim::sweep::seeds;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::asked::{CASES_MAX, count, count_up_to, invalid, no_arguments, none_of, number};
+use super::asked::{BASE, CASES_MAX, count, count_up_to, invalid, no_arguments, none_of, number};
 use super::room;
+
+thane_term::flags! {
+    CASES: i64 = "cases",
+    SEED: i64 = "seed",
+    INPUTS: i64 = "inputs",
+    NODES: i64 = "nodes",
+    HERE: i64 = "here",
+    SECONDS: i64 = "seconds",
+    LOSS: i64 = "loss",
+    DEAD_SEEDS: i64 = "dead-seeds",
+    PACE: i64 = "pace",
+}
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
@@ -25,51 +37,46 @@ pub(super) fn flags() -> FlagSet {
          survive or die, and up to 30 % packet loss. Use -nodes to specify a single partition \
          instead.",
     )
-    .int("cases", 20, "Number of random cases.")
-    .int(
-        "base",
-        0,
+    .flag_or(CASES, 20, "Number of random cases.")
+    .flag(
+        BASE,
         "Base number from which the cases are generated. Change it to get different cases.",
     )
-    .int(
-        "seed",
-        0,
+    .flag(
+        SEED,
         "Run only the case generated from this seed. With -nodes, the seed for that partition.",
     )
-    .int(
-        "inputs",
+    .flag_or(
+        INPUTS,
         3_000_000,
         "Budget per case, in messages and timers. Larger clusters and longer partitions run at a \
          slower pace to fit.",
     )
-    .int(
-        "nodes",
-        0,
+    .flag(
+        NODES,
         "Simulate one partition of a cluster of this size, instead of random cases.",
     )
-    .int(
-        "here",
+    .flag_or(
+        HERE,
         1,
         "With -nodes: number of members on the first member's side.",
     )
-    .int(
-        "seconds",
+    .flag_or(
+        SECONDS,
         3600,
         "With -nodes: duration of the partition, in seconds.",
     )
-    .int(
-        "loss",
-        0,
+    .flag(
+        LOSS,
         "With -nodes: percentage of packets lost throughout the run.",
     )
-    .int(
-        "dead-seeds",
-        0,
+    .flag(
+        DEAD_SEEDS,
         "With -nodes: number of members, starting with the first, that die when the partition \
          begins.",
     )
-    .int(
-        "pace",
+    .flag_or(
+        PACE,
         1,
         "With -nodes: factor by which probing and gossip are slower than in the LAN profile.",
     )
@@ -79,14 +86,14 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    let is_given = parsed.is_set("nodes");
+    let is_given = parsed.is_set(NODES);
     let divisions = if is_given {
-        none_of(parsed, &["cases", "base", "inputs"], "with -nodes")?;
+        none_of(parsed, &[&CASES, &BASE, &INPUTS], "with -nodes")?;
         vec![given(parsed)?]
     } else {
         none_of(
             parsed,
-            &["here", "seconds", "loss", "dead-seeds", "pace"],
+            &[&HERE, &SECONDS, &LOSS, &DEAD_SEEDS, &PACE],
             "without -nodes",
         )?;
         drawn(parsed, output)?
@@ -113,7 +120,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 output.line(&format!("NOT HEALED: {unhealed}"))?;
                 if !is_given {
                     let seed = division.seed;
-                    let inputs = parsed.int("inputs");
+                    let inputs = parsed[INPUTS];
                     output.line(&format!(
                         "  again: thane sim heal -seed {seed} -inputs {inputs}"
                     ))?;
@@ -130,13 +137,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure> {
-    let inputs = count(parsed, "inputs")? as u64;
-    if parsed.is_set("seed") {
-        none_of(parsed, &["cases", "base"], "with -seed")?;
-        return Ok(vec![Division::draw(number(parsed, "seed")?, inputs)]);
+    let inputs = count(parsed, INPUTS)? as u64;
+    if parsed.is_set(SEED) {
+        none_of(parsed, &[&CASES, &BASE], "with -seed")?;
+        return Ok(vec![Division::draw(number(parsed, SEED)?, inputs)]);
     }
-    let cases = count_up_to(parsed, "cases", CASES_MAX)?;
-    let base = number(parsed, "base")?;
+    let cases = count_up_to(parsed, CASES, CASES_MAX)?;
+    let base = number(parsed, BASE)?;
     output.line(&format!(
         "{cases} cases from base {base}: thane sim heal -cases {cases} -base {base} -inputs \
          {inputs}"
@@ -148,19 +155,19 @@ fn drawn(parsed: &Parsed, output: &mut Output) -> Result<Vec<Division>, Failure>
 }
 
 fn given(parsed: &Parsed) -> Result<Division, Failure> {
-    let loss = number(parsed, "loss")?;
+    let loss = number(parsed, LOSS)?;
     if loss >= 100 {
         let rule = "a percentage between 0 and 99; a cluster that loses every packet cannot heal";
-        return Err(invalid("loss", loss, rule));
+        return Err(invalid(LOSS, loss, rule));
     }
     let division = Division {
-        seed: number(parsed, "seed")?,
-        hosts: number(parsed, "nodes")? as usize,
-        here: number(parsed, "here")? as usize,
-        lasting: Duration::from_secs(number(parsed, "seconds")?),
+        seed: number(parsed, SEED)?,
+        hosts: number(parsed, NODES)? as usize,
+        here: number(parsed, HERE)? as usize,
+        lasting: Duration::from_secs(number(parsed, SECONDS)?),
         loss: loss as f64 / 100.0,
-        dead_seeds: number(parsed, "dead-seeds")? as usize,
-        pace: u32::try_from(number(parsed, "pace")?).unwrap_or(u32::MAX),
+        dead_seeds: number(parsed, DEAD_SEEDS)? as usize,
+        pace: u32::try_from(number(parsed, PACE)?).unwrap_or(u32::MAX),
     };
     let hosts = division.hosts;
     let here = division.here;

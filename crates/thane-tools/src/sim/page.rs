@@ -6,11 +6,14 @@ use std::io::Write as _;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::Failure;
 
+thane_term::flags! {
+    HTML: str = "html",
+}
+
 /// Adds `-html` to a command.
 pub(super) fn with_page(flags: FlagSet) -> FlagSet {
-    flags.string(
-        "html",
-        "",
+    flags.flag(
+        HTML,
         "Write an HTML report with charts to this file. The report works offline.",
     )
 }
@@ -22,7 +25,7 @@ impl Page {
     /// Opens the file. Call this before simulating, so that no run is wasted if the report cannot
     /// be written.
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
-        let path: &str = parsed.string("html");
+        let path: &str = &parsed[HTML];
         if path.is_empty() {
             return Ok(Self(None));
         }

@@ -2,14 +2,19 @@
 //! published figures.
 
 use serde::Serialize;
-use thane_cli::encoding::{Format, as_json, with_format};
+use thane_cli::encoding::{FORMAT, Format, as_json, with_format};
 use thane_cli::progress::Progress;
 use thane_sim::papers::{Options, PAPERS, Paper, PaperTable};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagError, FlagSet, Parsed, nearest};
 use thane_term::output::{Failure, Output};
 
-use super::asked::{number, threads};
+use super::asked::{BASE, THREADS, number, threads};
+
+thane_term::flags! {
+    REPEATS: i64 = "repeats",
+    FULL: bool = "full",
+}
 
 pub(super) fn flags() -> FlagSet {
     let flags = FlagSet::new(
@@ -22,26 +27,20 @@ pub(super) fn flags() -> FlagSet {
          only if the original rules give the published results.",
     );
     with_format(flags)
-        .int(
-            "repeats",
+        .flag_or(
+            REPEATS,
             1,
             "Number of runs per table cell, each with a different seed.",
         )
-        .bool(
-            "full",
-            false,
+        .flag(
+            FULL,
             "Run all of the paper's table cells and repetitions. This can take hours.",
         )
-        .int(
-            "base",
-            0,
+        .flag(
+            BASE,
             "Base number from which the seeds are generated. Change it to get different seeds.",
         )
-        .int(
-            "threads",
-            0,
-            "Number of parallel runs; 0 means one per CPU.",
-        )
+        .flag(THREADS, "Number of parallel runs; 0 means one per CPU.")
         .example("thane sim paper swim")
         .example("thane sim paper -format json lifeguard")
 }
@@ -70,9 +69,9 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     match flags().parse(rest) {
         Ok(late)
             if late.args().is_empty()
-                && !["format", "repeats", "full", "base", "threads"]
-                    .iter()
-                    .any(|flag| parsed.is_set(flag)) =>
+                && parsed
+                    .first_set(&[&FORMAT, &REPEATS, &FULL, &BASE, &THREADS])
+                    .is_none() =>
         {
             one(paper, &late, output)
         }
@@ -131,10 +130,10 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
     let format = Format::of(parsed)?;
     let threads = threads(parsed)?.get();
     let options = Options {
-        repeats: number(parsed, "repeats")?.clamp(1, 100_000) as usize,
-        full: parsed.bool("full"),
+        repeats: number(parsed, REPEATS)?.clamp(1, 100_000) as usize,
+        full: parsed[FULL],
         threads,
-        base: number(parsed, "base")?,
+        base: number(parsed, BASE)?,
     };
     let progress = Progress::start(&format!("{}: starting", paper.name));
     let tables = (paper.run)(&options, &|done, all| {

@@ -16,7 +16,7 @@ use thane_cli::encoding::{Format, as_json, with_format};
 use thane_cli::explain::{self, width};
 use thane_daemon::page::played::{self, View};
 use thane_term::format::{some_of, span, table, wrap};
-use thane_term::goflags::{FlagSet, Parsed, nearest};
+use thane_term::goflags::{Flag, FlagSet, Parsed, nearest};
 use thane_term::local_time;
 use thane_term::output::{Failure, Output};
 use thane_term::terminal::Style;
@@ -26,6 +26,15 @@ use self::ledger::Ledger;
 use self::moment::Clocks;
 use self::timeline::{Filter, Line, Timeline};
 use super::ui;
+
+thane_term::flags! {
+    MEMBER: str = "member",
+    FROM: str = "from",
+    TO: str = "to",
+    UNTIL: str = "until",
+    UI: bool = "ui",
+    ALL: bool = "all",
+}
 
 /// Maximum size of a recording, which is read into memory. No sensible recording limit produces a
 /// larger file.
@@ -49,23 +58,17 @@ pub(super) fn flags() -> FlagSet {
          duration since the agent started (90s, 2h5m). You can also use any time that the timeline \
          prints.",
     )
-    .string("member", "", "Show only lines about this member.")
-    .string("from", "", "Show only lines at or after this time.")
-    .string("to", "", "Show only lines at or before this time.")
-    .string(
-        "until",
-        "",
+    .flag(MEMBER, "Show only lines about this member.")
+    .flag(FROM, "Show only lines at or after this time.")
+    .flag(TO, "Show only lines at or before this time.")
+    .flag(
+        UNTIL,
         "Stop at this time and print the member list. With -member, print what 'thane explain' \
          would have shown.",
     )
-    .bool(
-        "ui",
-        false,
-        "Show the recording in the web UI, with a time slider.",
-    )
-    .bool(
-        "all",
-        false,
+    .flag(UI, "Show the recording in the web UI, with a time slider.")
+    .flag(
+        ALL,
         "Also show routine activity: notices of all levels, internal commands, and all packets and \
          streams.",
     );
@@ -90,7 +93,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         clocks,
         selection,
     };
-    if parsed.bool("ui") {
+    if parsed[UI] {
         return on_page(&recording, output);
     }
     match format {
@@ -120,22 +123,22 @@ impl Selection {
         clocks: &Clocks,
         length: &dyn Fn() -> Duration,
     ) -> Result<Self, Failure> {
-        let no_moment = |flag: &str, problem: &str| {
+        let no_moment = |flag: Flag<str>, problem: &str| {
             Failure::with_hint(
-                format!("Invalid time -{flag}={}: {problem}", parsed.string(flag)),
+                format!("Invalid time -{flag}={}: {problem}", &parsed[flag]),
                 "Use a time such as 03:14:05 or \"2026-03-01 03:14:05\", or a duration since the \
                  start such as 2h5m.",
             )
         };
-        let moment = |flag: &'static str| match parsed.string(flag) {
+        let moment = |flag: Flag<str>| match &parsed[flag] {
             "" => Ok(None),
             text => moment::read(text, clocks, length)
                 .map(Some)
                 .map_err(|problem| no_moment(flag, &problem.to_string())),
         };
-        let last = |flag: &'static str| match moment(flag)? {
+        let last = |flag: Flag<str>| match moment(flag)? {
             None => Ok(None),
-            Some(Some(at)) => Ok(Some(moment::until_next(parsed.string(flag), at))),
+            Some(Some(at)) => Ok(Some(moment::until_next(&parsed[flag], at))),
             Some(None) => {
                 let start = clocks.full(Time::ZERO);
                 Err(no_moment(
@@ -144,20 +147,18 @@ impl Selection {
                 ))
             }
         };
-        let member = Some(parsed.string("member"))
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned);
+        let member = parsed.non_empty(MEMBER).map(str::to_owned);
         // A time before the start of the recording imposes no lower bound.
-        let from = moment("from")?.flatten();
+        let from = moment(FROM)?.flatten();
         let filter = Filter {
             member,
             from,
-            to: last("to")?,
-            all: parsed.bool("all"),
+            to: last(TO)?,
+            all: parsed[ALL],
         };
         Ok(Self {
             filter,
-            until: last("until")?,
+            until: last(UNTIL)?,
         })
     }
 }

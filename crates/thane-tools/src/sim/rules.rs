@@ -6,30 +6,39 @@ use thane_cli::progress::Progress;
 use thane_sim::lab::{KEYS, Key, Setup, html};
 use thane_sim::rumour::{Cluster, Compared, Question, compare};
 use thane_sim::sweep::seeds;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::asked::{count, count_up_to, no_arguments, number, threads};
+use super::asked::{BASE, THREADS, count, count_up_to, no_arguments, number, threads};
 use super::page::{Page, with_page};
 use super::room::check_run_time;
 use super::run::setup_failure;
 
+thane_term::flags! {
+    NODES: str = "nodes",
+    PROFILE: str = "profile",
+    INTERVAL: str = "interval",
+    LOSS: str = "loss",
+    BYTES: i64 = "bytes",
+    RUNS: i64 = "runs",
+}
+
 /// The flags that describe the cluster, with their names in a setup.
-const CLUSTER: [(&str, &str); 4] = [
-    ("profile", "profile"),
-    ("nodes", "nodes"),
-    ("loss", "loss"),
-    ("interval", "gossip_interval"),
+const CLUSTER: [(Flag<str>, &str); 4] = [
+    (PROFILE, "profile"),
+    (NODES, "nodes"),
+    (LOSS, "loss"),
+    (INTERVAL, "gossip_interval"),
 ];
 /// The default number of members.
-const NODES: &str = "1000";
+const DEFAULT_NODES: &str = "1000";
 /// Maximum number of runs. Each is kept in memory, so a larger value is probably a typo.
 const RUNS_MAX: usize = 100_000;
 
 pub(super) fn flags() -> FlagSet {
-    let help = |name: &str| {
+    let help = |flag: Flag<str>| {
         KEYS.iter()
-            .find(|key: &&Key| key.name == name)
+            .find(|key: &&Key| key.name == flag.name)
             .map_or("", |key: &Key| key.help)
     };
     let flags: FlagSet = FlagSet::new(
@@ -40,26 +49,20 @@ pub(super) fn flags() -> FlagSet {
          miss the message, how much each member sends, and how long delivery takes. It models \
          gossip rounds, not full members.",
     )
-    .string("nodes", NODES, help("nodes"))
-    .string("profile", "", help("profile"))
-    .string(
-        "interval",
-        "",
+    .flag_or(NODES, DEFAULT_NODES, help(NODES))
+    .flag(PROFILE, help(PROFILE))
+    .flag(
+        INTERVAL,
         "Interval between gossip rounds, such as 200ms. Defaults to the profile's interval.",
     )
-    .string("loss", "", help("loss"))
-    .int("bytes", 256, "Message size in bytes.")
-    .int("runs", 300, "Number of runs per rule.")
-    .int(
-        "base",
-        0,
+    .flag(LOSS, help(LOSS))
+    .flag_or(BYTES, 256, "Message size in bytes.")
+    .flag_or(RUNS, 300, "Number of runs per rule.")
+    .flag(
+        BASE,
         "Base number from which the seeds are generated. Change it to get different seeds.",
     )
-    .int(
-        "threads",
-        0,
-        "Number of parallel runs; 0 means one per CPU.",
-    );
+    .flag(THREADS, "Number of parallel runs; 0 means one per CPU.");
     with_format(with_page(flags))
         .example("thane sim rules")
         .example("thane sim rules -nodes 50 -loss 5% -bytes 2000")
@@ -102,8 +105,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn question(parsed: &Parsed) -> Result<Question, Failure> {
     let mut setup: Setup = Setup::default();
     for (flag, key) in CLUSTER {
-        let value: &str = parsed.string(flag);
-        if !value.is_empty() {
+        if let Some(value) = parsed.non_empty(flag) {
             setup = setup
                 .with(key, value)
                 .map_err(|wrong| setup_failure(&wrong))?;
@@ -115,29 +117,29 @@ fn question(parsed: &Parsed) -> Result<Question, Failure> {
             "-interval must be greater than 0.",
         ));
     }
-    let runs = count_up_to(parsed, "runs", RUNS_MAX)?;
+    let runs = count_up_to(parsed, RUNS, RUNS_MAX)?;
     Ok(Question {
         cluster: Cluster {
             members: setup.nodes,
             loss: setup.quality.loss.mean(),
         },
         gossip_interval: setup.config.gossip_interval,
-        bytes: count(parsed, "bytes")?,
-        seeds: seeds(number(parsed, "base")?, runs),
+        bytes: count(parsed, BYTES)?,
+        seeds: seeds(number(parsed, BASE)?, runs),
     })
 }
 
 /// Returns the command line that reproduces these figures.
 fn command(parsed: &Parsed) -> String {
-    let texts = ["nodes", "profile", "interval", "loss"]
-        .map(|name: &str| (name, parsed.string(name).to_owned()));
-    let numbers = ["bytes", "runs", "base"].map(|name: &str| (name, parsed.int(name).to_string()));
-    let given = texts
-        .into_iter()
-        .chain(numbers)
-        .filter(|(name, _): &(&str, String)| parsed.is_set(name));
-    let flags = given.map(|(name, value): (&str, String)| format!(" -{name} {value}"));
-    format!("thane sim rules{}", flags.collect::<Vec<String>>().concat())
+    let texts = [NODES, PROFILE, INTERVAL, LOSS]
+        .map(|flag| parsed.given(flag).map(|text| format!(" -{flag} {text}")));
+    let numbers = [BYTES, RUNS, BASE].map(|flag| {
+        parsed
+            .given(flag)
+            .map(|number| format!(" -{flag} {number}"))
+    });
+    let flags: String = texts.into_iter().chain(numbers).flatten().collect();
+    format!("thane sim rules{flags}")
 }
 
 fn print_result(compared: &Compared, command: &str, output: &mut Output) -> Result<(), Failure> {

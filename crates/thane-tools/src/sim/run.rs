@@ -8,12 +8,23 @@ use thane_cli::encoding::{Format, as_json, with_format};
 use thane_cli::interrupt::note_interrupts;
 use thane_cli::progress::Progress;
 use thane_sim::lab::{self, KEYS, Setup, SetupError, Study, html, text};
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::asked::{invalid, threads};
+use super::asked::{THREADS, invalid, threads};
 use super::page::{Page, with_page};
 use super::{files, room, ui};
+
+thane_term::flags! {
+    SCENARIO: str = "scenario",
+    FILE: str = "file",
+    CRASH: str = "crash",
+    FAULT: [String] = "fault",
+    SET: [String] = "set",
+    SEED: str = "seed",
+    UI: bool = "ui",
+    SEEDS: i64 = "seeds",
+}
 
 /// Maximum number of runs. A larger value is probably a typo.
 const SEEDS_MAX: i64 = 100_000;
@@ -30,29 +41,29 @@ pub(super) fn flags() -> FlagSet {
 pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
     let flags = flags
         .mixed()
-        .string(
-            "scenario",
-            "",
+        .flag(
+            SCENARIO,
             "Start from this scenario. 'thane sim list' lists the scenarios.",
         )
-        .string("file", "", "Start from the settings in this TOML file.");
+        .flag(FILE, "Start from the settings in this TOML file.");
     let flags = KEYS
         .iter()
         .filter(|key| key.has_flag)
-        .fold(flags, |flags, key| flags.string(key.name, "", key.help));
+        .fold(flags, |flags, key| {
+            flags.flag(Flag::<str>::new(key.name), key.help)
+        });
     flags
-        .string(
-            "crash",
-            "",
+        .flag(
+            CRASH,
             "Number of processes to crash. Same as -fault 'crash N at 10s'.",
         )
-        .list(
-            "fault",
+        .flag(
+            FAULT,
             "A fault to inject, such as 'partition 30% at 10s for 60s'. Can be specified multiple \
              times.",
         )
-        .list(
-            "set",
+        .flag(
+            SET,
             "A setting, as KEY=VALUE; see 'thane sim keys'. Can be specified multiple times.",
         )
 }
@@ -61,22 +72,14 @@ pub(super) fn with_setup(flags: FlagSet) -> FlagSet {
 pub(super) fn with_runs(flags: FlagSet) -> FlagSet {
     with_format(with_page(
         flags
-            .string(
-                "seed",
-                "",
-                "Random seed. Defaults to a new seed on each run.",
-            )
-            .bool("ui", false, "Show one run in the web UI, in real time.")
-            .int(
-                "seeds",
+            .flag(SEED, "Random seed. Defaults to a new seed on each run.")
+            .flag(UI, "Show one run in the web UI, in real time.")
+            .flag_or(
+                SEEDS,
                 1,
                 "Number of runs, using consecutive seeds starting at -seed.",
             )
-            .int(
-                "threads",
-                0,
-                "Number of parallel runs; 0 means one per CPU.",
-            ),
+            .flag(THREADS, "Number of parallel runs; 0 means one per CPU."),
     ))
 }
 
@@ -84,7 +87,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let setup = setup(parsed)?;
     let runs = Runs::of(parsed)?;
     runs.at_once(&setup)?;
-    if parsed.bool("ui") {
+    if parsed[UI] {
         return ui::show(&setup, runs.seed, output);
     }
     let command =
@@ -131,12 +134,12 @@ pub(super) fn setup(parsed: &Parsed) -> Result<Setup, Failure> {
 /// Like `setup`, but skips the final validation, because more parameters will follow.
 pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
     let mut setup = Setup::reading(|path| files::table(path).map_err(|error| error.to_string()));
-    if parsed.is_set("file") {
-        setup = from_file(setup, parsed.string("file"))?;
+    if let Some(file) = parsed.given(FILE) {
+        setup = from_file(setup, file)?;
     }
-    if parsed.is_set("scenario") {
+    if let Some(scenario) = parsed.given(SCENARIO) {
         setup = setup
-            .with("scenario", parsed.string("scenario"))
+            .with("scenario", scenario)
             .map_err(|wrong| setup_failure(&wrong))?;
     }
     for argument in parsed.args() {
@@ -148,13 +151,12 @@ pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
             .map_err(|wrong| setup_failure(&wrong))?;
         Ok::<(), Failure>(())
     };
-    for key in KEYS
-        .iter()
-        .filter(|key| key.has_flag && parsed.is_set(key.name))
-    {
-        set(key.name, parsed.string(key.name))?;
+    for key in KEYS.iter().filter(|key| key.has_flag) {
+        if let Some(value) = parsed.given(Flag::new(key.name)) {
+            set(key.name, value)?;
+        }
     }
-    for pair in parsed.list("set") {
+    for pair in &parsed[SET] {
         let (key, value) = pair.split_once('=').ok_or_else(|| {
             Failure::with_hint(
                 format!("Invalid -set: '{pair}'"),
@@ -163,10 +165,10 @@ pub(super) fn begun(parsed: &Parsed) -> Result<Setup, Failure> {
         })?;
         set(key.trim(), value.trim())?;
     }
-    if parsed.is_set("crash") {
-        set("fault", &format!("crash {} at 10s", parsed.string("crash")))?;
+    if let Some(count) = parsed.given(CRASH) {
+        set("fault", &format!("crash {count} at 10s"))?;
     }
-    for fault in parsed.list("fault") {
+    for fault in &parsed[FAULT] {
         set("fault", fault)?;
     }
     Ok(setup)
@@ -230,20 +232,16 @@ pub(super) struct Runs {
 
 impl Runs {
     pub(super) fn of(parsed: &Parsed) -> Result<Self, Failure> {
-        let seed = match parsed.string("seed") {
+        let seed = match &parsed[SEED] {
             "" => fresh_seed(),
             given => given.parse().map_err(|_not_a_number| {
-                invalid("seed", format!("'{given}'"), "a non-negative integer")
+                invalid(SEED, format!("'{given}'"), "a non-negative integer")
             })?,
         };
-        let count = match parsed.int("seeds") {
+        let count = match parsed[SEEDS] {
             count @ 1..=SEEDS_MAX => count as u64,
             other => {
-                return Err(invalid(
-                    "seeds",
-                    other,
-                    &format!("between 1 and {SEEDS_MAX}"),
-                ));
+                return Err(invalid(SEEDS, other, &format!("between 1 and {SEEDS_MAX}")));
             }
         };
         let threads = threads(parsed)?;

@@ -7,8 +7,14 @@ use thane_sim::sweep::{News, seeds, sweep};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{Failure, Output};
 
-use super::asked::{CASES_MAX, count_up_to, no_arguments, none_of, number, threads};
+use super::asked::{BASE, CASES_MAX, THREADS, count_up_to, no_arguments, none_of, number, threads};
 use super::files;
+
+thane_term::flags! {
+    SEEDS: i64 = "seeds",
+    SEED: i64 = "seed",
+    PLAN: str = "plan",
+}
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
@@ -19,27 +25,17 @@ pub(super) fn flags() -> FlagSet {
          every step. A run that violates an invariant is reported in full, with the command that \
          reproduces it.",
     )
-    .int("seeds", 100, "Number of runs.")
-    .int(
-        "base",
-        0,
+    .flag_or(SEEDS, 100, "Number of runs.")
+    .flag(
+        BASE,
         "Base number from which the seeds are generated. Change it to get different seeds.",
     )
-    .int(
-        "seed",
-        0,
-        "Run only this seed, and print the generated plan.",
-    )
-    .string(
-        "plan",
-        "",
+    .flag(SEED, "Run only this seed, and print the generated plan.")
+    .flag(
+        PLAN,
         "Run the plan in this file. A failed run prints its plan as one line, which you can edit.",
     )
-    .int(
-        "threads",
-        0,
-        "Number of parallel runs; 0 means one per CPU.",
-    )
+    .flag(THREADS, "Number of parallel runs; 0 means one per CPU.")
     .example("thane sim sweep -seeds 1000 -base 7")
     .example("thane sim sweep -seed 123")
     .example("thane sim sweep -plan failure.json")
@@ -47,16 +43,16 @@ pub(super) fn flags() -> FlagSet {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     no_arguments(parsed)?;
-    if parsed.is_set("plan") {
-        none_of(parsed, &["seed", "seeds", "base", "threads"], "with -plan")?;
-        return plan(parsed.string("plan"), output);
+    if let Some(file) = parsed.given(PLAN) {
+        none_of(parsed, &[&SEED, &SEEDS, &BASE, &THREADS], "with -plan")?;
+        return plan(file, output);
     }
-    if parsed.is_set("seed") {
-        none_of(parsed, &["seeds", "base", "threads"], "with -seed")?;
-        return one(number(parsed, "seed")?, output);
+    if parsed.is_set(SEED) {
+        none_of(parsed, &[&SEEDS, &BASE, &THREADS], "with -seed")?;
+        return one(number(parsed, SEED)?, output);
     }
-    let count = count_up_to(parsed, "seeds", CASES_MAX)?;
-    let base = number(parsed, "base")?;
+    let count = count_up_to(parsed, SEEDS, CASES_MAX)?;
+    let base = number(parsed, BASE)?;
     let threads = threads(parsed)?.get();
     output.line(&format!(
         "{count} seeds from base {base}: thane sim sweep -seeds {count} -base {base}"

@@ -7,7 +7,7 @@ use thane::identity::JoinToken;
 use thane_config::document::{Entry, Tree, Value};
 use thane_term::goflags::parse_duration;
 
-use super::keys::{ENCRYPTION, KEYS, Key, Kind};
+use super::keys::{self, KEYS, Key, Kind};
 use super::layer::{Layer, Setting};
 use super::meant;
 use crate::base64_key;
@@ -168,11 +168,11 @@ impl Decoder {
             Value::Text(text) => text.trim().is_empty(),
             _ => false,
         };
-        if is_blank && ENCRYPTION.contains(&key.name) {
+        if is_blank && key.enables_encryption() {
             self.found.blank.push((tree.at, key.name));
             return;
         }
-        if is_blank && key.name == "rpc_auth" && tree.value != Value::Null {
+        if is_blank && key.name == keys::RPC_AUTH.name && tree.value != Value::Null {
             self.found.notes.push((
                 tree.at,
                 "rpc_auth is empty, so clients need no token".to_owned(),
@@ -290,7 +290,7 @@ impl Decoder {
         }
         // Only TOML is checked, since JSON's braces make the nesting obvious. `role` really is a
         // tag.
-        let is_setting = |key: &&Key| key.name == entry.name && key.name != "role";
+        let is_setting = |key: &&Key| key.name == entry.name && key.name != keys::ROLE.name;
         if self.is_toml && KEYS.iter().any(|key| is_setting(&key)) {
             let note = format!(
                 "{} is a tag here, because it appears below [tags]; if you mean the setting, write \
@@ -340,7 +340,7 @@ impl Decoder {
 }
 
 fn is_about_secrets(key: &Key) -> bool {
-    key.kind == Kind::Secret || ENCRYPTION.contains(&key.name)
+    key.kind == Kind::Secret || key.enables_encryption()
 }
 
 /// If this tag was probably meant to be a secret setting, returns that setting. The setting's exact
@@ -354,7 +354,8 @@ pub(super) fn secret_tag(name: &str, value: &Value) -> Option<&'static str> {
         _ => false,
     };
     // Clusters may use a tag named `join_token` to distribute another tool's token.
-    let is_foreign = key.name == "join_token" && value.to_string().parse::<JoinToken>().is_err();
+    let is_foreign =
+        key.name == keys::JOIN_TOKEN.name && value.to_string().parse::<JoinToken>().is_err();
     (!is_foreign && (key.name.eq_ignore_ascii_case(name) || is_key())).then_some(key.name)
 }
 
@@ -516,7 +517,7 @@ mod tests {
         assert_eq!(
             read(r#"{"node_name": "a", "node_name": "b"}"#)
                 .unwrap()
-                .text("node_name"),
+                .text(keys::NODE_NAME),
             Some("b")
         );
         assert_eq!(

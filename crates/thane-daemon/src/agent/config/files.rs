@@ -13,9 +13,9 @@ use thane_services::definition::files::{Problem, Specs, has_definitions};
 use thane_term::hostport::error_text;
 use thane_wire::text;
 
-use super::consul;
 use super::decode::{Fault, Refusal, decode};
 use super::layer::Layer;
+use super::{consul, keys};
 use crate::agent::home;
 
 /// The reason why a file cannot be used.
@@ -90,7 +90,7 @@ fn combine(
     // Merging two hosts' files would give the agent one host's name and the other's token.
     let with_token = layers
         .iter()
-        .filter(|layer: &&Layer| layer.text("join_token").is_some());
+        .filter(|layer: &&Layer| layer.text(keys::JOIN_TOKEN).is_some());
     if let [first, second, ..] = with_token
         .flat_map(|layer| &layer.secret_files)
         .collect::<Vec<_>>()[..]

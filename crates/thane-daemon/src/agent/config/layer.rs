@@ -8,7 +8,8 @@ use thane_api::exposure::Exposure;
 use thane_term::goflags::{GoDuration, parse_duration};
 
 use super::consul::{Ignored, Protection};
-use super::keys::{ENCRYPTION, KEYS, Key, Kind, REPLACED_LISTS, key};
+use super::keys::value_type::{Bool, Duration, Int, List, Map, Text};
+use super::keys::{self, ENCRYPTION, KEYS, Key, Kind, REPLACED_LISTS, TypedKey, key};
 
 /// The value of a key. The variant follows from the key's kind.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,8 +36,7 @@ impl Setting {
     }
 }
 
-/// Keys and their values, from one source or merged from several. The getters panic if the key is
-/// unknown or has a different kind.
+/// Keys and their values, from one source or merged from several.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(in crate::agent) struct Layer {
     settings: BTreeMap<&'static str, Setting>,
@@ -123,10 +123,12 @@ impl Layer {
     pub(in crate::agent) fn lost_protections(&self) -> Vec<String> {
         let is_lost = |ignored: &&Ignored| match ignored.protection {
             Protection::Encryption => {
-                ENCRYPTION.iter().all(|name| self.text(name).is_none())
-                    && self.text("identity") != Some("required")
+                ENCRYPTION.iter().all(|key| self.text(*key).is_none())
+                    && self.text(keys::IDENTITY) != Some("required")
             }
-            Protection::AccessControl => self.text("rpc_auth").is_none() && !self.bool("acl"),
+            Protection::AccessControl => {
+                self.text(keys::RPC_AUTH).is_none() && !self.bool(keys::ACL)
+            }
         };
         self.ignored
             .iter()
@@ -142,17 +144,20 @@ impl Layer {
             .keys()
             .map(|name| (*name, file.to_owned()))
             .collect();
-        if KEYS
-            .iter()
-            .any(|key| key.kind == Kind::Secret && self.text(key.name).is_some())
-        {
+        if KEYS.iter().any(|key| {
+            key.kind == Kind::Secret
+                && self
+                    .settings
+                    .get(key.name)
+                    .is_some_and(|secret| !secret.is_empty(key.kind))
+        }) {
             self.secret_files.push(file.to_owned());
         }
     }
 
     /// Merges a later source into this one.
     pub(super) fn merge(&mut self, later: Self) {
-        let is_by_generated_file = later.text("join_token").is_some();
+        let is_by_generated_file = later.text(keys::JOIN_TOKEN).is_some();
         self.warnings.extend(later.warnings);
         self.empty_key_sources.extend(later.empty_key_sources);
         self.secret_files.extend(later.secret_files);
@@ -195,7 +200,7 @@ impl Layer {
     /// Returns the place where encryption was requested with an empty key, unless another source
     /// supplies a key.
     pub(in crate::agent) fn missing_key(&self) -> Option<&str> {
-        let has_key = ENCRYPTION.iter().any(|name| self.text(name).is_some());
+        let has_key = ENCRYPTION.iter().any(|key| self.text(*key).is_some());
         self.empty_key_sources
             .first()
             .map(String::as_str)
@@ -211,57 +216,44 @@ impl Layer {
     }
 
     /// Returns a string, or `None` if it is empty.
-    pub(in crate::agent) fn text(&self, name: &str) -> Option<&str> {
-        match self.get(name, &[Kind::Text, Kind::Addresses, Kind::Secret]) {
+    pub(in crate::agent) fn text(&self, key: TypedKey<Text>) -> Option<&str> {
+        match self.settings.get(key.name) {
             Some(Setting::Text(text)) if !text.is_empty() => Some(text),
             _ => None,
         }
     }
 
-    pub(in crate::agent) fn bool(&self, name: &str) -> bool {
-        matches!(
-            self.get(name, &[Kind::Bool, Kind::Switch]),
-            Some(Setting::Bool(true))
-        )
+    pub(in crate::agent) fn bool(&self, key: TypedKey<Bool>) -> bool {
+        matches!(self.settings.get(key.name), Some(Setting::Bool(true)))
     }
 
     /// Returns an integer, or 0 if it is not set.
-    pub(in crate::agent) fn int(&self, name: &str) -> i64 {
-        match self.get(name, &[Kind::Int, Kind::PositiveInt]) {
+    pub(in crate::agent) fn int(&self, key: TypedKey<Int>) -> i64 {
+        match self.settings.get(key.name) {
             Some(Setting::Int(number)) => *number,
             _ => 0,
         }
     }
 
-    pub(in crate::agent) fn duration(&self, name: &str) -> Option<GoDuration> {
-        match self.get(name, &[Kind::Duration]) {
+    pub(in crate::agent) fn duration(&self, key: TypedKey<Duration>) -> Option<GoDuration> {
+        match self.settings.get(key.name) {
             Some(Setting::Duration(duration)) => Some(*duration),
             _ => None,
         }
     }
 
-    pub(in crate::agent) fn list(&self, name: &str) -> &[String] {
-        match self.get(name, &[Kind::List]) {
+    pub(in crate::agent) fn list(&self, key: TypedKey<List>) -> &[String] {
+        match self.settings.get(key.name) {
             Some(Setting::List(elements)) => elements,
             _ => &[],
         }
     }
 
-    pub(in crate::agent) fn map(&self, name: &str) -> BTreeMap<String, String> {
-        match self.get(name, &[Kind::Map]) {
+    pub(in crate::agent) fn map(&self, key: TypedKey<Map>) -> BTreeMap<String, String> {
+        match self.settings.get(key.name) {
             Some(Setting::Map(pairs)) => pairs.clone(),
             _ => BTreeMap::new(),
         }
-    }
-
-    fn get(&self, name: &str, kinds: &[Kind]) -> Option<&Setting> {
-        let key = key(name);
-        assert!(
-            kinds.contains(&key.kind),
-            "key {name} does not have the requested kind: {:?}",
-            key.kind
-        );
-        self.settings.get(key.name)
     }
 }
 
@@ -362,20 +354,23 @@ mod tests {
     fn defaults_apply_unless_overridden() {
         let mut config = Layer::defaults();
         assert_eq!(
-            (config.text("bind"), config.text("log_level")),
+            (config.text(keys::BIND), config.text(keys::LOG_LEVEL)),
             (Some("0.0.0.0"), Some("INFO"))
         );
         assert_eq!(
             config
-                .duration("retry_interval")
+                .duration(keys::RETRY_INTERVAL)
                 .map(|interval| interval.to_string()),
             Some("30s".to_owned())
         );
-        assert!(config.bool("enable_compression") && !config.bool("enable_syslog"));
+        assert!(config.bool(keys::ENABLE_COMPRESSION) && !config.bool(keys::ENABLE_SYSLOG));
         config.merge(layer(&[("bind", Setting::Text("127.0.0.1".to_owned()))]));
-        assert_eq!(config.text("bind"), Some("127.0.0.1"));
+        assert_eq!(config.text(keys::BIND), Some("127.0.0.1"));
         assert_eq!(
-            (config.int("protocol"), config.list("start_join").len()),
+            (
+                config.int(keys::PROTOCOL),
+                config.list(keys::START_JOIN).len()
+            ),
             (0, 0)
         );
     }

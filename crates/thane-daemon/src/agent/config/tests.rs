@@ -56,18 +56,18 @@ fn flags_override_files_and_later_files_override_earlier_files() {
         &["-tag=k=flag", "-join=3", "-replay=false", "-profile=", "-protocol=-1"],
     )
     .unwrap();
-    assert_eq!(config.text("node_name"), Some("b"));
+    assert_eq!(config.text(keys::NODE_NAME), Some("b"));
     assert_eq!(
-        config.map("tags"),
+        config.map(keys::TAGS),
         [("k".into(), "flag".into()), ("only".into(), "a".into())].into()
     );
-    assert_eq!(config.list("start_join"), ["1", "2", "3"]);
+    assert_eq!(config.list(keys::START_JOIN), ["1", "2", "3"]);
     assert!(
-        config.bool("replay_on_join"),
+        config.bool(keys::REPLAY_ON_JOIN),
         "a later source cannot turn a boolean off"
     );
     assert_eq!(
-        (config.text("profile"), config.int("protocol")),
+        (config.text(keys::PROFILE), config.int(keys::PROTOCOL)),
         (Some("wan"), 0)
     );
 }
@@ -86,13 +86,13 @@ fn directories_are_read_by_name_in_the_order_of_bytes_and_not_deeper() {
         ("z.json", r#"{"node_name": "z"}"#),
     ];
     let config = layered(&files, &["d", "z.json"], &[]).unwrap();
-    assert_eq!(config.text("node_name"), Some("z"));
+    assert_eq!(config.text(keys::NODE_NAME), Some("z"));
     assert_eq!(
-        config.map("tags").into_keys().collect::<Vec<_>>(),
+        config.map(keys::TAGS).into_keys().collect::<Vec<_>>(),
         ["hidden", "toml", "upper"]
     );
     let config = layered(&files, &["z.json", "d"], &[]).unwrap();
-    assert_eq!(config.text("node_name"), Some("b"));
+    assert_eq!(config.text(keys::NODE_NAME), Some("b"));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn toml_has_the_same_keys_and_types() {
         from_toml,
         layered(&[("c.json", json)], &["c.json"], &[]).unwrap()
     );
-    assert!(!from_toml.bool("enable_compression") && from_toml.bool("mdns.disable_ipv6"));
+    assert!(!from_toml.bool(keys::ENABLE_COMPRESSION) && from_toml.bool(keys::MDNS_DISABLE_IPV6));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn the_last_source_decides_compression() {
         assert_eq!(
             layered(&file, &["c.json"], flags)
                 .unwrap()
-                .bool("enable_compression"),
+                .bool(keys::ENABLE_COMPRESSION),
             expected,
             "{flags:?}"
         );
@@ -236,7 +236,7 @@ fn the_last_source_decides_compression() {
     assert!(
         layered::<&str>(&[], &[], &[])
             .unwrap()
-            .bool("enable_compression")
+            .bool(keys::ENABLE_COMPRESSION)
     );
 }
 
@@ -245,7 +245,7 @@ const SETTINGS: &str = "{\"node_name\": \"Küche\",\r\n \"tags\": {\"role\": \"w
 #[test]
 fn files_are_read_as_editors_save_them() {
     let plain = layered(&[("c.json", SETTINGS)], &["c.json"], &[]).unwrap();
-    assert_eq!(plain.text("node_name"), Some("Küche"));
+    assert_eq!(plain.text(keys::NODE_NAME), Some("Küche"));
     let marked = format!("\u{feff}{SETTINGS}");
     let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = SETTINGS.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -292,7 +292,7 @@ fn of_a_directory_capitals_are_read_and_leftovers_are_not() {
         ("d/agent.json.dpkg-old", broken),
     ];
     assert_eq!(
-        layered(&files, &["d"], &[]).unwrap().text("node_name"),
+        layered(&files, &["d"], &[]).unwrap().text(keys::NODE_NAME),
         Some("capital")
     );
     let nothing = layered(&[("d/agent.conf", "{}")], &["d"], &[]).unwrap();
@@ -373,7 +373,7 @@ fn requested_encryption_is_either_enabled_or_an_error() {
         )
         .unwrap();
         assert_eq!(
-            (keyed.missing_key(), keyed.text("encrypt_key")),
+            (keyed.missing_key(), keyed.text(keys::ENCRYPT_KEY)),
             (None, Some(KEY))
         );
     }
@@ -420,7 +420,7 @@ fn suspicious_settings_are_reported_by_name() {
     let json =
         r#"{"node_name": "a", "node_name": "b", "tags": {"log_level": "x"}, "rpc_auth": ""}"#;
     let found = layered(&[("c.json", json)], &["c.json"], &[]).unwrap();
-    assert_eq!(found.text("node_name"), Some("b"));
+    assert_eq!(found.text(keys::NODE_NAME), Some("b"));
     let said = found.warnings.join("\n");
     assert!(
         said.contains("node_name is set again here")
@@ -446,10 +446,10 @@ fn definition_files_do_not_affect_settings() {
     ];
     let (config, definitions) = everything(&files, &["d"], &[]).unwrap();
     assert_eq!(
-        (config.text("node_name"), config.text("encrypt_key")),
+        (config.text(keys::NODE_NAME), config.text(keys::ENCRYPT_KEY)),
         (Some("a"), None)
     );
-    assert!(config.list("retry_join").is_empty());
+    assert!(config.list(keys::RETRY_JOIN).is_empty());
     let names: Vec<_> = definitions
         .services
         .iter()

@@ -13,54 +13,57 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use thane_cli::signed_change::read_text;
-use thane_term::goflags::{FlagSet, Parsed};
+use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::hostport::error_text;
 use thane_term::output::Failure;
 use thane_term::unix_socket;
+
+thane_term::flags! {
+    FROM: str = "from",
+    TOKEN: str = "token",
+    TOKEN_FILE: str = "token-file",
+    CA_FILE: str = "ca-file",
+    CA_PATH: str = "ca-path",
+    CLIENT_CERT: str = "client-cert",
+    CLIENT_KEY: str = "client-key",
+    TLS_SERVER_NAME: str = "tls-server-name",
+}
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:8500";
 
 pub(super) fn with_consul(flags: FlagSet) -> FlagSet {
     flags
-        .string(
-            "from",
-            "",
+        .flag(
+            FROM,
             "Consul's HTTP address, with https:// for TLS. The default is $CONSUL_HTTP_ADDR, or \
              127.0.0.1:8500.",
         )
-        .string(
-            "token",
-            "",
+        .flag(
+            TOKEN,
             "Consul management token. Can also be set with $CONSUL_HTTP_TOKEN.",
         )
-        .string(
-            "token-file",
-            "",
+        .flag(
+            TOKEN_FILE,
             "File with Consul's token. Can also be set with $CONSUL_HTTP_TOKEN_FILE.",
         )
-        .string(
-            "ca-file",
-            "",
+        .flag(
+            CA_FILE,
             "PEM file with the CA of Consul's certificate. Can also be set with $CONSUL_CACERT.",
         )
-        .string(
-            "ca-path",
-            "",
+        .flag(
+            CA_PATH,
             "Directory of such files. Can also be set with $CONSUL_CAPATH.",
         )
-        .string(
-            "client-cert",
-            "",
+        .flag(
+            CLIENT_CERT,
             "PEM file with a client certificate. Can also be set with $CONSUL_CLIENT_CERT.",
         )
-        .string(
-            "client-key",
-            "",
+        .flag(
+            CLIENT_KEY,
             "PEM file with its private key. Can also be set with $CONSUL_CLIENT_KEY.",
         )
-        .string(
-            "tls-server-name",
-            "",
+        .flag(
+            TLS_SERVER_NAME,
             "Name in Consul's certificate. Can also be set with $CONSUL_TLS_SERVER_NAME.",
         )
 }
@@ -84,8 +87,8 @@ pub(super) enum Place {
 
 impl Endpoint {
     pub(super) fn from_flags(parsed: &Parsed) -> Result<Self, Failure> {
-        let address = setting(parsed, "from", "CONSUL_HTTP_ADDR")
-            .unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
+        let address =
+            setting(parsed, FROM, "CONSUL_HTTP_ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
         let mut headers = credentials(parsed)?;
         if let Some(path) = unix_socket::path(&address) {
             headers.insert(HOST, HeaderValue::from_static("localhost"));
@@ -146,13 +149,12 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn flag(parsed: &Parsed, name: &str) -> Option<String> {
-    Some(parsed.string(name).to_owned()).filter(|value| !value.is_empty())
-}
-
 /// A flag overrides the environment.
-fn setting(parsed: &Parsed, name: &str, variable_name: &str) -> Option<String> {
-    flag(parsed, name).or_else(|| variable(variable_name))
+fn setting(parsed: &Parsed, flag: Flag<str>, variable_name: &str) -> Option<String> {
+    parsed
+        .non_empty(flag)
+        .map(str::to_owned)
+        .or_else(|| variable(variable_name))
 }
 
 fn switch(name: &str) -> Result<Option<bool>, Failure> {
@@ -168,10 +170,10 @@ fn switch(name: &str) -> Result<Option<bool>, Failure> {
 
 fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
     let token = match (
-        flag(parsed, "token"),
-        setting(parsed, "token-file", "CONSUL_HTTP_TOKEN_FILE"),
+        parsed.non_empty(TOKEN),
+        setting(parsed, TOKEN_FILE, "CONSUL_HTTP_TOKEN_FILE"),
     ) {
-        (Some(token), _) => Some(token),
+        (Some(token), _) => Some(token.to_owned()),
         (None, Some(file)) => Some(read_text(&file)?),
         (None, None) => variable("CONSUL_HTTP_TOKEN"),
     };
@@ -196,7 +198,7 @@ fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
 }
 
 fn tls(parsed: &Parsed, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), Failure> {
-    let name = setting(parsed, "tls-server-name", "CONSUL_TLS_SERVER_NAME")
+    let name = setting(parsed, TLS_SERVER_NAME, "CONSUL_TLS_SERVER_NAME")
         .unwrap_or_else(|| host.to_owned());
     let name = ServerName::try_from(name.clone()).map_err(|error| {
         Failure::new(format!(
@@ -221,8 +223,8 @@ fn tls(parsed: &Parsed, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'st
         .dangerous()
         .with_custom_certificate_verifier(verifier);
     let config = match (
-        setting(parsed, "client-cert", "CONSUL_CLIENT_CERT"),
-        setting(parsed, "client-key", "CONSUL_CLIENT_KEY"),
+        setting(parsed, CLIENT_CERT, "CONSUL_CLIENT_CERT"),
+        setting(parsed, CLIENT_KEY, "CONSUL_CLIENT_KEY"),
     ) {
         (None, None) => builder.with_no_client_auth(),
         (Some(chain), Some(key)) => {
@@ -244,10 +246,10 @@ fn tls(parsed: &Parsed, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'st
 }
 
 fn authorities(parsed: &Parsed) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    if let Some(file) = setting(parsed, "ca-file", "CONSUL_CACERT") {
+    if let Some(file) = setting(parsed, CA_FILE, "CONSUL_CACERT") {
         return certificates(&file);
     }
-    let Some(directory) = setting(parsed, "ca-path", "CONSUL_CAPATH") else {
+    let Some(directory) = setting(parsed, CA_PATH, "CONSUL_CAPATH") else {
         return Ok(rustls_native_certs::load_native_certs().certs);
     };
     let unreadable =
