@@ -28,7 +28,7 @@ mod tests;
 mod topics;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, FromRequestParts};
@@ -37,6 +37,7 @@ use axum::middleware::map_response;
 use thane::Error;
 use thane::access::{Kind, Level, Principal};
 use thane_http::{Declaration, DeclaredRoute};
+use thane_wire::rpc::Command;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::control::ConsulControl;
@@ -52,15 +53,14 @@ use crate::operations::{Backend, Caller};
 const STREAMS_MAX: usize = 1024;
 
 /// The permissions that the agent's own routes require. The web UI's data is computed once for all
-/// viewers, so a single rule covers all of it. Readiness probes have no token. Every other route
-/// calls operations, which declare their own permissions.
-pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
+/// viewers, so a single rule covers all of it. Every other route calls operations, which declare
+/// their own permissions.
+const PERMISSIONS: &[DeclaredRoute] = &[
     (
         "GET",
         "/v1/thane/ui/*",
         Declaration::Needs(Kind::Operator, Level::Read),
     ),
-    ("GET", "/v1/thane/ready", Declaration::Open),
     ("*", "/v1/thane/*", Declaration::Checked),
     (
         "GET",
@@ -68,6 +68,19 @@ pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
         Declaration::Needs(Kind::Agent, Level::Read),
     ),
 ];
+
+/// The routes of public commands, followed by [`PERMISSIONS`].
+pub(crate) static DECLARATIONS: LazyLock<Vec<DeclaredRoute>> = LazyLock::new(|| {
+    let mut declarations = Vec::new();
+    for route in declared().groups.iter().flat_map(|group| &group.routes) {
+        if Command::from_name(&route.commands).is_public() {
+            let path = &*format!("{PREFIX}{}", route.path).leak();
+            declarations.push((route.method, path, Declaration::Public));
+        }
+    }
+    declarations.extend(PERMISSIONS);
+    declarations
+});
 
 /// The state shared by all requests.
 #[derive(Debug, Clone)]

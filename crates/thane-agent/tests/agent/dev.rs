@@ -87,3 +87,26 @@ fn signals_during_the_start_leave_nothing_behind() {
         assert!(status.success() && is_empty(), "{signal}: {output}");
     }
 }
+
+#[test]
+fn only_a_public_command_works_without_the_root_token() {
+    if !entered(
+        module_path!(),
+        "only_a_public_command_works_without_the_root_token",
+    ) {
+        return;
+    }
+    let folders = Folders::new();
+    let directory = folders.of("config");
+    fs::create_dir_all(&directory).unwrap();
+    fs::write(format!("{directory}/agent.toml"), "rpc_auth = \"secret\"").unwrap();
+    let agent = Agent::start(&[
+        "-http-addr=127.0.0.1:8500",
+        &format!("-config-dir={directory}"),
+    ]);
+    assert!(said(&agent, &["ready", "-wait=30s"]).0);
+    assert!(!said(&agent, &["voters", "status"]).0);
+    let address = agent.address("HTTP addr");
+    assert!(http(&address, "GET /v1/thane/ready").contains(" 200 OK"));
+    assert!(http(&address, "GET /v1/thane/info").contains(" 403 "));
+}

@@ -403,7 +403,7 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
     let routes = http::routes(backend).merge(page.routes());
     let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
     let site = site
-        .declaring(http::DECLARATIONS)
+        .declaring(&http::DECLARATIONS)
         .drained_by(agent.drain.clone());
     match &agent.metrics {
         Some(metrics) => site.observed_by(metrics.http_observer()),

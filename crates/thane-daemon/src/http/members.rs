@@ -14,7 +14,7 @@ use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
     boolean, integer, list, map, named, number, object, one_of, string, timestamp,
 };
-use thane_wire::rpc::{Explain, Reload};
+use thane_wire::rpc::{CheckReady, Explain, Reload};
 use tracing::error;
 
 use super::openapi::common;
@@ -266,8 +266,8 @@ async fn doctor(mut caller: Caller, request: Request) -> Reply {
     )
 }
 
-async fn ready(caller: Caller) -> Reply {
-    if !caller.is_agent_ready().await {
+async fn ready(mut caller: Caller) -> Reply {
+    if !caller.call(CheckReady).await? {
         return Err(Error::unavailable("The agent is not ready.").into());
     }
     document(&serde_json::json!({ "ready": true }))

@@ -39,10 +39,6 @@ pub(super) struct Group {
 
 /// One method on one path.
 pub(super) struct Route {
-    #[cfg_attr(
-        not(test),
-        expect(dead_code, reason = "a test generates the reference")
-    )]
     pub(super) method: &'static str,
     /// In axum's notation, and without [`PREFIX`].
     pub(super) path: String,

@@ -8,11 +8,9 @@ use thane::access::{Kind, Level, Need, Origin, Principal};
 use thane::{CommandError, Error, ErrorCode, Freshness, Node};
 use thane_wire::rpc::{LoginOffer, error_text};
 
-use super::agent::Leaving;
 use super::watches::Watches;
 use super::{Agent, Backend, consistent};
 use crate::events::kv::Store;
-use crate::replicas::Replicas;
 
 /// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it
 /// runs.
@@ -268,20 +266,6 @@ impl Caller {
         } else {
             None
         }
-    }
-
-    /// Whether the agent's views are current and, on a voter, whether it has caught up. Probes have
-    /// no token, so any caller may learn this.
-    pub(crate) async fn is_agent_ready(&self) -> bool {
-        let agent = &self.backend.agent;
-        agent.leaving() == Leaving::NotYet
-            && agent.node.ensure_admitted().is_ok()
-            && Replicas::read(&agent.node)
-                .await
-                .freshness()
-                .all(|(_, view)| view == Freshness::Current)
-            && agent.node.missing_authority().await.is_none()
-            && agent.node.has_caught_up_as_voter().await
     }
 
     /// Whether this agent enforces ACLs.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use thane::access::{Client, Interface, Origin, Principal};
 use thane::{Error, ErrorCode, MemberFilter};
 use thane_wire::rpc::{
-    self, CheckReady, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
+    self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
     RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
 };
 use tokio::task::JoinSet;
@@ -186,11 +186,10 @@ impl Session {
         // Serf's protocol rejects even unknown commands this way, and sends no body with the error.
         // A write that follows others is checked as it starts, so that its error does not overtake
         // their responses.
-        if !matches!(
-            command,
-            Command::Handshake | Command::Auth | Command::Thane(CheckReady::NAME)
-        ) && !self.has_writes()
+        if !matches!(command, Command::Handshake | Command::Auth)
+            && !self.has_writes()
             && let Err(error) = self.dispatcher.caller.principal()
+            && !command.is_public()
         {
             if error.code() == Some(ErrorCode::AuthRequired) {
                 warn!(target: "agent.ipc", "Client sending commands before auth");
@@ -238,9 +237,13 @@ impl Session {
         let _in_flight = is_short_write(&request)
             .then(|| self.shared.backend.drain().admit())
             .transpose()?;
-        let mut response = request.serve(seq, &mut self.dispatcher).await?;
-        if let Some(age) = self
-            .dispatcher
+        let dispatcher = if Command::Thane(request.name()).is_public() {
+            &mut Dispatcher::new(Caller::new(&self.shared.backend, Principal::internal()))
+        } else {
+            &mut self.dispatcher
+        };
+        let mut response = request.serve(seq, dispatcher).await?;
+        if let Some(age) = dispatcher
             .caller
             .stale_age()
             .filter(|_| self.has_typed_errors)

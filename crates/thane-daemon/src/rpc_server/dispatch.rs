@@ -1,7 +1,7 @@
 //! Dispatches Thane-specific commands to the API layer.
 
 use thane::Error;
-use thane_wire::rpc::{AskCells, CellAnswers, CheckReady, RpcCommand, Service};
+use thane_wire::rpc::{AskCells, CellAnswers, RpcCommand, Service};
 
 use super::backup::Transfers;
 use super::cells::FanOut;
@@ -29,13 +29,6 @@ impl Dispatcher {
 impl<C: RpcCommand + Operation<Output = C::Answer>> Service<C> for Dispatcher {
     fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send {
         self.caller.call(request)
-    }
-}
-
-/// This command needs no token, so it is not an operation.
-impl Service<CheckReady> for Dispatcher {
-    async fn call(&mut self, _request: CheckReady) -> Result<bool, Error> {
-        Ok(self.caller.is_agent_ready().await)
     }
 }
 

@@ -21,6 +21,9 @@ pub enum Declaration {
     Checked,
     /// The response is constant, as for a feature that Thane does not have.
     Constant,
+    /// Like [`Open`](Self::Open), but the route also needs no token if the agent has only a root
+    /// token.
+    Public,
 }
 
 /// A method, a path and their access rule. The method `*` matches every method, and a final `*` in
@@ -33,7 +36,8 @@ pub(crate) fn find(routes: &[DeclaredRoute], method: &Method, path: &str) -> Opt
         let has_path = pattern
             .strip_suffix('*')
             .map_or_else(|| path == *pattern, |prefix| path.starts_with(prefix));
-        has_path && (*declared_method == "*" || *declared_method == method.as_str())
+        has_path
+            && (*declared_method == "*" || declared_method.eq_ignore_ascii_case(method.as_str()))
     };
     routes
         .iter()
@@ -51,7 +55,12 @@ impl Api {
         path: &str,
     ) -> Result<(), ApiError> {
         let need = match declaration {
-            Some(Declaration::Open | Declaration::Checked | Declaration::Constant) => return Ok(()),
+            Some(
+                Declaration::Open
+                | Declaration::Public
+                | Declaration::Checked
+                | Declaration::Constant,
+            ) => return Ok(()),
             Some(Declaration::Needs(kind, level)) => Need::new(
                 kind,
                 if kind.is_named() {

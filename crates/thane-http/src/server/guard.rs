@@ -21,9 +21,6 @@ use crate::{Api, ApiError, params};
 /// The header in which Consul clients send the token.
 static TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
-/// The route for readiness probes, which have no token.
-const READINESS_PATH: &str = "/v1/thane/ready";
-
 /// Domains that are reserved or widely used for private networks, and do not exist in public DNS.
 const PRIVATE_DOMAINS: [&str; 12] = [
     "consul",
@@ -90,9 +87,8 @@ impl Api {
         let authorizer = self.authorizer();
         let has_tokens = authorizer.has_tokens();
         let is_open = || {
-            let path = request.uri.path();
-            self.is_public_file(path)
-                || path == READINESS_PATH
+            self.is_public_file(request.uri.path())
+                || declaration == Some(Declaration::Public)
                 || authorizer.is_enforcing() && declaration == Some(Declaration::Open)
         };
         if has_tokens && is_open() {

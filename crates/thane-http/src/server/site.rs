@@ -93,11 +93,7 @@ impl Site {
     pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
         let api = &self.served.0;
         let (parts, body) = request.into_parts();
-        let declaration = api
-            .authorizer()
-            .checks_requests()
-            .then(|| self.declaration(&parts))
-            .flatten();
+        let declaration = self.declaration(&parts);
         let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
@@ -115,7 +111,11 @@ impl Site {
 
     fn declaration(&self, request: &Parts) -> Option<Declaration> {
         let find = |routes| declarations::find(routes, &request.method, request.uri.path());
-        find(access::DECLARATIONS).or_else(|| find(self.declarations))
+        if self.served.0.authorizer().checks_requests() {
+            find(access::DECLARATIONS).or_else(|| find(self.declarations))
+        } else {
+            find(self.declarations).filter(|found| *found == Declaration::Public)
+        }
     }
 
     /// Returns the response for an unknown path or method, without running any handler.

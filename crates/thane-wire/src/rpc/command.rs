@@ -109,6 +109,11 @@ impl Command {
         }
     }
 
+    /// Whether the agent serves this command without a token, over RPC and over HTTP.
+    pub fn is_public(&self) -> bool {
+        row(self.name()).is_some_and(|row| row.is_public)
+    }
+
     /// Whether a response with this error (empty for success) has a body.
     ///
     /// A Serf command with a response body sends it even on failure, because Serf clients always

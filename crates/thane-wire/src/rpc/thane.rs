@@ -148,7 +148,15 @@ pub(super) struct Row {
     pub(super) name: &'static str,
     pub(super) has_body: bool,
     pub(super) has_answer: bool,
+    pub(super) is_public: bool,
     forwarding: Forwarding,
+}
+
+/// Accepts only the word `public`.
+macro_rules! is_public {
+    (public) => {
+        true
+    };
 }
 
 /// Defines the commands:
@@ -159,6 +167,7 @@ pub(super) struct Row {
 ///     "list-topics"  ListTopics  -> Vec<Topic> as "Topics";    // the response is a map with this one field
 ///     "publish"      Publish     -> Published, Long;           // a `TimeoutClass` other than `Short`
 ///     "explain"      Explain     -> Explanation => Allowed;    // a `Forwarding` other than `Never`
+///     "ready"        CheckReady  -> bool as "Ready" where public; // it needs no token
 /// }
 /// ```
 ///
@@ -166,11 +175,12 @@ pub(super) struct Row {
 /// [`wire!`](crate::wire::wire) message or has an empty encoding. An agent must implement
 /// [`Service`] or [`Handler`] for every request, or it will not compile.
 macro_rules! commands {
-    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)?;)+) => {
+    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
             name: $name,
             has_body: size_of::<$command>() > 0,
             has_answer: size_of::<$answer>() > 0,
+            is_public: [$(is_public!($public),)? false][0],
             forwarding: [$(Forwarding::$forwarding,)? Forwarding::Never][0],
         }),+];
 
@@ -279,7 +289,7 @@ commands! {
     "kv-find"             FindKeys          -> bool as "Found" => Allowed;
     "consistent-watch"    WatchConsistentKeys -> KeyUpdates, Long;
     "consistent-status"   ConsistentKeysStatus -> BTreeMap<String, String>, Long => NeedsLocks;
-    "ready"               CheckReady        -> bool as "Ready", Long;
+    "ready"               CheckReady        -> bool as "Ready", Long where public;
     "list-tagged"         ListTagged        -> Vec<ServiceEntry> as "Services" => Allowed;
     "examine-member"      ExamineMember     -> MemberFindings, Endless => Allowed;
     "check-key-change"    CheckKeyChange    -> (), Long;

@@ -4,12 +4,35 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use thane::access::{Kind, Level, Need};
-use thane::{Error, Tags};
-use thane_wire::rpc::{PageAddress, Reload, Reloaded, Stats};
+use thane::{Error, Freshness, Tags};
+use thane_wire::rpc::{CheckReady, PageAddress, Reload, Reloaded, Stats};
 
-use super::{Agent, stopping};
+use super::{Agent, Leaving, stopping};
 use crate::metrics::Metrics;
 use crate::operations::{Context, Operation, View};
+use crate::replicas::Replicas;
+
+/// Reports whether the agent's views are current and, on a voter, whether it has caught up.
+impl Operation for CheckReady {
+    type Output = bool;
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        Vec::new()
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
+        let node = cx.node();
+        Ok(cx.agent().leaving() == Leaving::NotYet
+            && node.ensure_admitted().is_ok()
+            && Replicas::read(node)
+                .await
+                .freshness()
+                .all(|(_, view)| view == Freshness::Current)
+            && node.missing_authority().await.is_none()
+            && node.has_caught_up_as_voter().await)
+    }
+}
 
 /// Joins a cluster. The output is the number of nodes that responded; one is enough.
 #[derive(Debug)]
