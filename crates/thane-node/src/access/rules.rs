@@ -241,6 +241,9 @@ impl Rules {
 
     /// Returns whether these rules allow access to one resource. A kind without names ignores
     /// `name`.
+    ///
+    /// Service lookups ignore case, so a rule that forbids writing `db` also forbids writing `DB`,
+    /// unless a rule that is at least as specific allows exactly that spelling.
     pub fn allows(&self, kind: Kind, name: impl AsRef<[u8]>, level: Level) -> bool {
         let name = name.as_ref();
         let exact = self
@@ -249,6 +252,30 @@ impl Rules {
         exact
             .or_else(|| self.longest_prefix(kind, name))
             .is_some_and(|rule| rule.grant.allows(level))
+            && ((kind, level) != (Kind::Service, Level::Write)
+                || self.may_write_service_in_any_case(name))
+    }
+
+    /// Evaluates the most specific rule that matches a service's name if case is ignored.
+    fn may_write_service_in_any_case(&self, name: &[u8]) -> bool {
+        let matching = self.iter().filter(|rule| {
+            let compared = match rule.scope {
+                Scope::Exact => Some(name),
+                Scope::Prefix => name.get(..rule.name.len()),
+            };
+            rule.kind == Kind::Service
+                && compared.is_some_and(|it| it.eq_ignore_ascii_case(rule.name.as_bytes()))
+        });
+        let deciding = matching.max_by_key(|rule| {
+            let has_same_case = name.starts_with(rule.name.as_bytes());
+            (
+                rule.scope == Scope::Exact,
+                rule.name.len(),
+                has_same_case,
+                rule.grant != Grant::Write,
+            )
+        });
+        deciding.is_some_and(|rule| rule.grant == Grant::Write)
     }
 
     /// Returns whether these rules allow access to every possible name that starts with `prefix`.

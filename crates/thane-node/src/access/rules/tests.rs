@@ -95,6 +95,34 @@ fn a_change_resets_the_digest() {
 }
 
 #[test]
+fn another_spelling_does_not_evade_a_rule_for_a_service() {
+    let rules = Rules::default()
+        .with(Kind::Service, Scope::Prefix, "", Grant::Write)
+        .with(Kind::Service, Scope::Exact, "db", Grant::Deny)
+        .with(Kind::Service, Scope::Exact, "Db", Grant::Write)
+        .with(Kind::Service, Scope::Prefix, "pay-", Grant::Read)
+        .with(Kind::Service, Scope::Exact, "pay-test", Grant::Write)
+        .with(Kind::Key, Scope::Prefix, "", Grant::Write)
+        .with(Kind::Key, Scope::Exact, "db", Grant::Deny);
+    for (name, is_allowed) in [
+        ("DB", false),
+        ("Db", true),
+        ("DB2", true),
+        ("PAY-1", false),
+        ("PAY-test", true),
+    ] {
+        assert_eq!(
+            rules.allows(Kind::Service, name, Level::Write),
+            is_allowed,
+            "{name}"
+        );
+    }
+    assert!(rules.allows(Kind::Key, "DB", Level::Write));
+    let only_web = Rules::default().with(Kind::Service, Scope::Exact, "web", Grant::Write);
+    assert!(!only_web.allows(Kind::Service, "WEB", Level::Write));
+}
+
+#[test]
 fn prepared_queries_do_not_grant_member_queries() {
     let rules = Rules::default().with(Kind::Query, Scope::Prefix, "", Grant::Write);
     assert!(!rules.allows_any(Kind::MemberQuery, Level::Read));
