@@ -425,6 +425,26 @@ mod tests {
     }
 
     #[test]
+    fn no_help_names_a_commit() {
+        let is_hash = |word: &str| {
+            matches!(word.len(), 7 | 8 | 40)
+                && word.bytes().all(|letter| letter.is_ascii_hexdigit())
+                && !["ed25519", "16777216"].contains(&word)
+        };
+        for command in COMMANDS
+            .iter()
+            .flat_map(|group| group.subcommands().iter().chain([group]))
+        {
+            let help = command.help(Width::of_stderr());
+            assert_eq!(
+                help.split([' ', '\n', '.', ',']).find(|word| is_hash(word)),
+                None,
+                "{help}"
+            );
+        }
+    }
+
+    #[test]
     fn serfs_commands_are_here() {
         assert!(SERFS.is_sorted());
         for name in SERFS {

@@ -234,3 +234,94 @@ fn slow_commands_show_progress_on_a_terminal_and_erase_it() {
         );
     }
 }
+
+/// Starts a development agent on a terminal, and returns it with its RPC address.
+fn dev_agent() -> (OnTerminal, String) {
+    let mut command = program();
+    command.args(["agent", "-dev", "-node=a"]);
+    for listener in ["bind", "rpc-addr", "http-addr", "dns-addr"] {
+        command.arg(format!("-{listener}=127.0.0.1:0"));
+    }
+    let mut agent = OnTerminal::start(&mut command, 200);
+    agent.wait_for("agent starting");
+    let (_, rest) = agent.shown.split_once("RPC addr: '").unwrap();
+    let address = rest.split('\'').next().unwrap().to_owned();
+    (agent, address)
+}
+
+#[test]
+fn a_terminal_shows_thanes_name_and_a_pipe_gets_serfs() {
+    let (agent, address) = dev_agent();
+    assert!(
+        agent.shown.contains("==> Thane agent running!") && !agent.shown.contains("Serf agent"),
+        "{}",
+        agent.shown
+    );
+    let arguments = ["members", "-rpc-auth=wrong"];
+    let (_, text) = shown(&address, 200, &[], &arguments);
+    assert!(text.contains("Error connecting to Thane agent: "), "{text}");
+    assert!(
+        ask(&address, &arguments)
+            .stdout
+            .starts_with("Error connecting to Serf agent: ")
+    );
+}
+
+#[test]
+fn a_write_that_consuls_api_does_not_show_gets_a_note() {
+    let (_agent, address) = dev_agent();
+    let (exit_code, text) = shown(&address, 200, &[], &["kv", "put", "k", "v"]);
+    assert!(
+        exit_code == Some(0) && text.contains("Add -consistent"),
+        "{text}"
+    );
+    for space in ["-store", "-consistent"] {
+        let (exit_code, text) = shown(&address, 200, &[], &["kv", "put", space, "k", "v"]);
+        assert_eq!((exit_code, &*text), (Some(0), ""));
+    }
+    assert_eq!(ask(&address, &["kv", "put", "k", "v"]).stderr, "");
+}
+
+#[test]
+fn trusting_a_key_says_what_is_left_to_do() {
+    let (_agent, address) = dev_agent();
+    let key = "UFfTPvayJDYt1C+i9zZNPxd2ndrFojtE79cAnfHmBDU=";
+    let (exit_code, text) = shown(&address, 200, &[], &["topics", "trust", "b", key]);
+    assert!(
+        exit_code == Some(0) && text.contains("on every other member"),
+        "{text}"
+    );
+    let (exit_code, text) = shown(&address, 200, &[], &["topics", "trust", "b"]);
+    assert!(
+        exit_code == Some(1) && text.contains("also pass the key"),
+        "{text}"
+    );
+    let (exit_code, text) = shown(&address, 200, &[], &["topics", "trust", "b", key]);
+    assert_eq!(exit_code, Some(0), "{text}");
+}
+
+#[test]
+fn a_change_of_voters_asks_to_update_the_setting() {
+    let address = agent("", |seq, _request| Reply::new(seq, "", None));
+    for change in ["add", "remove"] {
+        let (exit_code, text) = shown(&address, 200, &[], &["voters", change, "b"]);
+        assert!(
+            exit_code == Some(0) && text.contains("update the 'voters' setting"),
+            "{text}"
+        );
+        assert_eq!(ask(&address, &["voters", change, "b"]).stderr, "");
+    }
+}
+
+#[test]
+fn a_subscriber_that_loses_its_agent_learns_of_reconnect() {
+    let address = agent("", |_seq, _request| Reply {
+        hangs_up: true,
+        ..Reply::default()
+    });
+    let (exit_code, text) = shown(&address, 200, &[], &["subscribe", "deploys"]);
+    assert!(
+        exit_code == Some(1) && text.contains("Add -reconnect"),
+        "{text}"
+    );
+}

@@ -6,7 +6,7 @@ use thane::ErrorKind;
 use thane::access::UNKNOWN_TOKEN;
 use thane_api::client::{Client, ConnectError, RpcError};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, complain};
+use thane_term::output::{Failure, agent_title, complain};
 use thane_wire::rpc::RpcCommand;
 
 use super::remedy;
@@ -90,7 +90,7 @@ pub(super) fn connect_to(address: &str, parsed: &Parsed) -> Result<Client, Failu
 /// Builds the failure for a connection that could not be opened.
 pub(super) fn unconnected(address: &str, error: &ConnectError) -> Failure {
     Failure::with_hint(
-        format!("Error connecting to Serf agent: {error}"),
+        format!("Error connecting to {}: {error}", agent_title()),
         hint(address, error),
     )
 }

@@ -16,7 +16,7 @@ use thane_api::documents::store::{KeyDocument, StoreStatus, shown};
 use thane_api::key_space::KeySpace;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{Failure, Output, advise, complain};
 use thane_wire::rpc::{
     ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate,
     KeyUpdates, KeyValue, KeysStatus,
@@ -328,9 +328,16 @@ fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(Keys, Option<i64>), Failure>
             "Counters, sets, maps and -ttl are available only in the store; select it with -store.",
         ));
     }
+    let is_put = is_plain && edit.action() == Some(EditAction::Put);
     let sums = keys
         .write(vec![edit])
         .map_err(|error| failed("writing the key", &error))?;
+    if is_put && keys.is_hidden_from_http {
+        advise(
+            "this key is in the store, but the agent's /v1/kv serves the consistent keys. Add \
+             -consistent to write there, or -store to hide this note.",
+        );
+    }
     Ok((keys, sums.first().copied()))
 }
 

@@ -1,12 +1,17 @@
 //! `thane topics keys` and related commands, which manage the members' signing keys.
 
+use thane::ErrorKind;
+use thane_api::client::RpcError;
 use thane_api::documents::topics::{MemberKeyEntry, key_made_at};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{Failure, Output, advise};
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
-use super::connection::{call, with_connection};
+use super::connection::{call, connect, failed, with_connection};
 use super::encoding::{Format, as_json, with_format};
+
+const ONLY_THIS_AGENT: &str =
+    "this changed only one agent. Run the same command on every other member.";
 
 pub(super) fn keys_flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -48,11 +53,19 @@ pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
             ));
         }
     };
-    show(
-        parsed,
-        output,
-        &call(parsed, "trusting a key", &TrustMemberKey { member, key })?,
-    )
+    let keys = connect(parsed)?.call(&TrustMemberKey { member, key });
+    let keys = keys.map_err(|error| match &error {
+        RpcError::Agent(cause) if cause.kind() == ErrorKind::Conflict => Failure::with_hint(
+            format!("Error trusting a key: {error}"),
+            "Nothing was changed: the agent either trusts the new key, or has not received it yet. \
+             To succeed in both cases, also pass the key that 'thane topics keys' shows on that \
+             member.",
+        ),
+        _ => failed("trusting a key", &error),
+    })?;
+    show(parsed, output, &keys)?;
+    advise(ONLY_THIS_AGENT);
+    Ok(())
 }
 
 pub(super) fn distrust_flags() -> FlagSet {
@@ -73,7 +86,9 @@ pub(super) fn distrust(parsed: &Parsed, output: &mut Output) -> Result<(), Failu
         member: member.clone(),
         key: key.clone(),
     };
-    show(parsed, output, &call(parsed, "distrusting a key", &asked)?)
+    show(parsed, output, &call(parsed, "distrusting a key", &asked)?)?;
+    advise(ONLY_THIS_AGENT);
+    Ok(())
 }
 
 pub(super) fn renew_flags() -> FlagSet {

@@ -58,8 +58,8 @@ pub fn flags() -> FlagSet {
     )
     .flag(
         PORTABLE,
-        "With -format=json: print longer cursors that are also exact on other agents. Release \
-         6973862 cannot read them.",
+        "With -format=json: print longer cursors that are also exact on other agents. Early builds \
+         of Thane 0.1.0 cannot read them.",
     )
     .flag(COUNT, "Exit after this many messages; 0 means no limit.")
     .flag(
@@ -158,7 +158,21 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 std::thread::sleep(RETRY_PAUSE);
                 continue;
             }
-            Err(error) => return Err(failed("reading the topic", &error)),
+            Err(error) => {
+                let mut failure = failed("reading the topic", &error);
+                if let Failure::Message { hint, .. } = &mut failure
+                    && !reconnects
+                    && !ends
+                    && may_pass(&error)
+                    && !matches!(&error, RpcError::Agent(error) if error.kind() == thane::ErrorKind::NotFound)
+                {
+                    *hint = Some(
+                        "Add -reconnect to wait for the agent, and resume after the last message."
+                            .to_owned(),
+                    );
+                }
+                return Err(failure);
+            }
         };
         is_waiting = false;
         if !part.note.is_empty() {
@@ -287,8 +301,8 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
     Ok(Some(portable.unwrap_or(cursor)).filter(|text| !text.is_empty()))
 }
 
-/// Stores the cursor. The version vector goes into a separate file, so that release 6973862 can
-/// still read the cursor.
+/// Stores the cursor. The version vector goes into a separate file, so that early builds of 0.1.0
+/// can still read the cursor.
 fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {

@@ -35,6 +35,8 @@ use thane::Error;
 use thane::consistent::limits;
 use thane::sync::lock;
 use thane::topics::Sender;
+use thane_wire::DecodeError;
+use thane_wire::wire::UNKNOWN;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -163,7 +165,6 @@ impl<M: Member> RaftGroup<M> {
         content: &Arc<Content>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>, Error> {
-        let unreadable = |error| Error::unavailable(format!("the Raft log is damaged: {error}"));
         let load = {
             let member = member.clone();
             let disk = disk.clone();
@@ -174,7 +175,10 @@ impl<M: Member> RaftGroup<M> {
                 StateMachine::open(group, member, (disk, log.clone()), &content).map(|it| (log, it))
             }
         };
-        let (log, state_machine) = member.offload(load).await.map_err(unreadable)?;
+        let (log, state_machine) = member
+            .offload(load)
+            .await
+            .map_err(|error| unreadable(&error))?;
         state_machine.tell_keys().await;
         let shared = Arc::clone(&state_machine.shared);
         let network = VoterNetwork {
@@ -495,5 +499,31 @@ impl<M: Member> RaftGroup<M> {
         }
         state.extend_from_slice(part);
         Ok((state.len() as u64 >= size).then(|| std::mem::take(state).freeze()))
+    }
+}
+
+/// Explains why the log cannot be opened.
+fn unreadable(error: &DecodeError) -> Error {
+    Error::unavailable(if *error == UNKNOWN {
+        "the Raft log has an entry that this release does not know; if this voter was downgraded, \
+         its log is intact: upgrade it again"
+            .to_owned()
+    } else {
+        format!("the Raft log is damaged: {error}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_from_a_later_release_is_not_called_damaged() {
+        assert!(unreadable(&UNKNOWN).message().ends_with("upgrade it again"));
+        assert!(
+            unreadable(&DecodeError::Malformed("short"))
+                .message()
+                .contains("damaged")
+        );
     }
 }

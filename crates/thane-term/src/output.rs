@@ -192,3 +192,21 @@ pub fn complain(text: &str) {
     };
     let _nowhere_to_tell = stderr.write_all(text.as_bytes());
 }
+
+/// Prints a note on standard error if that is a terminal. Use it after a success, when a person may
+/// need to do more but a script would only log the same line on every run.
+pub fn advise(note: &str) {
+    if io::stderr().is_terminal() {
+        complain(&format!("Note: {note}\n"));
+    }
+}
+
+/// What the banner and error messages call the agent. Scripts match on Serf's wording, so it
+/// changes only if all output goes to a terminal.
+pub fn agent_title() -> &'static str {
+    if io::stdout().is_terminal() && io::stderr().is_terminal() {
+        "Thane agent"
+    } else {
+        "Serf agent"
+    }
+}

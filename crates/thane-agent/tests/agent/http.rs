@@ -518,6 +518,7 @@ fn voters_are_shown_and_changed() {
         (&order["voters"][0]["member"], &order["voters"][0]["state"]),
         (&json!("alpha"), &json!("leads"))
     );
+    assert_eq!(order["voters"][0]["role"], "leader");
     alpha.change("PUT", "order/leader/alpha", "");
     let refused = alpha.ask("PUT", "order/voters/nobody", "");
     assert!(

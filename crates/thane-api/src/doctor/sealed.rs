@@ -52,7 +52,8 @@ pub(super) fn check(own: &View) -> Option<Finding> {
         span(age),
     );
     let remedy = "Rotate the key: generate one with 'thane keygen', then run 'thane keys -install \
-                  NEW', 'thane keys -use NEW' and 'thane keys -remove OLD'.";
+                  NEW', 'thane keys -use NEW' and 'thane keys -remove OLD'. Members with required \
+                  identities need no gossip key, and therefore no rotation.";
     Some(Finding::new(
         severity,
         "key-used-up",

@@ -864,6 +864,12 @@ fn a_heavily_used_key_must_be_rotated() {
         check(&sealed(packets, window, age), &wanted);
     }
     let findings = checks::all(
+        &view("a", ALIVE, &sealed("4300000000", "2160000", "0")),
+        &[],
+        &[],
+    );
+    assert!(findings[0].remedy.contains("identities"), "{findings:?}");
+    let findings = checks::all(
         &view("a", ALIVE, &sealed("4320000", "2160000", "561600000")),
         &[],
         &[],

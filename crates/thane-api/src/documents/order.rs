@@ -61,6 +61,7 @@ struct VoterEntry<'a> {
     group: u64,
     member: &'a str,
     state: &'a str,
+    role: &'a str,
     decided: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     behind: Option<u64>,
@@ -78,6 +79,7 @@ impl<'a> VoterEntry<'a> {
             group: voter.group,
             member: &voter.member,
             state: &voter.state,
+            role: role(voter),
             decided: voter.decided,
             behind: u64::try_from(voter.behind).ok(),
             write_us: voter.sync,
@@ -86,6 +88,17 @@ impl<'a> VoterEntry<'a> {
             disk_free: voter.free,
             problem: &voter.problem,
         }
+    }
+}
+
+/// Returns the usual Raft term for a voter's state.
+pub fn role(voter: &OrderVoter) -> &str {
+    match VoterState::from_name(&voter.state) {
+        Some(VoterState::Leads) => "leader",
+        Some(VoterState::Follows) => "follower",
+        Some(VoterState::Learns) => "learner",
+        Some(VoterState::Rests) => "recovering",
+        _ => &voter.state,
     }
 }
 

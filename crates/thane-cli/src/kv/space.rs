@@ -72,6 +72,8 @@ pub(crate) struct Keys {
     pub(super) space: KeySpace,
     /// Whether consistent keys are read from the agent's replica, without contacting the voters.
     pub(crate) is_stale: bool,
+    /// Whether the store is only the default, and `/v1/kv` serves the consistent keys.
+    pub(super) is_hidden_from_http: bool,
     parsed: Parsed,
     /// Whether the agent is known to be too old to have a default key space.
     is_old: bool,
@@ -85,6 +87,8 @@ impl Keys {
         if chosen.is_none() {
             let spaces = keys.spaces().map_err(|error| failed(what, &error))?;
             keys.space = KeySpace::named(&spaces.default).unwrap_or(KeySpace::Store);
+            keys.is_hidden_from_http =
+                !keys.is_consistent() && spaces.consul == KeySpace::Consistent.name();
         }
         Ok(keys)
     }
@@ -96,6 +100,7 @@ impl Keys {
             client,
             space,
             is_stale,
+            is_hidden_from_http: false,
             parsed: parsed.clone(),
             is_old: false,
         })

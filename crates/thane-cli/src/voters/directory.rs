@@ -6,7 +6,7 @@ use std::fs;
 use thane::access::{Record, kind};
 use thane::identity::PublicKey;
 use thane_term::goflags::Parsed;
-use thane_term::output::{Failure, complain};
+use thane_term::output::{Failure, advise, complain};
 use thane_wire::rpc::{OrderStatus, VoterState};
 
 use super::KEEP_TOKEN;
@@ -25,6 +25,10 @@ pub(super) enum Change {
 
 /// The voters have already changed, so a failure is only a warning.
 pub(super) fn update(parsed: &Parsed, change: Change) {
+    advise(
+        "update the 'voters' setting on every host. Agents read it only when their data directory \
+         is empty, so reinstalled hosts with the old list could start a second Raft log.",
+    );
     let Some(directory) = InitDirectory::find(parsed) else {
         return;
     };

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use thane_api::documents::order;
 use thane_api::quorum::{Outlook, is_unreached_leader};
 use thane_term::output::Output;
 use thane_wire::rpc::{OrderVoter, VoterState};
@@ -42,13 +43,7 @@ pub(super) fn print(
 }
 
 fn row(name: String, voter: &OrderVoter) -> [String; 6] {
-    let role = match VoterState::from_name(&voter.state) {
-        Some(VoterState::Leads) => "leader",
-        Some(VoterState::Follows) => "follower",
-        Some(VoterState::Learns) => "learner",
-        Some(VoterState::Rests) => "recovering",
-        _ => &voter.state,
-    };
+    let role = order::role(voter);
     let known = |is_known: bool, text: String| if is_known { text } else { "-".to_owned() };
     let millis = |micros: u64| micros as f64 / 1000.0;
     [

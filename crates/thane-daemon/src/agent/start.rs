@@ -10,6 +10,7 @@ use thane::files::Claim;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
 use thane_storage::{DataDir, OpenError};
+use thane_term::output::agent_title;
 use thane_term::{host, hostport};
 use tokio::task::{JoinSet, spawn_blocking};
 use tracing::{info, warn};
@@ -85,11 +86,12 @@ pub(super) async fn start(
     settings: &Settings,
     place: &Place,
 ) -> anyhow::Result<Running> {
-    console.output("Starting Serf agent...");
+    let title = agent_title();
+    console.output(&format!("Starting {title}..."));
     let files = FileLimit::raise();
     let protocol = checked_protocol(settings.protocol);
     let (tags, tags_claim) =
-        set_up(settings).map_err(|reason| anyhow!("Failed to setup the Serf agent: {reason}"))?;
+        set_up(settings).map_err(|reason| anyhow!("Failed to setup the {title}: {reason}"))?;
     // A script may start a client at the same time as a `-dev` agent. Listen early, so that the
     // client's first request waits instead of being refused.
     let token = settings.rpc_auth.as_deref();
@@ -98,8 +100,8 @@ pub(super) async fn start(
     } else {
         None
     };
-    info!(target: "agent", "Serf agent starting");
-    let failed = |reason| anyhow!("Failed to start the Serf agent: {reason}");
+    info!(target: "agent", "{title} starting");
+    let failed = |reason| anyhow!("Failed to start the {title}: {reason}");
     let (node, events) = start_node(settings, place, tags).await.map_err(failed)?;
     let access = or_shut_down(
         &node,
@@ -135,7 +137,7 @@ pub(super) async fn start(
         ))
     };
     let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
-    console.output("Starting Serf agent RPC...");
+    console.output(&format!("Starting {title} RPC..."));
     let mut lanes = JoinSet::new();
     let handlers = Arc::new(Handlers::start(
         &settings.handlers,
@@ -188,7 +190,7 @@ pub(super) async fn start(
     }
     let mut clients = JoinSet::new();
     clients.spawn(server.run(backend));
-    console.output("Serf agent running!");
+    console.output(&format!("{} running!", agent_title()));
     banner::show(console, &rows(settings, &agent, shown_rpc_addr));
     notify_service_manager();
     if let Some(warning) = &place.warning {

@@ -134,6 +134,11 @@ fn schemas(api: &mut Document) {
                 "`learns`: it has no vote yet. `rests`: its disk has failed.",
             )
             .field(
+                "role",
+                one_of("leader follower learner recovering unreachable"),
+                "The same as `state`, in the terms of `thane voters status`.",
+            )
+            .field(
                 "decided",
                 integer(),
                 "The number of log entries that the voter knows to be committed.",

@@ -98,12 +98,14 @@ impl ConsistentKv {
         self.node.view().not_current().await;
     }
 
-    /// Reads a key from this member's replica.
+    /// Reads a key from this member's replica, which may be stale. Call
+    /// [`catch_up`](Self::catch_up) first to see every acknowledged write, as `thane kv get` does.
     pub fn get(&self, key: &str) -> Option<Pair> {
         self.read(|store| store.get(key).cloned())
     }
 
-    /// Lists all pairs with this prefix from this member's replica.
+    /// Lists all pairs with this prefix from this member's replica, which may be stale, as for
+    /// [`get`](Self::get).
     pub fn list(&self, prefix: &str) -> Vec<Pair> {
         self.read(|store| store.list(prefix, None).cloned().collect())
     }

@@ -166,6 +166,19 @@ impl Layer {
             let Key {
                 kind, zero_counts, ..
             } = *key(name);
+            if kind == Kind::Bool
+                && setting == Setting::Bool(false)
+                && self.settings.get(name) == Some(&Setting::Bool(true))
+            {
+                let source = self
+                    .origins
+                    .get(name)
+                    .map_or("-dev".as_ref(), PathBuf::as_path);
+                self.warnings.push(format!(
+                    "Warning: {name} stays on, because false cannot override the true from {}",
+                    source.display()
+                ));
+            }
             if (setting.is_empty(kind) && !zero_counts) || kind == Kind::Ignored {
                 continue;
             }
@@ -346,7 +359,11 @@ mod tests {
         ] {
             let mut merged = layer(&[(name, earlier)]);
             merged.merge(layer(&[(name, later)]));
-            assert_eq!(merged, layer(&[(name, expected)]), "{name}");
+            assert_eq!(
+                merged.settings,
+                layer(&[(name, expected)]).settings,
+                "{name}"
+            );
         }
     }
 

@@ -123,6 +123,23 @@ fn a_setting_that_loses_to_another_file_is_reported() {
 }
 
 #[test]
+fn a_false_that_has_no_effect_is_reported() {
+    let files = [
+        ("a.toml", "acl = true\nreplay_on_join = false"),
+        ("b.toml", "acl = false"),
+    ];
+    let config = layered(&files, &["a.toml", "b.toml"], &["-replay=false"]).unwrap();
+    let [warning] = &config.warnings[..] else {
+        panic!("{:?}", config.warnings)
+    };
+    assert!(config.bool(keys::ACL));
+    assert!(
+        warning.starts_with("Warning: acl stays on") && warning.ends_with("a.toml"),
+        "{warning}"
+    );
+}
+
+#[test]
 fn toml_has_the_same_keys_and_types() {
     let toml = "node_name = \"t\"\n\
                 protocol = 4\n\
