@@ -7,11 +7,11 @@ use std::time::SystemTime;
 
 use thane_api::documents::operator::{AclDocument, TokenEntry};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 
 use super::Command;
 use super::connection::{connect, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::signed_change::fetch;
 
 /// The subcommands, sorted by name.
@@ -44,12 +44,12 @@ fn list_flags() -> FlagSet {
     .example("thane acl list")
 }
 
-fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let known = fetch(&mut connect(parsed)?, "listing policies and tokens")?;
     let document = AclDocument::of(&known, SystemTime::now());
     if format == Format::Json {
-        return Ok(output.line(&as_json(&document)?)?);
+        return output.json(&document);
     }
     let policies = document.policies.iter().map(|policy| {
         let origin = if policy.built_in {
@@ -67,7 +67,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .into_iter()
         .chain(policies)
         .collect();
-    output.table(&rows, 0, |_column, _cell| None)?;
+    output.plain_table(&rows, 0)?;
     output.line("")?;
     if document.tokens.is_empty() {
         return Ok(output.line("There are no tokens.")?);
@@ -77,7 +77,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .into_iter()
         .chain(document.tokens.iter().map(token_row))
         .collect();
-    Ok(output.table(&rows, 2, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 2)?)
 }
 
 fn token_row(token: &TokenEntry<'_>) -> [String; 5] {

@@ -12,12 +12,12 @@ use thane_api::client::{Client, RpcError};
 use thane_api::documents::backup::RestoreDocument;
 use thane_api::documents::deletions::Deletions;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{RestoreBackup, SaveBackup, UploadBackup};
 
 use self::target::Target;
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 use super::signed_change::{refuse_on_terminal, warn};
 use super::{Command, remedy};
@@ -80,7 +80,7 @@ fn save_flags() -> FlagSet {
     .example("thane backup save nightly.backup")
 }
 
-fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn save(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = file_name(parsed)?;
     let format = Format::of(parsed)?;
     if name == STANDARD {
@@ -123,19 +123,14 @@ fn save(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     report::summary(&summary, format, output)
 }
 
-fn download(
-    parsed: &Parsed,
-    mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+fn download(parsed: &Parsed, mut write: impl FnMut(&[u8]) -> CommandResult) -> CommandResult {
     let mut client = connect(parsed)?;
     let request = SaveBackup {
         is_stale: parsed[STALE],
     };
     let progress = Progress::start("Taking a backup");
     loop {
-        let part = client
-            .call(&request)
-            .map_err(|error| failed("saving the backup", &error))?;
+        let part = client.call(&request).or_failed("saving the backup")?;
         write(&part.data)?;
         if part.is_last {
             return Ok(());
@@ -156,7 +151,7 @@ fn inspect_flags() -> FlagSet {
     .example("thane backup inspect nightly.backup")
 }
 
-fn inspect(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn inspect(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = file_name(parsed)?;
     let format = Format::of(parsed)?;
     report::summary(&verify(name, open(name)?)?, format, output)
@@ -204,15 +199,11 @@ fn restore_flags() -> FlagSet {
     .example("thane backup restore -only=consistent nightly.backup")
 }
 
-fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn restore(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = file_name(parsed)?;
     let format = Format::of(parsed)?;
     let request = RestoreBackup {
-        only: parsed[ONLY]
-            .iter()
-            .flat_map(|names| names.split(','))
-            .map(str::to_owned)
-            .collect(),
+        only: parsed.comma_separated(ONLY).map(str::to_owned).collect(),
         above: parsed[ABOVE]
             .try_into()
             .map_err(|_negative| Failure::Usage("-above must not be negative."))?,
@@ -233,7 +224,7 @@ fn restore(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     };
     drop(progress);
     match format {
-        Format::Json => Ok(output.line(&as_json(&RestoreDocument::of(report))?)?),
+        Format::Json => output.json(&RestoreDocument::of(report)),
         Format::Text => {
             report::restored(&report, output)?;
             if Deletions::is_summary(&activity) {
@@ -249,7 +240,7 @@ fn upload(
     mut file: impl BufRead,
     client: &mut Client,
     progress: &Progress,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let mut offset = 0;
     loop {
         let mut data = Vec::new();
@@ -259,7 +250,7 @@ fn upload(
             .map_err(|error| unreadable(name, &error))? as u64;
         client
             .call(&UploadBackup { offset, data })
-            .map_err(|error| failed("uploading the backup", &error))?;
+            .or_failed("uploading the backup")?;
         if size < PART_BYTES {
             return Ok(());
         }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use thane_api::documents::cells::Fleet;
 use thane_term::format::{counted, span};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{CellEntry, ListCells, RemoveCell};
 
 use super::Command;
 use super::connection::{call, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 
 thane_term::flags! {
@@ -38,7 +38,7 @@ pub fn flags() -> FlagSet {
     .example("thane cells")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let progress = Progress::start("querying the cells");
     let cells = call(
@@ -51,7 +51,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     drop(progress);
     let fleet = Fleet::of(&cells);
     if format == Format::Json {
-        return Ok(output.line(&as_json(&fleet)?)?);
+        return output.json(&fleet);
     }
     let head = ["cell", "status", "live", "failed", "heard", "round trip"].map(str::to_owned);
     let sum = [
@@ -85,7 +85,7 @@ fn remove_flags() -> FlagSet {
     .example("thane cells remove us-2")
 }
 
-fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [name] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one cell."));
     };

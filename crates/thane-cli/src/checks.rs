@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{CheckEntry, ListChecks};
 
 use super::connection::{call, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 
 thane_term::flags! {
     NODE: str = "node",
@@ -32,7 +32,7 @@ pub fn flags() -> FlagSet {
     .example("thane checks web")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let service = match parsed.args() {
         [] => "",
         [service] => service,
@@ -57,7 +57,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     checks.sort_by_key(|check| rank(&check.health));
     if format == Format::Json {
         let entries: Vec<_> = checks.iter().map(Entry::of).collect();
-        return Ok(output.line(&as_json(&entries)?)?);
+        return output.json(&entries);
     }
     let rows: Vec<_> = checks.iter().map(row).collect();
     Ok(output.table(&rows, OUTPUT, |column, cell| {

@@ -112,7 +112,7 @@ pub(super) fn call<C: RpcCommand>(
     request: &C,
 ) -> Result<C::Answer, Failure> {
     let mut client = connect(parsed)?;
-    let answer = client.call(request).map_err(|error| failed(what, &error))?;
+    let answer = client.call(request).or_failed(what)?;
     warn_if_stale(&client);
     Ok(answer)
 }
@@ -135,6 +135,17 @@ pub(super) fn warn_if_stale(client: &Client) {
 /// Builds the failure for a request. `what` describes the action that failed.
 pub fn failed(what: &str, error: &RpcError) -> Failure {
     remedy::failure(format!("Error {what}: {error}"), error)
+}
+
+/// Applies [`failed`] to the error of a request.
+pub trait OrFailed<T> {
+    fn or_failed(self, what: &str) -> Result<T, Failure>;
+}
+
+impl<T> OrFailed<T> for Result<T, RpcError> {
+    fn or_failed(self, what: &str) -> Result<T, Failure> {
+        self.map_err(|error| failed(what, &error))
+    }
 }
 
 /// Returns advice for a failed connection.

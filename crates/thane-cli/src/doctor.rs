@@ -7,12 +7,14 @@ use thane_api::client::{Client, RpcError};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, Severity, SilentPeer, View, WireForm};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{Diagnose, ExamineMember, Explain, OrderStatus};
 
-use super::connection::{RPC_ADDR, connect_as_host, connect_to, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{
+    OrFailed as _, RPC_ADDR, connect_as_host, connect_to, failed, with_connection,
+};
+use super::encoding::{Format, with_format};
 use super::explain::width;
 use super::fan_out::with_cells;
 use super::progress::Progress;
@@ -55,7 +57,7 @@ pub fn flags() -> FlagSet {
     .example("thane doctor -peer-rpc=10.0.0.2:7373 -peer-rpc=10.0.0.3:7373")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     if parsed.is_set(MEMBER) && parsed.is_set(PEER_RPC) {
         return Err(Failure::Usage(
@@ -69,9 +71,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             member: parsed[MEMBER].to_owned(),
             width: width() as u64,
         };
-        let findings = client
-            .call(&request)
-            .map_err(|error| failed("requesting a diagnosis", &error))?;
+        let findings = client.call(&request).or_failed("requesting a diagnosis")?;
         drop(progress);
         match format {
             Format::Text => output.styled_lines(&findings.text, severity_colour)?,
@@ -119,7 +119,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let report = Report::of(&own, &troubled, &voters, &peers, &silent);
     match format {
         Format::Text => output.styled_lines(&report.as_text(width()), severity_colour)?,
-        Format::Json => output.line(&as_json(&report.document())?)?,
+        Format::Json => output.json(&report.document())?,
     }
     match report.count(Severity::Error) + report.count(Severity::Warning) {
         0 => Ok(()),

@@ -1,9 +1,10 @@
 //! `-format`, which selects how commands print results and errors.
 
 use serde::Serialize;
-use thane_term::format::{go_quote, json, json_line};
+use thane_term::format::{go_quote, json_line};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::Failure;
+pub use thane_term::output::as_json;
+use thane_term::output::{CommandResult, Failure, Output};
 
 thane_term::flags! {
     pub FORMAT: str = "format",
@@ -37,16 +38,24 @@ impl Format {
         }
     }
 
+    /// Prints a command's result as a line of text or as a JSON document.
+    pub fn print(
+        self,
+        output: &mut Output,
+        text: &str,
+        document: &impl Serialize,
+    ) -> CommandResult {
+        match self {
+            Self::Text => Ok(output.line(text)?),
+            Self::Json => output.json(document),
+        }
+    }
+
     /// Whether to print errors as JSON, which requires that the command has `-format` and that it
     /// is set to `json`.
     pub(super) fn wants_json(parsed: &Parsed) -> bool {
         &parsed[FORMAT] == "json"
     }
-}
-
-/// Encodes `value` as JSON.
-pub fn as_json(value: &impl Serialize) -> Result<String, Failure> {
-    json(value).map_err(|error| Failure::new(format!("Encoding error: {error}")))
 }
 
 /// Encodes `value` as a single line of JSON.

@@ -2,10 +2,10 @@
 
 use thane_api::documents::events::SentEvent;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::Request;
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{OrFailed as _, connect, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::{self, with_cells};
 
@@ -30,7 +30,7 @@ pub fn flags() -> FlagSet {
     .example("thane event -coalesce=false deploy v1.2.3")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let (name, payload) = match parsed.args() {
         [] => return Err(Failure::Usage("An event name must be specified.")),
         [name] => (name, None),
@@ -62,6 +62,6 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     connect(parsed)?
         .event(name, payload, coalesce)
-        .map_err(|error| failed("sending event", &error))?;
+        .or_failed("sending event")?;
     Ok(output.line(&text)?)
 }

@@ -8,12 +8,12 @@ use thane_api::documents::explain::ExplanationDocument;
 use thane_term::format::{span, wrap};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::local_time;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::{self, Style};
 use thane_wire::rpc::{EvidenceRecord, Explain, Explanation};
 
 use super::connection::{connect_as_host, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 
 /// The width of text, unless the terminal or `COLUMNS` is narrower.
 const WIDTH: usize = 100;
@@ -38,7 +38,7 @@ pub fn flags() -> FlagSet {
     .example("thane explain -rpc-addr=10.0.0.2:7373 web-3")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [name] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one member name."));
     };
@@ -47,13 +47,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         explanation.map_err(|error| failed(&format!("explaining '{name}'"), &error))?;
     match Format::of(parsed)? {
         Format::Text => print(&explanation, output)?,
-        Format::Json => output.line(&as_json(&ExplanationDocument::of(&explanation))?)?,
+        Format::Json => output.json(&ExplanationDocument::of(&explanation))?,
     }
     Ok(())
 }
 
 /// Prints an explanation in the text format.
-pub fn print(explanation: &Explanation, output: &mut Output) -> Result<(), Failure> {
+pub fn print(explanation: &Explanation, output: &mut Output) -> CommandResult {
     let text = as_text(explanation, &local_time::zone(), width());
     output.styled_lines(&text, |line| {
         line.starts_with("What to check:")

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use thane_api::client::Remote;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{ListCells, Request};
 
-use super::connection::{CELL, call, cell, connect, failed};
-use super::encoding::{Format, as_json};
+use super::connection::{CELL, OrFailed as _, call, cell, connect};
+use super::encoding::Format;
 use super::kv::RAW;
 use super::progress::Progress;
 
@@ -54,8 +54,8 @@ pub(super) fn is_wanted(parsed: &Parsed) -> Result<bool, Failure> {
 pub(super) fn each(
     parsed: &Parsed,
     output: &mut Output,
-    run: fn(&Parsed, &mut Output) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    run: fn(&Parsed, &mut Output) -> CommandResult,
+) -> CommandResult {
     if !is_wanted(parsed)? || cell(parsed).is_some() && parsed[RAW] {
         return run(parsed, output);
     }
@@ -120,8 +120,8 @@ pub(super) fn fan_out(
     what: &str,
     request: &Request,
     output: &mut Output,
-    mut show: impl FnMut(Remote, &mut Output) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    mut show: impl FnMut(Remote, &mut Output) -> CommandResult,
+) -> CommandResult {
     let report = gather(parsed, what, request, |responses, report| {
         for (cell, response) in responses {
             report.add(cell, Output::capture(|output| show(response, output)));
@@ -137,7 +137,7 @@ pub(super) fn gather(
     parsed: &Parsed,
     what: &str,
     request: &Request,
-    mut take: impl FnMut(Vec<(String, Remote)>, &mut Report) -> Result<(), Failure>,
+    mut take: impl FnMut(Vec<(String, Remote)>, &mut Report) -> CommandResult,
 ) -> Result<Report, Failure> {
     let mut report = Report::default();
     let progress = Progress::start("waiting for the cells");
@@ -150,9 +150,7 @@ pub(super) fn gather(
             let mut responses = Vec::new();
             for (cell, answer) in batch {
                 let result = answer.map(|response| responses.push((cell.clone(), response)));
-                report
-                    .results
-                    .insert(cell, result.map_err(|error| failed(what, &error)));
+                report.results.insert(cell, result.or_failed(what));
             }
             progress.clear();
             take(responses, &mut report)?;
@@ -179,7 +177,7 @@ pub(super) fn gather(
             done.join(", ")
         ));
     }
-    asked.map(|()| report).map_err(|error| failed(what, &error))
+    asked.map(|()| report).or_failed(what)
 }
 
 /// The outcome of a command in each cell.
@@ -189,11 +187,11 @@ pub(super) struct Report {
     printed: BTreeMap<String, Vec<u8>>,
     /// The length of the longest cell name with output so far.
     width: usize,
-    results: BTreeMap<String, Result<(), Failure>>,
+    results: BTreeMap<String, CommandResult>,
 }
 
 impl Report {
-    fn add(&mut self, cell: String, (result, printed): (Result<(), Failure>, Vec<u8>)) {
+    fn add(&mut self, cell: String, (result, printed): (CommandResult, Vec<u8>)) {
         if !printed.is_empty() {
             self.width = self.width.max(cell.len());
             self.printed.insert(cell.clone(), printed);
@@ -202,7 +200,7 @@ impl Report {
     }
 
     /// Prints the output that has arrived, unless it is JSON, which must form one document.
-    fn print_text(&mut self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    fn print_text(&mut self, parsed: &Parsed, output: &mut Output) -> CommandResult {
         if Format::wants_json(parsed) {
             return Ok(());
         }
@@ -219,11 +217,11 @@ impl Report {
     }
 
     /// Prints the JSON document of all cells, and lists the cells in which the command failed.
-    fn finish(self, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+    fn finish(self, parsed: &Parsed, output: &mut Output) -> CommandResult {
         if Format::wants_json(parsed)
             && let Some(document) = self.document(parsed)
         {
-            output.line(&as_json(&document)?)?;
+            output.json(&document)?;
         }
         self.verdict(parsed)
     }
@@ -259,7 +257,7 @@ impl Report {
     }
 
     /// Lists the cells in which the command failed on standard error.
-    pub(super) fn verdict(self, parsed: &Parsed) -> Result<(), Failure> {
+    pub(super) fn verdict(self, parsed: &Parsed) -> CommandResult {
         let asked = self.results.len();
         let mut missed = Vec::new();
         let mut remedy = None;

@@ -4,10 +4,10 @@ use thane_api::client::Client;
 use thane_api::documents::members::ForcedLeave;
 use thane_term::format::go_quote;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 
 thane_term::flags! {
@@ -29,7 +29,7 @@ pub fn flags() -> FlagSet {
     .example("thane force-leave -prune web-3")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [name] = parsed.args() else {
         return Err(Failure::Usage(
             "A node name must be specified to force leave.",
@@ -41,9 +41,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let progress = Progress::start("waiting for the broadcast");
     // Check this first, because the forced leave may remove the member from the list.
     let known = is_known(&mut client, name);
-    client
-        .force_leave(name, prune)
-        .map_err(|error| failed("force leaving", &error))?;
+    client.force_leave(name, prune).or_failed("force leaving")?;
     drop(progress);
     match format {
         // Serf prints nothing here, so keep standard output empty.
@@ -56,11 +54,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             Ok(())
         }
         Format::Text => Ok(()),
-        Format::Json => Ok(output.line(&as_json(&ForcedLeave {
+        Format::Json => output.json(&ForcedLeave {
             member: name,
             prune,
             known,
-        })?)?),
+        }),
     }
 }
 

@@ -5,14 +5,14 @@ use thane_api::client::{Client, KeyAction, RpcError};
 use thane_api::documents::keyring::KeyringReport;
 use thane_term::format::{some_of, table};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{
     CheckKeyChange, ForceKeyChange, KeyReply, ListCells, MemberStatus, Request, ResponseBody,
 };
 
 use super::connection::{connect, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 use super::remedy::remedy;
 use super::signed_change::is_on_terminal;
@@ -91,7 +91,7 @@ const REMOVE: Words = Words {
     absent: "They cannot rejoin if this is their only key",
 };
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let mut actions = Vec::new();
     for (flag, action) in [
         (INSTALL_FLAG, KeyAction::Install as fn(_) -> _),
@@ -355,7 +355,7 @@ fn would_lock_out(report: &KeyReply, key: &str) -> Option<String> {
     ))
 }
 
-fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Result<(), Failure> {
+fn print_result(result: &Reported, words: &Words, output: &mut Output) -> CommandResult {
     let (reason, hint) = match result {
         Ok((report, None)) => {
             output.line(words.success)?;
@@ -405,14 +405,14 @@ fn document(
     words: &Words,
     absent: &[String],
     output: &mut Output,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let (report, rejection) = result
         .as_ref()
         .map_err(|error| Failure::with_hint(format!("{}: {error}", words.failure), hint(error)))?;
     let reason = rejection
         .as_ref()
         .map(|rejection| rejection.reason.as_str());
-    output.line(&as_json(&KeyringReport::of(report, absent, reason))?)?;
+    output.json(&KeyringReport::of(report, absent, reason))?;
     rejection.as_ref().map_or(Ok(()), |rejection| {
         Err(Failure::Aside(rejection.hint.to_owned()))
     })

@@ -11,12 +11,12 @@ use thane::identity::{Grant, format_key};
 use thane_api::documents::identity::IdentityDocument;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{IdentityList, ListIdentities};
 
 use super::Command;
 use super::connection::{call, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::fan_out::with_cells;
 use super::signed_change::{SignedChange, read_key, warn, with_key_file, with_operator_key};
 
@@ -71,7 +71,7 @@ fn token_flags() -> FlagSet {
     .example("thane identity token -operator-key=operator.key -role=voter db-1 > db-1.token")
 }
 
-fn token(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn token(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [names] = parsed.args() else {
         return Err(Failure::Usage(
             "Specify exactly one name, or one prefix in quotes, such as 'web-*'.",
@@ -113,7 +113,7 @@ fn short_lived_flags() -> FlagSet {
     .example("thane identity short-lived -operator-key=operator.key ID")
 }
 
-fn short_lived(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn short_lived(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let token = close::token_argument(parsed)?;
     let is_on = !parsed[OFF];
     let change = SignedChange::begin_identities(parsed, "changing the token")?;
@@ -138,11 +138,11 @@ fn list_flags() -> FlagSet {
     .example("thane identity list")
 }
 
-fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let list = call(parsed, "listing identities", &ListIdentities::default())?;
     if format == Format::Json {
-        return Ok(output.line(&as_json(&IdentityDocument::of(&list))?)?);
+        return output.json(&IdentityDocument::of(&list));
     }
     if list.is_stale {
         warn("the agent is cut off from other members, and may be missing changes");
@@ -197,7 +197,7 @@ fn table<'a, const COLUMNS: usize>(
     output: &mut Output,
     head: [&'a str; COLUMNS],
     rows: impl Iterator<Item = [&'a str; COLUMNS]>,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let cell = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
     let rows: Vec<_> = [head]
         .into_iter()
@@ -205,5 +205,5 @@ fn table<'a, const COLUMNS: usize>(
         .map(|row| row.map(cell))
         .collect();
     // The last column wraps, so that an ID in the first can always be copied.
-    Ok(output.table(&rows, COLUMNS - 1, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, COLUMNS - 1)?)
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 
-use super::connection::{connect_as_host, failed, with_connection};
+use super::connection::{OrFailed as _, connect_as_host, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::fan_out::with_cells;
 
@@ -18,10 +18,10 @@ pub fn flags() -> FlagSet {
     ))))
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let stats = connect_as_host(parsed)?
         .stats()
-        .map_err(|error| failed("querying agent", &error))?;
+        .or_failed("querying agent")?;
     let text = match Format::of(parsed)? {
         Format::Text => as_text(&stats),
         Format::Json => as_json(&stats)?,

@@ -14,7 +14,7 @@ use thane::identity::JoinToken;
 use thane_config::document::folder;
 use thane_term::format::shell_word;
 use thane_term::goflags::Parsed;
-use thane_term::output::{Failure, complain};
+use thane_term::output::{CommandResult, complain};
 
 use crate::signed_change::{key_file, warn};
 
@@ -77,7 +77,7 @@ impl InitDirectory {
         Some(TokenId::of(secret.trim().trim_matches(['"', '\''])))
     }
 
-    pub(crate) fn set_admin_token(&self, secret: &str) -> Result<(), Failure> {
+    pub(crate) fn set_admin_token(&self, secret: &str) -> CommandResult {
         let path = self.path.join(ENV_FILE);
         let env = fs::read_to_string(&path).unwrap_or_default();
         let text = match env.lines().find(|line| line.starts_with(TOKEN_LINE)) {

@@ -6,9 +6,9 @@ use thane_api::client::Client;
 use thane_api::doctor::reach;
 use thane_api::documents::agent::Joined;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{OrFailed as _, connect, with_connection};
 use super::encoding::{Format, as_json, with_format};
 use super::progress::Progress;
 
@@ -36,7 +36,7 @@ pub fn flags() -> FlagSet {
     .example("thane join 10.0.0.7 10.0.0.8:7946")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         return Err(Failure::Usage(
             "At least one address to join must be specified.",
@@ -47,7 +47,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let progress = Progress::start("waiting for the addresses to respond");
     let contacted = client
         .join(parsed.args(), parsed[REPLAY])
-        .map_err(|error| failed("joining the cluster", &error))?;
+        .or_failed("joining the cluster")?;
     drop(progress);
     let asked = parsed.args().len();
     let contacted = i64::from(contacted);

@@ -4,9 +4,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 
 /// The length of a new key. Like Serf, we generate AES-256 keys.
 const KEY_BYTES: usize = 32;
@@ -23,17 +23,13 @@ pub fn flags() -> FlagSet {
 }
 
 /// Prints a new key. Arguments are ignored, as in Serf.
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let mut key = [0; KEY_BYTES];
     getrandom::fill(&mut key)
         .map_err(|reason| Failure::new(format!("Error reading random data: {reason}")))?;
     let key = STANDARD.encode(key);
-    let text = match format {
-        Format::Text => key,
-        Format::Json => as_json(&Document { key: &key })?,
-    };
-    Ok(output.line(&text)?)
+    format.print(output, &key, &Document { key: &key })
 }
 
 #[derive(Serialize)]

@@ -16,7 +16,7 @@ use thane_api::documents::store::{KeyDocument, StoreStatus, shown};
 use thane_api::key_space::KeySpace;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output, advise, complain};
+use thane_term::output::{CommandResult, Failure, Output, advise, complain};
 use thane_wire::rpc::{
     ConsistentKeysStatus, DELETE_TREE, EditAction, ExportKeys, KeyEdit, KeyEntry, KeyUpdate,
     KeyUpdates, KeyValue, KeysStatus,
@@ -25,8 +25,8 @@ use thane_wire::rpc::{
 pub use self::import::consul_value;
 use self::space::{Keys, with_spaces};
 use super::Command;
-use super::connection::{failed, warn_if_stale, with_connection};
-use super::encoding::{FORMAT, Format, as_json, as_json_line, with_format};
+use super::connection::{OrFailed as _, warn_if_stale, with_connection};
+use super::encoding::{FORMAT, Format, as_json_line, with_format};
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 
@@ -72,7 +72,7 @@ pub fn flags() -> FlagSet {
     .example("thane kv put config/color blue")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         fan_out::each(parsed, output, status)
     } else {
@@ -141,13 +141,11 @@ fn get_flags() -> FlagSet {
     .example("thane kv get config/color")
 }
 
-fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn get(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let key = the_key(parsed)?;
     let format = Format::of(parsed)?;
     let mut keys = Keys::connect(parsed, "reading the key")?;
-    let found = keys
-        .get(key)
-        .map_err(|error| failed("reading the key", &error))?;
+    let found = keys.get(key).or_failed("reading the key")?;
     warn_if_stale(&keys.client);
     let Some(entry) = &found else {
         let hint = keys
@@ -157,7 +155,7 @@ fn get(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         return Err(Failure::Aside(format!("There is no key '{key}'.{hint}")));
     };
     if format == Format::Json {
-        return Ok(output.line(&as_json(&KeyDocument::of(entry))?)?);
+        return output.json(&KeyDocument::of(entry));
     }
     let field = &parsed[FIELD];
     let text = |value: &KeyValue| match value {
@@ -210,7 +208,7 @@ fn put_flags() -> FlagSet {
     .example("thane kv put -file=nginx.conf config/nginx.conf")
 }
 
-fn put(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     let [key, rest @ ..] = parsed.args() else {
         return Err(Failure::Usage("Expected a key and a value."));
     };
@@ -329,9 +327,7 @@ fn write(parsed: &Parsed, edit: KeyEdit) -> Result<(Keys, Option<i64>), Failure>
         ));
     }
     let is_put = is_plain && edit.action() == Some(EditAction::Put);
-    let sums = keys
-        .write(vec![edit])
-        .map_err(|error| failed("writing the key", &error))?;
+    let sums = keys.write(vec![edit]).or_failed("writing the key")?;
     if is_put && keys.is_hidden_from_http {
         advise(
             "this key is in the store, but the agent's /v1/kv serves the consistent keys. Add \
@@ -353,7 +349,7 @@ fn count_flags() -> FlagSet {
     .example("thane kv count deploys")
 }
 
-fn count(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn count(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let key = the_key(parsed)?.to_owned();
     let edit = KeyEdit {
         by: parsed[BY],
@@ -384,7 +380,7 @@ fn delete_flags() -> FlagSet {
     .example("thane kv delete hosts -element=web-1")
 }
 
-fn delete(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+fn delete(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     let key = the_key(parsed)?.to_owned();
     let field = &parsed[FIELD];
     let element = &parsed[ELEMENT];
@@ -440,7 +436,7 @@ fn list_flags() -> FlagSet {
     .example("thane kv list config/")
 }
 
-fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let prefix = the_prefix(parsed)?;
     let format = Format::of(parsed)?;
     let mut rows = Vec::new();
@@ -467,9 +463,9 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         },
     )?;
     if format == Format::Json {
-        output.line(&as_json(&documents)?)?;
+        output.json(&documents)?;
     } else if !rows.is_empty() {
-        output.table(&rows, 1, |_column, _cell| None)?;
+        output.plain_table(&rows, 1)?;
     }
     Ok(())
 }
@@ -479,13 +475,11 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn for_each_page(
     keys: &mut Keys,
     prefix: &str,
-    mut take: impl FnMut(&[KeyEntry]) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    mut take: impl FnMut(&[KeyEntry]) -> CommandResult,
+) -> CommandResult {
     let mut after = String::new();
     loop {
-        let entries = keys
-            .page(prefix, &after)
-            .map_err(|error| failed("reading keys", &error))?;
+        let entries = keys.page(prefix, &after).or_failed("reading keys")?;
         warn_if_stale(&keys.client);
         let Some(last) = entries.last() else {
             if after.is_empty() {
@@ -518,7 +512,7 @@ fn watch_flags() -> FlagSet {
     .example("thane kv watch config/")
 }
 
-fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn watch(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let prefix = the_prefix(parsed)?;
     let format = Format::of(parsed)?;
     let mut keys = Keys::connect(parsed, "watching keys")?;
@@ -526,9 +520,8 @@ fn watch(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let mut number = 0;
     let mut is_shown = !parsed[ONLY_CHANGES];
     loop {
-        let KeyUpdates { watch, updates } = keys
-            .watch(prefix, number)
-            .map_err(|error| failed("watching keys", &error))?;
+        let KeyUpdates { watch, updates } =
+            keys.watch(prefix, number).or_failed("watching keys")?;
         if std::mem::replace(&mut number, watch) == 0
             && updates.first() == Some(&KeyUpdate::Complete)
         {
@@ -588,7 +581,7 @@ fn status_flags() -> FlagSet {
     )))))
 }
 
-fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let what = "getting the store's status";
     let mut keys = Keys::connect(parsed, what)?;
@@ -597,7 +590,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     } else {
         keys.ask_store(KeysStatus)
     };
-    let found = found.map_err(|error| failed(what, &error))?;
+    let found = found.or_failed(what)?;
     let number = |name: &str| {
         found
             .get(name)
@@ -605,7 +598,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             .unwrap_or_default()
     };
     if format == Format::Json {
-        return Ok(output.line(&as_json(&StoreStatus::of(&found))?)?);
+        return output.json(&StoreStatus::of(&found));
     }
     let state = match (number("complete"), number("to_come"), number("differs")) {
         _ if found.contains_key("stale_seconds") => {
@@ -642,7 +635,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             "writes are failing; see the agent's log".to_owned(),
         ]);
     }
-    Ok(output.table(&rows, 1, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 1)?)
 }
 
 /// Returns the sole argument of a command that takes one key.

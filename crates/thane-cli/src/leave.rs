@@ -2,10 +2,10 @@
 
 use thane_api::documents::agent::Left;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
-use super::connection::{RPC_ADDR, connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, RPC_ADDR, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 
 pub fn flags() -> FlagSet {
@@ -19,7 +19,7 @@ pub fn flags() -> FlagSet {
     .example("thane leave -rpc-addr=10.0.0.7:7373")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     // Differs from Serf, which ignores the name and makes the contacted agent leave.
     if let Some(name) = parsed.args().first() {
         let asked = &parsed[RPC_ADDR];
@@ -37,11 +37,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
     let progress = Progress::start("waiting for the broadcast");
-    client.leave().map_err(|error| failed("leaving", &error))?;
+    client.leave().or_failed("leaving")?;
     drop(progress);
-    let text = match format {
-        Format::Text => "Graceful leave complete".to_owned(),
-        Format::Json => as_json(&Left { left: true })?,
-    };
-    Ok(output.line(&text)?)
+    format.print(output, "Graceful leave complete", &Left { left: true })
 }

@@ -76,7 +76,7 @@ use thane_term::consul;
 use thane_term::exit::Exit;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagError, FlagSet, Parsed, Width, nearest};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 
 /// A CLI command.
 pub struct Command {
@@ -86,7 +86,7 @@ pub struct Command {
 }
 
 /// The function that does the work of a command.
-pub type Action = fn(&Parsed, &mut Output) -> Result<(), Failure>;
+pub type Action = fn(&Parsed, &mut Output) -> CommandResult;
 
 /// How a command is run.
 pub enum Run {
@@ -350,7 +350,7 @@ impl Command {
 }
 
 /// The action of a group that does nothing without a subcommand.
-pub fn show_help(_parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+pub fn show_help(_parsed: &Parsed, _output: &mut Output) -> CommandResult {
     Err(Failure::NothingToDo)
 }
 

@@ -24,7 +24,7 @@ use thane_api::documents::locks::{LEASE_DEFAULT, LEASE_MIN};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::host;
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 
 use self::claim::{Claim, Outcome, RETRY, Request, Response};
 use self::job::{Background, Job};
@@ -88,7 +88,7 @@ pub fn flags() -> FlagSet {
     .example("thane lock -wait=30s deploy -- make deploy")
 }
 
-pub fn run(parsed: &Parsed, _output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     if watchdog::run_if_requested() {
         return Ok(());
     }

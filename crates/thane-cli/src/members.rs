@@ -6,12 +6,12 @@ use thane::MemberFilter;
 use thane_api::documents::members::{Members, Protocol, address, protocol};
 use thane_term::format::one_line;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Output, complain};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{Member, Request, ResponseBody};
 
-use super::connection::{connect_as_host, failed, with_connection};
-use super::encoding::{FORMAT, Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect_as_host, with_connection};
+use super::encoding::{FORMAT, Format, with_format};
 use super::fan_out::{self, with_cells};
 use super::tags::tag_map;
 
@@ -47,7 +47,7 @@ pub fn flags() -> FlagSet {
     .example("thane members -format=json")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let wants_json = &parsed[FORMAT] == "json";
     let mut tags = tag_map(parsed, TAG)?;
     let role = &parsed[ROLE];
@@ -70,9 +70,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let mut list = connect_as_host(parsed)?
         .member_list(&filter)
-        .map_err(|error| failed("retrieving members", &error))?;
+        .or_failed("retrieving members")?;
     // Serf lists members in the order of its internal table, so no script can rely on the order.
-    list.members.sort_by(|a, b| a.name.cmp(&b.name));
+    list.members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let members = &list.members;
     match Format::of(parsed)? {
         Format::Text if parsed[DETAILED] => {
@@ -83,7 +83,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             TAGS,
             colour,
         )?,
-        Format::Json => return Ok(output.line(&as_json(&Members::of(&list))?)?),
+        Format::Json => return output.json(&Members::of(&list)),
     }
     // Scripts parse the table, so the mark goes to standard error.
     for name in &list.unreachable {
@@ -100,7 +100,7 @@ fn of_cells(
     parsed: &Parsed,
     MemberFilter { name, status, tags }: MemberFilter,
     output: &mut Output,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let format = Format::of(parsed)?;
     let request = Request::MembersFiltered {
         tags: Some(tags),
@@ -120,7 +120,7 @@ fn of_cells(
         }
     })?;
     if format == Format::Json {
-        output.line(&as_json(&Members::of_cells(&cells))?)?;
+        output.json(&Members::of_cells(&cells))?;
     }
     report.verdict(parsed)
 }
@@ -129,7 +129,7 @@ fn print_cells(
     parsed: &Parsed,
     cells: &BTreeMap<String, Vec<Member>>,
     output: &mut Output,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let rows = cells.iter().flat_map(|(cell, members)| {
         detailed_rows(members)
             .into_iter()

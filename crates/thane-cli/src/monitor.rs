@@ -6,10 +6,10 @@ use thane_api::documents::events::EventDocument;
 use thane_term::exit::Exit;
 use thane_term::format::go_quote;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{Member, Record};
 
-use super::connection::{connect, failed, with_connection};
+use super::connection::{OrFailed as _, connect, with_connection};
 use super::encoding::{FORMAT, Format, as_json_line};
 use super::interrupt::when_interrupted;
 
@@ -47,15 +47,15 @@ pub fn flags() -> FlagSet {
     .example("thane monitor -log-level=err -format=json | jq 'select(.event == \"member-failed\")'")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
     client
         .stream(&parsed[FILTER])
-        .map_err(|error| failed("starting stream", &error))?;
+        .or_failed("starting stream")?;
     client
         .monitor(&parsed[LOG_LEVEL])
-        .map_err(|error| failed("starting monitor", &error))?;
+        .or_failed("starting monitor")?;
     when_interrupted(Exit::Success, None);
     while let Ok(record) = client.next_record(None) {
         match (record, format) {

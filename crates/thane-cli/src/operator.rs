@@ -10,7 +10,7 @@ use thane_api::documents::operator::digest_of;
 use thane_term::format::counted;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport::error_text;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::Command;
 use super::connection::with_connection;
@@ -49,7 +49,7 @@ fn keygen_flags() -> FlagSet {
     .example("thane operator keygen operator.key")
 }
 
-fn keygen(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn keygen(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [file] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one file."));
     };
@@ -95,7 +95,7 @@ fn resign_flags() -> FlagSet {
     .example("thane operator resign -operator-key=new.key")
 }
 
-fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn resign(parsed: &Parsed, output: &mut Output) -> CommandResult {
     const WHAT: &str = "signing the records";
     let change = SignedChange::begin(parsed, WHAT)?;
     let known = &change.known;
@@ -143,7 +143,7 @@ fn resign(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         .collect();
     rows.sort_unstable();
     rows.insert(0, ["kind", "name", "previous signer"].map(str::to_owned));
-    output.table(&rows, 1, |_column, _cell| None)?;
+    output.plain_table(&rows, 1)?;
     let count = counted(signed.len(), "record", "records");
     if parsed[DRY_RUN] {
         output.line(&format!(

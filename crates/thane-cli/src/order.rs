@@ -5,62 +5,62 @@ use std::io;
 
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{OrderVoter, VoterState};
 
+use super::Command;
 use super::voters::{self, Layout};
-use super::{Command, Run};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
-    Command {
-        flags: || {
+    Command::new(
+        || {
             voters::add_flags()
                 .under_older_name("order add [flags] MEMBER", "Older name of 'voters add'.")
         },
-        run: Run::Parsed(voters::add),
-    },
-    Command {
-        flags: || {
+        voters::add,
+    ),
+    Command::new(
+        || {
             voters::recover_flags().under_older_name(
                 "order recover [flags] DIRECTORY",
                 "Older name of 'voters recover'.",
             )
         },
-        run: Run::Parsed(voters::recover),
-    },
-    Command {
-        flags: || {
+        voters::recover,
+    ),
+    Command::new(
+        || {
             voters::remove_flags().under_older_name(
                 "order remove [flags] MEMBER",
                 "Older name of 'voters remove'.",
             )
         },
-        run: Run::Parsed(voters::remove),
-    },
-    Command {
-        flags: || {
+        voters::remove,
+    ),
+    Command::new(
+        || {
             voters::status_flags()
                 .under_older_name("order status [flags]", "Older form of 'voters status'.")
         },
-        run: Run::Parsed(status),
-    },
-    Command {
-        flags: || {
+        status,
+    ),
+    Command::new(
+        || {
             voters::transfer_flags().under_older_name(
                 "order transfer [flags] MEMBER",
                 "Older name of 'voters transfer'.",
             )
         },
-        run: Run::Parsed(|parsed, output| voters::change(parsed, output, "lead", "'{}' leads.")),
-    },
+        |parsed, output| voters::change(parsed, output, "lead", "'{}' leads."),
+    ),
 ];
 
 pub fn flags() -> FlagSet {
     voters::flags().under_older_name("order [flags] [COMMAND]", "Older name of 'voters'.")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         status(parsed, output)
     } else {
@@ -68,7 +68,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     voters::status_in(
         &Layout {
             print,
@@ -82,7 +82,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn print(voters: &[OrderVoter], outlook: &Outlook, output: &mut Output) -> io::Result<()> {
     let has_groups = voters.iter().any(|voter| voter.group > 0);
     let rows: Vec<_> = voters.iter().map(|voter| row(voter, has_groups)).collect();
-    output.table(&rows, 1, |_column, _cell| None)?;
+    output.plain_table(&rows, 1)?;
     output.line(&outlook.sentence())
 }
 

@@ -6,11 +6,11 @@ use feed::Feed;
 use thane_api::client::RpcError;
 use thane_api::documents::topics::PublishedDocument;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{Publish, Published};
 
 use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::fan_out::with_cells;
 
 thane_term::flags! {
@@ -37,7 +37,7 @@ pub fn flags() -> FlagSet {
     .example("tail -f access.log | thane publish requests -")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let payload = match parsed.args() {
         [_topic] => &[][..],
         [_topic, _payload] => parsed.arg_bytes(1),
@@ -69,7 +69,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         let first = first
             .as_ref()
             .map(|published| PublishedDocument::of(topic, published, count, &doubt.by));
-        output.line(&as_json(&first)?)?;
+        output.json(&first)?;
     }
     if doubt.is_by_all {
         return Err(Failure::Aside(

@@ -6,11 +6,11 @@ use thane_api::client::RpcError;
 use thane_api::documents::queries::QueryAnswers;
 use thane_term::exit::Exit;
 use thane_term::goflags::{Flag, FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{Query, QueryRecord, QueryRecordKind, Record, Request};
 
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{FORMAT, as_json};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::FORMAT;
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
@@ -75,7 +75,7 @@ pub fn flags() -> FlagSet {
     .example("thane query -quorum=2 has-backup db7")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let (name, payload) = match parsed.args() {
         [] => return Err(Failure::Usage("A query name must be specified.")),
         [name] => (name, None),
@@ -152,9 +152,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             },
         );
     }
-    client
-        .query(&query)
-        .map_err(|error| failed("sending query", &error))?;
+    client.query(&query).or_failed("sending query")?;
     show(&mut || client.next_record(None), output)
 }
 
@@ -187,13 +185,13 @@ impl Answers {
         &mut self,
         next: &mut Records<'_>,
         mut output: Option<&mut Output>,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let progress = Progress::start("waiting for responses");
         while self
             .enough
             .is_none_or(|enough| self.responses.len() < enough)
         {
-            let record = next().map_err(|error| failed("waiting for responses", &error))?;
+            let record = next().or_failed("waiting for responses")?;
             let Some(Record::Result(QueryRecord {
                 kind,
                 from,
@@ -232,9 +230,9 @@ impl Answers {
         Ok(())
     }
 
-    fn report(&self, is_json: bool, with_acks: bool, output: &mut Output) -> Result<(), Failure> {
+    fn report(&self, is_json: bool, with_acks: bool, output: &mut Output) -> CommandResult {
         if is_json {
-            return Ok(output.line(&as_json(&QueryAnswers::of(&self.acks, &self.responses))?)?);
+            return output.json(&QueryAnswers::of(&self.acks, &self.responses));
         }
         if with_acks {
             output.line(&format!("Total Acks: {}", self.acks.len()))?;

@@ -7,11 +7,11 @@ use serde::Serialize;
 use thane_api::client::Client;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{MemberStatus, Query, QueryRecord, QueryRecordKind, Record};
 
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
 
@@ -50,13 +50,11 @@ pub fn flags() -> FlagSet {
     .example("thane reachability -verbose")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let is_verbose = parsed[VERBOSE] && format == Format::Text;
     let mut client = connect(parsed)?;
-    let members = client
-        .members()
-        .map_err(|error| failed("getting members", &error))?;
+    let members = client.members().or_failed("getting members")?;
     let live: BTreeSet<String> = members
         .iter()
         .filter(|member| member.status == MemberStatus::Alive)
@@ -80,9 +78,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ..Query::default()
     };
     let start = Instant::now();
-    client
-        .query(&query)
-        .map_err(|error| failed("sending query", &error))?;
+    client.query(&query).or_failed("sending query")?;
     if format == Format::Text {
         output.line("Starting reachability test...")?;
     }
@@ -122,13 +118,11 @@ impl Test {
         client: &mut Client,
         start: Instant,
         mut output: Option<&mut Output>,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let progress = Progress::start("waiting for acks");
         let mut deadline = None;
         loop {
-            let record = client
-                .next_record(deadline)
-                .map_err(|error| failed("waiting for acks", &error))?;
+            let record = client.next_record(deadline).or_failed("waiting for acks")?;
             let (kind, from) = match record {
                 Some(Record::Result(QueryRecord { kind, from, .. })) => (kind, from),
                 Some(_) => continue,
@@ -175,7 +169,7 @@ impl Test {
             .collect()
     }
 
-    fn verdict(&self, output: &mut Output) -> Result<(), Failure> {
+    fn verdict(&self, output: &mut Output) -> CommandResult {
         for name in &self.duplicates {
             output.line(&format!("Duplicate response from '{name}'"))?;
         }
@@ -213,8 +207,8 @@ impl Test {
         self.result()
     }
 
-    fn document(&self, members: usize, took: Duration, output: &mut Output) -> Result<(), Failure> {
-        output.line(&as_json(&Document {
+    fn document(&self, members: usize, took: Duration, output: &mut Output) -> CommandResult {
+        output.json(&Document {
             members,
             live: self.live.len(),
             acks: self.acks.iter().map(String::as_str).collect(),
@@ -223,11 +217,11 @@ impl Test {
             duplicates: self.duplicates.iter().map(String::as_str).collect(),
             seconds: took.as_secs_f64(),
             seconds_to_last_ack: self.last.as_secs_f64(),
-        })?)?;
+        })?;
         self.result()
     }
 
-    fn result(&self) -> Result<(), Failure> {
+    fn result(&self) -> CommandResult {
         let remedy = if !self.missing().is_empty() {
             "Run 'thane members' on the missing members, and check that they list this member as \
              alive."

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use thane_api::client::Client;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::CheckReady;
 
-use super::connection::{RPC_ADDR, failed, unconnected, with_connection};
+use super::connection::{OrFailed as _, RPC_ADDR, unconnected, with_connection};
 
 thane_term::flags! {
     WAIT: GoDuration = "wait",
@@ -31,7 +31,7 @@ pub fn flags() -> FlagSet {
     .example("systemctl restart thane && thane ready -wait=1m")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let wait = parsed[WAIT]
         .to_std()
         .ok_or(Failure::Usage("-wait must not be negative."))?;
@@ -45,12 +45,9 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(output.line("The agent is ready.")?)
 }
 
-fn check(address: &str) -> Result<(), Failure> {
+fn check(address: &str) -> CommandResult {
     let mut client = Client::connect(address, "").map_err(|error| unconnected(address, &error))?;
-    if client
-        .call(&CheckReady)
-        .map_err(|error| failed("checking readiness", &error))?
-    {
+    if client.call(&CheckReady).or_failed("checking readiness")? {
         Ok(())
     } else {
         Err(Failure::with_hint(

@@ -2,11 +2,11 @@
 
 use thane_api::documents::agent::ReloadDocument;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::Reload;
 
-use super::connection::{connect_as_host, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect_as_host, with_connection};
+use super::encoding::{Format, with_format};
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -19,13 +19,13 @@ pub fn flags() -> FlagSet {
     .example("thane validate /etc/thane.d && thane reload")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let reloaded = connect_as_host(parsed)?
         .call(&Reload)
-        .map_err(|error| failed("reloading the configuration", &error))?;
+        .or_failed("reloading the configuration")?;
     if format == Format::Json {
-        output.line(&as_json(&ReloadDocument::of(&reloaded))?)?;
+        output.json(&ReloadDocument::of(&reloaded))?;
     } else {
         for message in reloaded.warnings.iter().chain(&reloaded.errors) {
             output.line(message)?;

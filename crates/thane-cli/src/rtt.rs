@@ -4,11 +4,11 @@ use thane_api::client::Client;
 use thane_api::documents::members::RoundTrip;
 use thane_term::format::go_quote;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::coordinate::Coordinate;
 
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::{Format, with_format};
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -20,7 +20,7 @@ pub fn flags() -> FlagSet {
     .example("thane rtt db1 web7")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     // Serf connects before it checks the arguments. A script may depend on which error comes first.
     let mut client = connect(parsed)?;
     let (from, to) = match parsed.args() {
@@ -50,15 +50,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
                 round_trip.rtt_ms
             ))?;
         }
-        Format::Json => output.line(&as_json(&round_trip)?)?,
+        Format::Json => output.json(&round_trip)?,
     }
     Ok(())
 }
 
 fn own_name(client: &mut Client) -> Result<String, Failure> {
-    let stats = client
-        .stats()
-        .map_err(|error| failed("querying agent", &error))?;
+    let stats = client.stats().or_failed("querying agent")?;
     Ok(stats
         .get("agent")
         .and_then(|agent| agent.get("name"))
@@ -67,9 +65,7 @@ fn own_name(client: &mut Client) -> Result<String, Failure> {
 }
 
 fn coordinate(client: &mut Client, name: &str) -> Result<Coordinate, Failure> {
-    let found = client
-        .coordinate(name)
-        .map_err(|error| failed("getting coordinates", &error))?;
+    let found = client.coordinate(name).or_failed("getting coordinates")?;
     found.ok_or_else(|| {
         Failure::with_hint(
             format!("Could not find a coordinate for node {}", go_quote(name)),

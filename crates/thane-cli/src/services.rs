@@ -8,14 +8,14 @@ use thane_services::definition::Problem;
 use thane_services::definition::files::read_spec_contents;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::{
     DeregisterService, ListServices, MaintainService, RegisterServices, ServiceEntry,
 };
 
 use super::connection::{call, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 
 thane_term::flags! {
     NAME: str = "name",
@@ -45,7 +45,7 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         list(parsed, output)
     } else {
@@ -63,7 +63,7 @@ pub fn list_flags() -> FlagSet {
     )))
 }
 
-pub fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let entries = call(parsed, "listing services", &ListServices::default())?;
     let mut services: BTreeMap<&str, Summary<'_>> = BTreeMap::new();
@@ -72,7 +72,7 @@ pub fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     let services: Vec<_> = services.into_values().collect();
     if format == Format::Json {
-        return Ok(output.line(&as_json(&services)?)?);
+        return output.json(&services);
     }
     let row = |summary: &Summary<'_>| {
         let tags: Vec<_> = summary.tags.iter().copied().collect();
@@ -83,7 +83,7 @@ pub fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ]
     };
     let rows: Vec<_> = services.iter().map(row).collect();
-    Ok(output.table(&rows, 2, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 2)?)
 }
 
 /// A service with the number of its instances in each state.
@@ -124,7 +124,7 @@ pub fn show_flags() -> FlagSet {
 const HEALTH: usize = 3;
 const TAGS: usize = 4;
 
-pub fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn show(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [name] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one service name."));
     };
@@ -143,7 +143,7 @@ pub fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     if format == Format::Json {
         let entries: Vec<_> = entries.iter().map(Entry::of).collect();
-        return Ok(output.line(&as_json(&entries)?)?);
+        return output.json(&entries);
     }
     let row = |instance: &ServiceEntry| {
         let address = if instance.port == 0 {
@@ -249,7 +249,7 @@ pub fn register_flags() -> FlagSet {
 /// The file name under which a definition from flags is sent. Its extension selects the format.
 const FLAGS_FILE: &str = "flags.json";
 
-pub fn register(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn register(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let files = parsed.args();
     let given = described(parsed)?;
     let mut requests = Vec::new();
@@ -358,7 +358,7 @@ pub fn deregister_flags() -> FlagSet {
     .mixed()
 }
 
-pub fn deregister(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn deregister(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [id] = parsed.args() else {
         let usage = "Specify exactly one service ID. List the IDs with 'thane services show NAME'.";
         return Err(Failure::Usage(usage));
@@ -385,7 +385,7 @@ pub fn maint_flags() -> FlagSet {
     .example("thane services maint -reason='new disk' web-1")
 }
 
-pub fn maint(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn maint(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let id = match parsed.args() {
         [] => "",
         [id] => id,

@@ -14,7 +14,7 @@ use thane_config::document::folder::{FILE_BYTES_MAX, contents};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::hostport::error_text;
-use thane_term::output::{Failure, complain};
+use thane_term::output::{CommandResult, Failure, complain};
 use thane_term::secret_files::is_readable_by_others;
 use thane_wire::rpc::{
     Diagnose, ListIdentityRecords, ListOperatorRecords, OperatorRecordPage, OperatorSubmission,
@@ -22,7 +22,8 @@ use thane_wire::rpc::{
 };
 
 use super::connection::{
-    RPC_ADDR, connect, failed, from_environment, token, try_connect, unconnected, with_connection,
+    OrFailed as _, RPC_ADDR, connect, from_environment, token, try_connect, unconnected,
+    with_connection,
 };
 
 thane_term::flags! {
@@ -168,7 +169,7 @@ impl SignedChange {
         &self,
         parsed: &Parsed,
         revoked: Option<&str>,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let own = self.key.public_key();
         if self.known.keys().len() < 2 || !self.known.keys().contains(&own) {
             return Ok(());
@@ -217,15 +218,12 @@ impl SignedChange {
 
     /// Submits the result of signing, and warns about the members and cells that the change has not
     /// reached.
-    pub fn submit(mut self, signed: Result<Vec<Record>, Error>) -> Result<(), Failure> {
+    pub fn submit(mut self, signed: Result<Vec<Record>, Error>) -> CommandResult {
         self.submit_part(signed)
     }
 
     /// Like [`Self::submit`], for a change with several steps.
-    pub(super) fn submit_part(
-        &mut self,
-        signed: Result<Vec<Record>, Error>,
-    ) -> Result<(), Failure> {
+    pub(super) fn submit_part(&mut self, signed: Result<Vec<Record>, Error>) -> CommandResult {
         let what = self.what;
         let records = signed.map_err(|error| Failure::new(format!("Error {what}: {error}")))?;
         if self.is_dry_run {
@@ -243,7 +241,7 @@ impl SignedChange {
             let done = self
                 .client
                 .call(&SubmitOperatorRecords { records })
-                .map_err(|error| failed(what, &error))?;
+                .or_failed(what)?;
             total.outdated += done.outdated;
             total.missed_cells.extend(done.missed_cells);
             total.is_durable = done.is_durable;
@@ -320,9 +318,7 @@ fn fetch_pages<C: RpcCommand<Answer = OperatorRecordPage>>(
     let mut records = BTreeMap::new();
     let mut from = 0;
     loop {
-        let page = client
-            .call(&request(from))
-            .map_err(|error| failed(what, &error))?;
+        let page = client.call(&request(from)).or_failed(what)?;
         for encoded in &page.records {
             let record = Record::decode(encoded).map_err(|error| invalid(&error))?;
             records.insert((record.kind().to_owned(), record.id().clone()), record);
@@ -429,7 +425,7 @@ pub(super) fn is_on_terminal() -> bool {
 }
 
 /// Stops a person from making a risky change. A script gets a warning instead.
-pub(super) fn refuse_on_terminal(risk: &str, remedy: &str) -> Result<(), Failure> {
+pub(super) fn refuse_on_terminal(risk: &str, remedy: &str) -> CommandResult {
     if is_on_terminal() {
         return Err(Failure::with_hint(
             format!("Nothing was changed, because {risk}."),

@@ -4,11 +4,11 @@ use thane::ErrorKind;
 use thane_api::client::RpcError;
 use thane_api::documents::topics::{MemberKeyEntry, key_made_at};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, advise};
+use thane_term::output::{CommandResult, Failure, Output, advise};
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
 use super::connection::{call, connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 
 const ONLY_THIS_AGENT: &str =
     "this changed only one agent. Run the same command on every other member.";
@@ -23,7 +23,7 @@ pub(super) fn keys_flags() -> FlagSet {
     )))
 }
 
-pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> CommandResult {
     show(
         parsed,
         output,
@@ -43,7 +43,7 @@ pub(super) fn trust_flags() -> FlagSet {
     .example("thane topics trust web-1")
 }
 
-pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn trust(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let (member, key) = match parsed.args() {
         [member] => (member.clone(), String::new()),
         [member, key] => (member.clone(), key.clone()),
@@ -78,7 +78,7 @@ pub(super) fn distrust_flags() -> FlagSet {
     .mixed()
 }
 
-pub(super) fn distrust(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn distrust(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [member, key] = parsed.args() else {
         return Err(Failure::Usage("Expected a member name and a key."));
     };
@@ -100,7 +100,7 @@ pub(super) fn renew_flags() -> FlagSet {
     )))
 }
 
-pub(super) fn renew(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn renew(parsed: &Parsed, output: &mut Output) -> CommandResult {
     show(
         parsed,
         output,
@@ -108,10 +108,10 @@ pub(super) fn renew(parsed: &Parsed, output: &mut Output) -> Result<(), Failure>
     )
 }
 
-fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> Result<(), Failure> {
+fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> CommandResult {
     if Format::of(parsed)? == Format::Json {
         let entries: Vec<_> = keys.iter().map(MemberKeyEntry::of).collect();
-        return Ok(output.line(&as_json(&entries)?)?);
+        return output.json(&entries);
     }
     let row = |member_key: &MemberKey| {
         let made = key_made_at(member_key).map_or_else(String::new, |at| format!("made {at}"));
@@ -123,5 +123,5 @@ fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> Result<(), 
         ]
     };
     let rows: Vec<_> = keys.iter().map(row).collect();
-    Ok(output.table(&rows, 2, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 2)?)
 }

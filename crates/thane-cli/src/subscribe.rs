@@ -12,10 +12,10 @@ use thane_api::client::{Client, ConnectError, RpcError};
 use thane_api::documents::topics::MessageDocument;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{Message, ReadTopic};
 
-use super::connection::{connect, failed, try_connect, with_connection};
+use super::connection::{OrFailed as _, connect, failed, try_connect, with_connection};
 use super::encoding::{FORMAT, Format, as_json_line};
 use super::interrupt::when_interrupted;
 use super::signed_change::warn;
@@ -81,7 +81,7 @@ pub fn flags() -> FlagSet {
     .example("thane subscribe deploys -reconnect -cursor-file=/var/lib/app/deploys | ./deploy.sh")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [topic] = parsed.args() else {
         return Err(Failure::Usage("Expected one topic name."));
     };
@@ -251,7 +251,7 @@ fn latest(client: &mut Client, topic: &str) -> Result<String, Failure> {
     client
         .call(&read)
         .map(|part| part.cursor)
-        .map_err(|error| failed("reading the topic", &error))
+        .or_failed("reading the topic")
 }
 
 /// Whether everything before `end` has been read, as far as the two cursors can be compared.
@@ -303,7 +303,7 @@ fn saved_cursor(file: &Path) -> Result<Option<String>, Failure> {
 
 /// Stores the cursor. The version vector goes into a separate file, so that early builds of 0.1.0
 /// can still read the cursor.
-fn keep(file: &Path, cursor: &str) -> Result<(), Failure> {
+fn keep(file: &Path, cursor: &str) -> CommandResult {
     let replace = |file: &Path, cursor: &str| {
         thane::files::replace(file, format!("{cursor}\n").as_bytes()).map_err(|error| {
             Failure::new(format!(
@@ -339,12 +339,7 @@ fn without_vector(cursor: &str) -> String {
 }
 
 /// Appends a message as a line. Gaps go to standard error, or into the JSON.
-fn show(
-    topic: &str,
-    message: &Message,
-    format: Format,
-    lines: &mut Vec<u8>,
-) -> Result<(), Failure> {
+fn show(topic: &str, message: &Message, format: Format, lines: &mut Vec<u8>) -> CommandResult {
     match (&message.payload, format) {
         (_, Format::Json) => {
             lines.extend_from_slice(as_json_line(&MessageDocument::of(topic, message))?.as_bytes());

@@ -3,10 +3,10 @@
 use thane::Tags;
 use thane_api::documents::agent::TagsChange;
 use thane_term::goflags::{Flag, FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
-use super::connection::{connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::progress::Progress;
 
 thane_term::flags! {
@@ -26,7 +26,7 @@ pub fn flags() -> FlagSet {
     .example("thane tags -set role=web -set version=7 -delete old")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed[SET].is_empty() && parsed[DELETE].is_empty() {
         return Err(Failure::NothingToDo);
     }
@@ -36,18 +36,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let set = tag_map(parsed, SET)?;
     let deleted = &parsed[DELETE];
     let progress = Progress::start("waiting for the broadcast");
-    client
-        .tags(&set, deleted)
-        .map_err(|error| failed("setting tags", &error))?;
+    client.tags(&set, deleted).or_failed("setting tags")?;
     drop(progress);
-    let text = match format {
-        Format::Text => "Successfully updated agent tags".to_owned(),
-        Format::Json => as_json(&TagsChange {
+    format.print(
+        output,
+        "Successfully updated agent tags",
+        &TagsChange {
             set,
             deleted: deleted.to_vec(),
-        })?,
-    };
-    Ok(output.line(&text)?)
+        },
+    )
 }
 
 /// Parses a flag's values as tags.

@@ -10,7 +10,7 @@ mod watch;
 use std::time::{Duration, Instant};
 
 use thane_term::goflags::{Flag, FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use self::data::Data;
 use self::job::{Job, Progress};
@@ -66,7 +66,7 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let check = parsed.non_empty(CHECK);
     let timeout = Some(duration(parsed, TIMEOUT, TIMEOUT_DEFAULT)).filter(|limit| !limit.is_zero());
     let jobs = parsed
@@ -92,7 +92,7 @@ fn duration(parsed: &Parsed, flag: Flag<GoDuration>, default: Duration) -> Durat
     }
 }
 
-fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
+fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> CommandResult {
     let data = Data::connect(parsed)?;
     let started: Vec<_> = jobs
         .iter_mut()
@@ -113,7 +113,7 @@ fn run_once(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<()
     }
 }
 
-fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> Result<(), Failure> {
+fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> CommandResult {
     let quiet = duration(parsed, QUIET, QUIET_DEFAULT);
     // Start watching first, so that a change during the first render is not missed.
     let mut watch = Watch::start(

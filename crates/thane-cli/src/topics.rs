@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use thane_api::documents::topics::TopicEntry;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{CreateTopic, DeleteTopic, ListTopics, Topic};
 
 use super::connection::{call, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::encoding::{Format, with_format};
 use super::fan_out::{self, with_cells};
 use super::{Command, signing_keys};
 
@@ -47,7 +47,7 @@ pub fn flags() -> FlagSet {
     .example("thane topics create deploys -order=causal")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         fan_out::each(parsed, output, list)
     } else {
@@ -113,7 +113,7 @@ fn create_flags() -> FlagSet {
     .example("thane topics create deploys -order=causal -keep=1000")
 }
 
-fn create(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn create(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = the_name(parsed)?;
     let mut settings = BTreeMap::new();
     for flag in [ORDER, TOKEN, STOP, AUTHORITY, START, SHARD] {
@@ -154,7 +154,7 @@ fn delete_flags() -> FlagSet {
     .mixed()
 }
 
-fn delete(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn delete(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = the_name(parsed)?;
     call(
         parsed,
@@ -174,12 +174,12 @@ fn list_flags() -> FlagSet {
     ))))
 }
 
-fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let topics = call(parsed, "listing topics", &ListTopics)?;
     if format == Format::Json {
         let entries: Vec<_> = topics.iter().map(TopicEntry::of).collect();
-        return Ok(output.line(&as_json(&entries)?)?);
+        return output.json(&entries);
     }
     let setting = |topic: &Topic, name: &str| topic.settings.get(name).cloned().unwrap_or_default();
     let row = |topic: &Topic| {
@@ -194,7 +194,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ]
     };
     let rows: Vec<_> = topics.iter().map(row).collect();
-    Ok(output.table(&rows, 2, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 2)?)
 }
 
 fn show_flags() -> FlagSet {
@@ -206,7 +206,7 @@ fn show_flags() -> FlagSet {
     .mixed()
 }
 
-fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn show(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let name = the_name(parsed)?;
     let format = Format::of(parsed)?;
     let topics = call(parsed, "listing topics", &ListTopics)?;
@@ -217,7 +217,7 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         ));
     };
     if format == Format::Json {
-        return Ok(output.line(&as_json(&TopicEntry::of(topic))?)?);
+        return output.json(&TopicEntry::of(topic));
     }
     let mut rows: Vec<_> = topic
         .settings
@@ -231,7 +231,7 @@ fn show(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         "waiting for earlier ones".to_owned(),
         topic.waiting.to_string(),
     ]);
-    Ok(output.table(&rows, 2, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 2)?)
 }
 
 /// Returns the sole argument, which is the name of a topic.

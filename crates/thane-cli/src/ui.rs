@@ -2,7 +2,7 @@
 
 use thane_term::browser;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::PageAddress;
 
 use super::connection::{call, token, with_connection};
@@ -21,7 +21,7 @@ pub fn flags() -> FlagSet {
     .flag(PRINT, "Print the URL without opening a browser.")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let address = call(parsed, "getting the web UI's address", &PageAddress)?;
     // Put the token in the URL fragment, which never reaches logs or other sites.
     let token = token(parsed);

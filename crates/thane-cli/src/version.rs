@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdout};
 
 use serde::Serialize;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 
 use super::encoding::{Format, as_json, with_format};
 
@@ -30,7 +30,7 @@ pub(super) fn text() -> String {
 
 /// Prints the version. Arguments are ignored, as in Serf. `commit` is empty if the build recorded
 /// none.
-pub fn run(commit: &'static str, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(commit: &'static str, parsed: &Parsed, output: &mut Output) -> CommandResult {
     let text = match Format::of(parsed)? {
         // Scripts expect exactly Serf's two lines.
         Format::Text if !commit.is_empty() && stdout().is_terminal() => {

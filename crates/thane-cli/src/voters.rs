@@ -12,15 +12,15 @@ use thane_api::client::RpcError;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{
     ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry,
 };
 
 use self::directory::Change;
 use super::Command;
-use super::connection::{call, connect, failed, with_connection};
-use super::encoding::{Format, as_json, with_format};
+use super::connection::{OrFailed as _, call, connect, with_connection};
+use super::encoding::{Format, with_format};
 use super::fan_out::with_cell;
 use super::signed_change::with_key_file;
 
@@ -54,7 +54,7 @@ pub fn flags() -> FlagSet {
     .example("thane voters add d")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.args().is_empty() {
         status(parsed, output)
     } else {
@@ -83,7 +83,7 @@ pub(super) struct Layout {
     pub(super) outage: &'static str,
 }
 
-fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     status_in(
         &Layout {
             print: table::print,
@@ -94,16 +94,12 @@ fn status(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     )
 }
 
-pub(super) fn status_in(
-    layout: &Layout,
-    parsed: &Parsed,
-    output: &mut Output,
-) -> Result<(), Failure> {
+pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let mut client = connect(parsed)?;
     let voters = client
         .call(&OrderStatus)
-        .map_err(|error| failed("getting the voters' status", &error))?;
+        .or_failed("getting the voters' status")?;
     let outlook = Outlook::of(&voters);
     let mut missing = Vec::new();
     for voter in outlook.missing(&voters) {
@@ -129,9 +125,7 @@ pub(super) fn status_in(
     };
     match format {
         Format::Json => {
-            output.line(&as_json(&OrderDocument::of(
-                &voters, &outlook, &missing, &sessions,
-            ))?)?;
+            output.json(&OrderDocument::of(&voters, &outlook, &missing, &sessions))?;
         }
         Format::Text => {
             (layout.print)(&voters, &outlook, output)?;
@@ -144,7 +138,7 @@ pub(super) fn status_in(
             let sessions: Vec<[String; 3]> = sessions.iter().flatten().flat_map(locks).collect();
             if !sessions.is_empty() {
                 output.line("")?;
-                output.table(&sessions, 1, |_column, _cell| None)?;
+                output.plain_table(&sessions, 1)?;
             }
         }
     }
@@ -188,7 +182,7 @@ pub(super) fn change(
     output: &mut Output,
     change: &str,
     done: &str,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let [member] = parsed.args() else {
         return Err(Failure::Usage("Expected one member name."));
     };
@@ -212,7 +206,7 @@ pub(super) fn add_flags() -> FlagSet {
     .mixed()
 }
 
-pub(super) fn add(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
     change(parsed, output, "add", "Added voter '{}'.")?;
     directory::update(parsed, Change::Added);
     Ok(())
@@ -235,7 +229,7 @@ pub(super) fn remove_flags() -> FlagSet {
     .mixed()
 }
 
-pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
     change(parsed, output, "remove", "Removed voter '{}'.")?;
     directory::update(parsed, Change::Removed);
     Ok(())
@@ -254,7 +248,7 @@ pub(super) fn transfer_flags() -> FlagSet {
     .mixed()
 }
 
-fn transfer(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn transfer(parsed: &Parsed, output: &mut Output) -> CommandResult {
     change(parsed, output, "lead", "Transferred leadership to '{}'.")
 }
 
@@ -288,7 +282,7 @@ pub(super) fn recover_flags() -> FlagSet {
     .example("thane voters recover -node=db-1 /var/lib/thane/data")
 }
 
-pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [folder] = parsed.args() else {
         return Err(Failure::Usage("Expected the -data-dir of one agent."));
     };

@@ -117,17 +117,17 @@ impl HandlerSpec {
 
     /// Returns the topics that these handlers subscribe to.
     pub(crate) fn topics(specs: &[Self]) -> BTreeSet<String> {
-        let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
+        let filters = specs.iter().flat_map(|spec| &spec.filters);
         filters
-            .filter_map(|filter: &EventFilter| filter.topic().map(str::to_owned))
+            .filter_map(|filter| filter.topic().map(str::to_owned))
             .collect()
     }
 
     /// Returns the key patterns that these handlers watch.
     pub(crate) fn keys(specs: &[Self]) -> BTreeSet<String> {
-        let filters = specs.iter().flat_map(|spec: &Self| &spec.filters);
+        let filters = specs.iter().flat_map(|spec| &spec.filters);
         filters
-            .filter_map(|filter: &EventFilter| filter.keys().map(str::to_owned))
+            .filter_map(|filter| filter.keys().map(str::to_owned))
             .collect()
     }
 

@@ -11,6 +11,9 @@ use thane_services::definition::request::RequestError;
 /// a retry is safe.
 pub const ERROR_KIND: HeaderName = HeaderName::from_static("x-thane-error");
 
+/// The result of a handler.
+pub(crate) type Reply = Result<Response, ApiError>;
+
 /// An HTTP status with a plain-text message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {

@@ -630,6 +630,11 @@ impl Parsed {
         Some(&self[flag]).filter(|text| !text.is_empty())
     }
 
+    /// The values of a list flag, each split at its commas.
+    pub fn comma_separated(&self, flag: Flag<[String]>) -> impl Iterator<Item = &str> {
+        self[flag].iter().flat_map(|values| values.split(','))
+    }
+
     /// Parses a list flag as tags, splitting each at its first `=`. If a key is repeated, the last
     /// value wins.
     ///

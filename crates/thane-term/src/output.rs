@@ -9,11 +9,16 @@ mod table;
 use std::borrow::Cow;
 use std::io::{self, IsTerminal as _, Write as _};
 
-use crate::format::{for_terminal, table};
+use serde::Serialize;
+
+use crate::format::{for_terminal, json, table};
 use crate::terminal::{self, Colours, Style};
 
 pub use failure::Failure;
 use table::fitted;
+
+/// The result of a command, or of one of its steps.
+pub type CommandResult = Result<(), Failure>;
 
 /// Standard output. On a terminal, text that other members control (names, tags, payloads, log
 /// lines) is escaped, so that it cannot inject control sequences. A pipe or a file gets the exact
@@ -95,6 +100,20 @@ impl Output {
             Cow::Borrowed(text)
         };
         self.write(text.as_bytes())
+    }
+
+    /// Prints `value` as a JSON document.
+    pub fn json(&mut self, value: &impl Serialize) -> CommandResult {
+        Ok(self.line(&as_json(value)?)?)
+    }
+
+    /// Like [`Output::table`], but without colors.
+    pub fn plain_table<const COLUMNS: usize>(
+        &mut self,
+        rows: &[[String; COLUMNS]],
+        elastic: usize,
+    ) -> io::Result<()> {
+        self.table(rows, elastic, |_column, _cell| None)
     }
 
     /// Writes `rows` as a table in Serf's format. On a terminal, the cells of the `elastic` column
@@ -191,6 +210,11 @@ pub fn complain(text: &str) {
         Cow::Borrowed(text)
     };
     let _nowhere_to_tell = stderr.write_all(text.as_bytes());
+}
+
+/// Encodes `value` as JSON.
+pub fn as_json(value: &impl Serialize) -> Result<String, Failure> {
+    json(value).map_err(|error| Failure::new(format!("Encoding error: {error}")))
 }
 
 /// Prints a note on standard error if that is a terminal. Use it after a success, when a person may

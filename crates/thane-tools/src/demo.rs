@@ -21,7 +21,7 @@ mod world;
 use std::io::{self, IsTerminal as _};
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::is_dumb;
 
 use self::process::Scratch;
@@ -62,7 +62,7 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let mut show = if parsed[PLAIN] || is_dumb() || !io::stdout().is_terminal() {
         Show::plain()
     } else {

@@ -17,7 +17,7 @@ use thane_daemon::agent::seeds::EXEC;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::hostport;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use self::cluster::Cluster;
 use self::host::{Host, Kind};
@@ -70,7 +70,7 @@ pub fn flags() -> FlagSet {
     .example("thane init -seeds=10.0.0.1,10.0.0.2 edge")
 }
 
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let directory = match parsed.args() {
         [directory] if !directory.is_empty() => Path::new(directory),
         _ => return Err(Failure::Usage("Specify exactly one directory.")),
@@ -80,10 +80,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let existing = Cluster::read(directory)?;
     let present = existing.as_ref().map_or(&[][..], |cluster| &cluster.hosts);
     let hosts = host::missing(wanted, present)?;
-    let groups = parsed[GROUP]
-        .iter()
-        .flat_map(|names| names.split(','))
-        .map(str::trim);
+    let groups = parsed.comma_separated(GROUP).map(str::trim);
     let short_lived: Vec<_> = groups.filter(|_| parsed[SHORT_LIVED]).collect();
     let is_new_host = |name: &&str| hosts.iter().any(|host| host.name == *name);
     if parsed[SHORT_LIVED] && (short_lived.is_empty() || !short_lived.iter().all(is_new_host)) {
@@ -205,9 +202,8 @@ fn unsigned(error: &thane::Error) -> Failure {
 /// Returns the voters and groups that the flags name, and the group [`MEMBERS`].
 fn wanted_hosts(parsed: &Parsed) -> Result<Vec<Host>, Failure> {
     let named = |flag: Flag<[String]>, kind| {
-        parsed[flag]
-            .iter()
-            .flat_map(|names| names.split(','))
+        parsed
+            .comma_separated(flag)
             .map(move |name| Host::new(name.trim(), kind))
     };
     let mut hosts = named(VOTERS, Kind::Voter)

@@ -22,7 +22,7 @@ mod ui;
 
 use thane_cli::Command;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
@@ -58,7 +58,7 @@ pub fn flags() -> FlagSet {
 
 /// Simulates the given setup when there is no subcommand. With no arguments at all, there is
 /// nothing to do.
-pub fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed.is_empty() {
         Err(Failure::NothingToDo)
     } else {

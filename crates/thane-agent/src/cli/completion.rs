@@ -1,12 +1,48 @@
 //! `thane completion`: shell completion scripts, generated from the same definitions as the help.
 
-use std::fmt::Write as _;
-
 use thane_cli::Command;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::COMMANDS;
+use super::man::push;
+
+// The fixed parts of the scripts. `COMMANDS` and `SUBCOMMANDS` are placeholders.
+
+const BASH_START: &str = r"_thane() {
+    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}
+    for ((i = 2; i < COMP_CWORD; i++)); do
+        case ${COMP_WORDS[1]}:${COMP_WORDS[i]} in
+        SUBCOMMANDS) subcommand=${COMP_WORDS[i]}; break ;;
+        esac
+    done
+    case $COMP_CWORD:${COMP_WORDS[1]}:$subcommand in
+    1:* | 2:help:*) words='COMMANDS' ;;
+";
+
+const BASH_END: &str = r#"    esac
+    COMPREPLY=($(compgen -W "$words" -- "$current"))
+}
+complete -o default -F _thane thane
+"#;
+
+const ZSH_START: &str = r"#compdef thane
+_thane() {
+    local -a words_here
+    local i subcommand=
+    for ((i = 3; i < CURRENT; i++)); do
+        case $words[2]:$words[i] in
+        SUBCOMMANDS) subcommand=$words[i]; break ;;
+        esac
+    done
+    case $CURRENT:$words[2]:$subcommand in
+";
+
+const ZSH_END: &str = r#"    esac
+    _files
+}
+if [[ $funcstack[1] == _thane ]]; then _thane "$@"; else compdef _thane thane; fi
+"#;
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
@@ -19,7 +55,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane completion fish > ~/.config/fish/completions/thane.fish")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [shell] = parsed.args() else {
         return Err(Failure::Usage("Expected the name of a shell."));
     };
@@ -43,10 +79,6 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-fn push(script: &mut String, line: &str) {
-    writeln!(script, "{line}").expect("invariant: writing to a String cannot fail");
-}
-
 /// Returns a shell pattern that matches every `GROUP:COMMAND`.
 fn subcommand_pattern() -> String {
     let of_group = |group: &'static Command| {
@@ -63,36 +95,10 @@ fn subcommand_pattern() -> String {
 }
 
 fn bash() -> String {
-    let mut script = String::new();
     let commands: Vec<&str> = COMMANDS.iter().map(Command::name).collect();
-    push(&mut script, "_thane() {");
-    push(
-        &mut script,
-        "    local i words subcommand= current=${COMP_WORDS[COMP_CWORD]}",
-    );
-    // Flags may precede the subcommand.
-    push(&mut script, "    for ((i = 2; i < COMP_CWORD; i++)); do");
-    push(
-        &mut script,
-        "        case ${COMP_WORDS[1]}:${COMP_WORDS[i]} in",
-    );
-    push(
-        &mut script,
-        &format!(
-            "        {}) subcommand=${{COMP_WORDS[i]}}; break ;;",
-            subcommand_pattern()
-        ),
-    );
-    push(&mut script, "        esac");
-    push(&mut script, "    done");
-    push(
-        &mut script,
-        "    case $COMP_CWORD:${COMP_WORDS[1]}:$subcommand in",
-    );
-    push(
-        &mut script,
-        &format!("    1:* | 2:help:*) words='{}' ;;", commands.join(" ")),
-    );
+    let mut script = BASH_START
+        .replace("SUBCOMMANDS", &subcommand_pattern())
+        .replace("COMMANDS", &commands.join(" "));
     let mut arm = |pattern: &str, mut words: Vec<String>, flags: &FlagSet| {
         words.extend(flags.infos().map(|flag| format!("-{}", flag.name)));
         push(
@@ -119,37 +125,14 @@ fn bash() -> String {
             &(command.flags)(),
         );
     }
-    push(&mut script, "    esac");
-    push(
-        &mut script,
-        "    COMPREPLY=($(compgen -W \"$words\" -- \"$current\"))",
-    );
-    push(&mut script, "}");
-    push(&mut script, "complete -o default -F _thane thane");
-    script
+    script + BASH_END
 }
 
 fn zsh() -> String {
     // A colon separates the word from its description.
     let described =
         |word: &str, help: &str| quoted(&format!("{word}:{}", help.replace(':', r"\:")));
-    let mut script = String::new();
-    push(&mut script, "#compdef thane");
-    push(&mut script, "_thane() {");
-    push(&mut script, "    local -a words_here");
-    push(&mut script, "    local i subcommand=");
-    push(&mut script, "    for ((i = 3; i < CURRENT; i++)); do");
-    push(&mut script, "        case $words[2]:$words[i] in");
-    push(
-        &mut script,
-        &format!(
-            "        {}) subcommand=$words[i]; break ;;",
-            subcommand_pattern()
-        ),
-    );
-    push(&mut script, "        esac");
-    push(&mut script, "    done");
-    push(&mut script, "    case $CURRENT:$words[2]:$subcommand in");
+    let mut script = ZSH_START.replace("SUBCOMMANDS", &subcommand_pattern());
     let mut arm = |pattern: &str, what: &str, words: Vec<String>| {
         push(&mut script, &format!("    {pattern}) words_here=("));
         for word in words {
@@ -186,16 +169,7 @@ fn zsh() -> String {
             }
         }
     }
-    push(&mut script, "    esac");
-    push(&mut script, "    _files");
-    push(&mut script, "}");
-    // When the script is autoloaded from `fpath`, zsh runs it as the body of the function on first
-    // use. Otherwise it is sourced.
-    push(
-        &mut script,
-        "if [[ $funcstack[1] == _thane ]]; then _thane \"$@\"; else compdef _thane thane; fi",
-    );
-    script
+    script + ZSH_END
 }
 
 fn fish() -> String {

@@ -5,7 +5,7 @@ use thane_cli::Command;
 use thane_term::consul;
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed, Width, nearest};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::{COMMANDS, usage};
 
@@ -19,7 +19,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane help kv put")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let width = Width::of_stdout();
     let help = match Subject::named(parsed.args())? {
         Some(subject) => subject.command.help(width),

@@ -7,10 +7,25 @@ use std::fmt::Write as _;
 
 use thane_cli::Command;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 
 use super::COMMANDS;
 use super::help::Subject;
+
+/// The end of the overview.
+const ENVIRONMENT: &str = r".SH ENVIRONMENT
+.TP
+.B SERF_RPC_ADDR, THANE_RPC_ADDR
+RPC address of the agent, unless \-rpc\-addr is given.
+.TP
+.B SERF_RPC_AUTH, THANE_TOKEN
+Token for the agent, unless \-rpc\-auth is given.
+.TP
+.B THANE_OPERATOR_KEY
+File with the operator key, unless \-operator\-key is given.
+.SH EXIT STATUS
+0 on success, 1 on failure, and 127 for an unknown command.
+";
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
@@ -22,7 +37,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane man > /usr/local/share/man/man1/thane.1")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let page = match Subject::named(parsed.args())? {
         Some(Subject { group, command }) => page(group, command),
         None => overview(),
@@ -31,8 +46,21 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn push(page: &mut String, line: &str) {
+pub(super) fn push(page: &mut String, line: &str) {
     writeln!(page, "{line}").expect("invariant: writing to a String cannot fail");
+}
+
+fn push_entry(page: &mut String, term: &str, description: &str) {
+    push(
+        page,
+        &format!(".TP\n.B {}\n{}", plain(term), plain(description)),
+    );
+}
+
+fn push_commands(page: &mut String, commands: &[Command]) {
+    for command in commands {
+        push_entry(page, command.name(), command.synopsis());
+    }
 }
 
 /// Escapes text for troff.
@@ -70,37 +98,8 @@ fn overview() -> String {
         &mut page,
         ".SH SYNOPSIS\n.B thane\n.I command\n[flags] [arguments]\n.SH COMMANDS",
     );
-    for command in COMMANDS {
-        push(
-            &mut page,
-            &format!(
-                ".TP\n.B {}\n{}",
-                plain(command.name()),
-                plain(command.synopsis())
-            ),
-        );
-    }
-    push(&mut page, ".SH ENVIRONMENT");
-    push(
-        &mut page,
-        ".TP\n.B SERF_RPC_ADDR, THANE_RPC_ADDR\nRPC address of the agent, unless \\-rpc\\-addr is \
-         given.",
-    );
-    push(
-        &mut page,
-        ".TP\n.B SERF_RPC_AUTH, THANE_TOKEN\nToken for the agent, unless \\-rpc\\-auth is given.",
-    );
-    push(
-        &mut page,
-        ".TP\n.B THANE_OPERATOR_KEY\nFile with the operator key, unless \\-operator\\-key is \
-         given.",
-    );
-    push(&mut page, ".SH EXIT STATUS");
-    push(
-        &mut page,
-        "0 on success, 1 on failure, and 127 for an unknown command.",
-    );
-    page
+    push_commands(&mut page, COMMANDS);
+    page + ENVIRONMENT
 }
 
 fn page(group: Option<&Command>, command: &Command) -> String {
@@ -131,25 +130,13 @@ fn page(group: Option<&Command>, command: &Command) -> String {
             push(&mut page, &format!(".SS {}", plain(heading)));
         }
         for flag in section.flags {
-            push(
-                &mut page,
-                &format!(
-                    ".TP\n.B {}\n{}",
-                    plain(&flag.title),
-                    plain(&flag.help_and_default)
-                ),
-            );
+            push_entry(&mut page, &flag.title, &flag.help_and_default);
         }
     }
     if !command.subcommands().is_empty() {
         push(&mut page, ".SH COMMANDS");
     }
-    for sub in command.subcommands() {
-        push(
-            &mut page,
-            &format!(".TP\n.B {}\n{}", plain(sub.name()), plain(sub.synopsis())),
-        );
-    }
+    push_commands(&mut page, command.subcommands());
     if !flags.examples().is_empty() {
         push(&mut page, ".SH EXAMPLES\n.nf");
         for example in flags.examples() {

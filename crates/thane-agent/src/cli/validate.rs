@@ -2,7 +2,7 @@
 
 use thane_daemon::agent::validation::{self, Findings, Scope};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 pub(super) fn flags() -> FlagSet {
     FlagSet::new(
@@ -15,13 +15,13 @@ pub(super) fn flags() -> FlagSet {
     .example("thane validate /etc/thane.d")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     check(parsed, output, Scope::Whole, "The configuration is valid")
 }
 
 /// Validates the paths in the arguments, and prints the findings. `verdict` is the message for a
 /// success.
-fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> Result<(), Failure> {
+fn check(parsed: &Parsed, output: &mut Output, scope: Scope, verdict: &str) -> CommandResult {
     if parsed.args().is_empty() {
         return Err(Failure::Usage("Specify at least one file or directory."));
     }
@@ -56,7 +56,7 @@ pub(super) fn services_flags() -> FlagSet {
     .example("thane services validate /etc/thane.d")
 }
 
-pub(super) fn run_services(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run_services(parsed: &Parsed, output: &mut Output) -> CommandResult {
     check(
         parsed,
         output,

@@ -26,8 +26,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         );
         let remedy = "Create the policy with 'thane acl policy set', or correct the setting and \
                       reload the agent.";
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "acl-policy-missing",
             view.name(),
             what,
@@ -42,8 +41,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let what = "this agent does not enforce ACLs, although other members do, so its clients \
                     can bypass the rules";
         let remedy = "Set acl = true, and restart the agent.";
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "acl-not-everywhere",
             view.name(),
             what,
@@ -58,8 +56,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         let remedy = "Set acl = true on those agents and restart them. Upgrade them first if they \
                       run an older release. If one is gone permanently, remove it with 'thane \
                       force-leave -prune'.";
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "acl-not-everywhere",
             "cluster",
             what,

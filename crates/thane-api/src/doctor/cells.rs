@@ -24,13 +24,7 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
             "Check the cell's members and the network. If the cell is permanently gone, run 'thane \
             cells remove {cell}'."
         );
-        Finding::new(
-            Severity::Warning,
-            "cell-silent",
-            format!("cell {cell}"),
-            what,
-            remedy,
-        )
+        Finding::warning("cell-silent", format!("cell {cell}"), what, remedy)
     });
     let large = view
         .diagnosis
@@ -42,8 +36,7 @@ pub(super) fn of_fleet(view: &View) -> Vec<Finding> {
                 "Split it into cells of about 1,000 members with -cell={cell}/{}.",
                 live.div_ceil(1000)
             );
-            Finding::new(
-                Severity::Warning,
+            Finding::warning(
                 "cell-large",
                 format!("cell {cell}"),
                 format!("has {live} members"),
@@ -70,13 +63,7 @@ fn unreachable(view: &View) -> impl Iterator<Item = Finding> {
                 .unwrap_or((reason, "run 'thane doctor' in that cell"));
             let what = format!("cannot be reached: {problem}");
             let remedy = format!("To fix this, {fix}.");
-            Finding::new(
-                Severity::Warning,
-                "cell-unreachable",
-                format!("cell {cell}"),
-                what,
-                remedy,
-            )
+            Finding::warning("cell-unreachable", format!("cell {cell}"), what, remedy)
         })
 }
 
@@ -89,7 +76,7 @@ fn mixing(view: &View) -> Option<Finding> {
         );
         let remedy = "The agent's log names them. Check for a wrong join address, or a member that \
                       changed cells without leaving first.";
-        Finding::new(Severity::Warning, "cells-mixing", view.name(), what, remedy)
+        Finding::warning("cells-mixing", view.name(), what, remedy)
     })
 }
 
@@ -98,8 +85,7 @@ fn not_found(view: &View) -> Option<Finding> {
         let remedy =
             "See the agent's log for the reason. A seed must be reachable, use the same -fleet, \
              and share a gossip key with this agent.";
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "fleet-not-found",
             view.name(),
             "could not find its fleet through any seed",
@@ -129,8 +115,7 @@ fn without_cell(view: &View) -> Option<Finding> {
         "Any cell will admit these members. Start Thane agents with -cell, and give Serf agents \
          the tag {CELL_TAG}={tag}."
     );
-    Some(Finding::new(
-        Severity::Note,
+    Some(Finding::note(
         "no-cell",
         "cluster",
         format!("members without a cell: {}{more}", names.join(", ")),

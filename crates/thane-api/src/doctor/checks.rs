@@ -94,13 +94,7 @@ pub(super) fn unchecked(own: &View, peers: &[View]) -> Vec<String> {
 pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> Finding {
     let remedy = "This agent's view was not compared. Check that it is a Thane agent, that its RPC \
                   listens on this address, and that it uses the same token.";
-    Finding::new(
-        Severity::Warning,
-        "peer-unreachable",
-        rpc_addr,
-        reason,
-        remedy,
-    )
+    Finding::warning("peer-unreachable", rpc_addr, reason, remedy)
 }
 
 /// Reports members that have failed, are suspect, or are stuck leaving.
@@ -118,8 +112,7 @@ fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
         .collect();
     if !more.is_empty() {
         let what = format!("{} more members have failed", more.len());
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "member-failed",
             some_of(&more),
             what,
@@ -147,13 +140,7 @@ fn unreachable_members(own: &View) -> Option<Finding> {
         1 => format!("{first} is unreachable"),
         count => format!("{count} members are unreachable"),
     };
-    let finding = Finding::new(
-        Severity::Warning,
-        "member-unreachable",
-        some_of(&names),
-        what,
-        remedy,
-    );
+    let finding = Finding::warning("member-unreachable", some_of(&names), what, remedy);
     Some(finding.in_short(first, headline, advice, None))
 }
 
@@ -177,13 +164,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
             let what = format!("failed {} ago{cause}", span(ago));
             let headline = format!("{} has failed{}", why.name, in_short(why));
             let since = u64::try_from(why.since_ns / 1_000_000).ok();
-            let finding = Finding::new(
-                Severity::Error,
-                "member-failed",
-                subject,
-                what,
-                remedy.trim(),
-            );
+            let finding = Finding::error("member-failed", subject, what, remedy.trim());
             Some(finding.in_short(&why.name, headline, advice, since))
         }
         (Some(MemberStatus::Leaving), _) => {
@@ -205,13 +186,7 @@ fn troubled_member(why: &Explanation) -> Option<Finding> {
         (_, "suspect") => {
             let what = format!("suspected for {}{cause}", span(ago));
             let headline = format!("{} is not responding", why.name);
-            let finding = Finding::new(
-                Severity::Warning,
-                "member-suspect",
-                subject,
-                what,
-                remedy.trim(),
-            );
+            let finding = Finding::warning("member-suspect", subject, what, remedy.trim());
             Some(finding.in_short(
                 &why.name,
                 headline,
@@ -258,13 +233,7 @@ fn former_members(own: &View) -> Option<Finding> {
     );
     let remedy = "Check the network and firewall between this host and those members. If they are \
                   gone permanently, run 'thane force-leave NAME' on this agent for each of them.";
-    Some(Finding::new(
-        Severity::Error,
-        "alone",
-        own.name(),
-        what,
-        remedy,
-    ))
+    Some(Finding::error("alone", own.name(), what, remedy))
 }
 
 fn alone(own: &View) -> Option<Finding> {
@@ -285,8 +254,7 @@ fn alone(own: &View) -> Option<Finding> {
             .all(|member| member.status == MemberStatus::Left)
     {
         let what = "all other members have left";
-        return Some(Finding::new(
-            Severity::Note,
+        return Some(Finding::note(
             "alone",
             own.name(),
             what,
@@ -301,13 +269,7 @@ fn alone(own: &View) -> Option<Finding> {
         let remedy = "Run 'thane keys -list' on one of those members to find their key. Put it \
                       first in this agent's keyring file, or pass it with -encrypt, and restart \
                       the agent. If they do not use encryption, start the agent without a key.";
-        return Some(Finding::new(
-            Severity::Error,
-            "alone",
-            own.name(),
-            what,
-            remedy,
-        ));
+        return Some(Finding::error("alone", own.name(), what, remedy));
     }
     let (severity, what) = match own.members.len() {
         1 if own.diagnosis.cells_live.len() > 1 => return None,
@@ -329,8 +291,7 @@ fn alone(own: &View) -> Option<Finding> {
 fn tcp_only(own: &View) -> Vec<Finding> {
     let finding = |(name, addr): (&String, &String)| {
         let port = addr.rsplit(':').next().unwrap_or_default();
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "udp-blocked",
             format!("{name} ({addr})"),
             format!("responds to {} over TCP but not over UDP", own.name()),
@@ -346,8 +307,7 @@ fn tcp_only(own: &View) -> Vec<Finding> {
 
 fn relayed_only(own: &View) -> Vec<Finding> {
     let finding = |(name, addr): (&String, &String)| {
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "link-broken",
             format!("{name} ({addr})"),
             format!(
@@ -393,13 +353,7 @@ fn versions(own: &View) -> Option<Finding> {
     );
     let remedy = "This is normal during an upgrade. Afterward, raise -protocol on the members with \
                   the lower version, so that all members can use the newest features.";
-    Some(Finding::new(
-        Severity::Note,
-        "versions-differ",
-        "cluster",
-        what,
-        remedy,
-    ))
+    Some(Finding::note("versions-differ", "cluster", what, remedy))
 }
 
 /// Reports agents that run different versions of Thane.
@@ -425,8 +379,7 @@ fn releases(own: &View, peers: &[View]) -> Option<Finding> {
     let what = format!("agents run different Thane versions: {}", groups.join("; "));
     let remedy = "This is normal during an upgrade. Upgrade the remaining agents before you enable \
                   new features.";
-    (groups.len() > 1)
-        .then(|| Finding::new(Severity::Note, "releases-differ", "cluster", what, remedy))
+    (groups.len() > 1).then(|| Finding::note("releases-differ", "cluster", what, remedy))
 }
 
 /// Returns a prefix that identifies a key. Reports get pasted into tickets and chats, so they must
@@ -444,13 +397,7 @@ fn keys(own: &View) -> Vec<Finding> {
     if let Some(failure) = &health.keys_failure {
         let remedy = "Run 'thane keys -list' to retry, and 'thane reachability' to find members \
                       that do not respond.";
-        findings.push(Finding::new(
-            Severity::Warning,
-            "keys-unknown",
-            "keyring",
-            failure,
-            remedy,
-        ));
+        findings.push(Finding::warning("keys-unknown", "keyring", failure, remedy));
         return findings;
     }
     let asked = health.keys_asked.unwrap_or(0);
@@ -462,18 +409,11 @@ fn keys(own: &View) -> Vec<Finding> {
         );
         let remedy = "Do not change keys until all members respond, or some may miss the new key. \
                       Run 'thane reachability' to find the members that do not respond.";
-        findings.push(Finding::new(
-            Severity::Warning,
-            "keys-silent",
-            "keyring",
-            what,
-            remedy,
-        ));
+        findings.push(Finding::warning("keys-silent", "keyring", what, remedy));
     }
     for (name, message) in &own.diagnosis.key_messages {
         let remedy = "Check the agent's log on that member.";
-        findings.push(Finding::new(
-            Severity::Warning,
+        findings.push(Finding::warning(
             "keys-failure",
             name.clone(),
             message.clone(),
@@ -488,13 +428,7 @@ fn keys(own: &View) -> Vec<Finding> {
                           keys -remove KEY' to remove it. Members without a common key cannot \
                           communicate.";
             let subject = format!("key {}", abbreviated(key));
-            findings.push(Finding::new(
-                Severity::Error,
-                "key-coverage",
-                subject,
-                what,
-                remedy,
-            ));
+            findings.push(Finding::error("key-coverage", subject, what, remedy));
         }
     }
     let primary = &own.diagnosis.primary_keys;
@@ -508,8 +442,7 @@ fn keys(own: &View) -> Vec<Finding> {
             groups.join(", ")
         );
         let remedy = "Choose a key that every member has, and run 'thane keys -use KEY'.";
-        findings.push(Finding::new(
-            Severity::Warning,
+        findings.push(Finding::warning(
             "primary-keys-differ",
             "keyring",
             what,
@@ -540,8 +473,7 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
              whether {} or {} is the wrong address.",
             own.rpc_addr, peer.rpc_addr
         );
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "views-differ",
             format!("{a} and {b}"),
             what,
@@ -581,13 +513,7 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
              'thane explain {name}' against both agents with -rpc-addr. The likely cause is a \
              partition or a one-way firewall rule."
         );
-        findings.push(Finding::new(
-            Severity::Warning,
-            "views-differ",
-            name.clone(),
-            what,
-            remedy,
-        ));
+        findings.push(Finding::warning("views-differ", name.clone(), what, remedy));
     }
     findings
 }
@@ -602,13 +528,7 @@ fn clocks(own: &View, peer: &View) -> Option<Finding> {
     let what = format!("its wall clock is {by} {way} the clock on {}", own.name());
     let remedy = "Clock skew does not affect the protocol, but timestamps in the two agents' logs \
                   and 'explain' output will not line up. Check NTP on both hosts.";
-    Some(Finding::new(
-        Severity::Note,
-        "clocks-differ",
-        peer.name(),
-        what,
-        remedy,
-    ))
+    Some(Finding::note("clocks-differ", peer.name(), what, remedy))
 }
 
 fn address(member: &Member) -> String {

@@ -1,6 +1,6 @@
 //! Reports the ways in which an agent says that it is exposed.
 
-use super::finding::{Finding, Severity};
+use super::finding::Finding;
 use super::view::View;
 use crate::exposure::Exposure;
 
@@ -11,12 +11,6 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
             .into_iter()
             .find(|kind| *kind == exposed.kind)
             .unwrap_or("exposed");
-        Finding::new(
-            Severity::Warning,
-            kind,
-            view.name(),
-            &exposed.what,
-            &exposed.remedy,
-        )
+        Finding::warning(kind, view.name(), &exposed.what, &exposed.remedy)
     })
 }

@@ -55,22 +55,26 @@ pub(super) struct Finding {
     /// The remedy.
     pub(super) remedy: String,
     #[serde(skip)]
-    headline: Option<Headline>,
+    headline: Option<FindingEntry>,
 }
 
-/// A shorter form of a finding, for the web UI.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Headline {
-    /// The name of the member, service or location.
-    subject: String,
-    /// A sentence that includes the subject.
-    what: String,
-    remedy: String,
-    /// When the problem began, as Unix time in milliseconds.
-    since: Option<u64>,
+/// Defines a constructor for each severity.
+macro_rules! constructors {
+    ($($name:ident: $severity:ident),+) => {$(
+        pub(super) fn $name(
+            kind: &'static str,
+            subject: impl Into<String>,
+            what: impl Into<String>,
+            remedy: impl Into<String>,
+        ) -> Self {
+            Self::new(Severity::$severity, kind, subject, what, remedy)
+        }
+    )+};
 }
 
 impl Finding {
+    constructors!(error: Error, warning: Warning, note: Note);
+
     pub(super) fn new(
         severity: Severity,
         kind: &'static str,
@@ -78,15 +82,12 @@ impl Finding {
         what: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        let subject = subject.into();
-        let what = what.into();
-        let remedy = remedy.into();
         Self {
             severity,
             kind,
-            subject,
-            what,
-            remedy,
+            subject: subject.into(),
+            what: what.into(),
+            remedy: remedy.into(),
             headline: None,
         }
     }
@@ -99,13 +100,12 @@ impl Finding {
         remedy: impl Into<String>,
         since: Option<u64>,
     ) -> Self {
-        let subject = subject.to_owned();
-        let what = what.into();
-        let remedy = remedy.into();
-        self.headline = Some(Headline {
-            subject,
-            what,
-            remedy,
+        self.headline = Some(FindingEntry {
+            severity: self.severity.name(),
+            kind: self.kind,
+            subject: subject.to_owned(),
+            what: what.into(),
+            remedy: remedy.into(),
             since,
         });
         self
@@ -113,36 +113,19 @@ impl Finding {
 
     /// Converts the finding for the web UI.
     pub(super) fn entry(&self) -> FindingEntry {
-        let severity = self.severity.name();
-        let kind = self.kind;
-        match &self.headline {
-            Some(Headline {
-                subject,
-                what,
-                remedy,
-                since,
-            }) => FindingEntry {
-                severity,
-                kind,
-                subject: subject.clone(),
-                what: what.clone(),
-                remedy: remedy.clone(),
-                since: *since,
-            },
-            None => FindingEntry {
-                severity,
-                kind,
-                subject: self.subject.clone(),
-                what: format!("{}: {}", self.subject, self.what),
-                remedy: self.remedy.clone(),
-                since: None,
-            },
-        }
+        self.headline.clone().unwrap_or_else(|| FindingEntry {
+            severity: self.severity.name(),
+            kind: self.kind,
+            subject: self.subject.clone(),
+            what: format!("{}: {}", self.subject, self.what),
+            remedy: self.remedy.clone(),
+            since: None,
+        })
     }
 }
 
 /// A finding as sent to the web UI.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FindingEntry {
     pub severity: &'static str,
     pub kind: &'static str,

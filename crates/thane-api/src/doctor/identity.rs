@@ -192,8 +192,7 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
         );
         let remedy = "When no other finding about identities remains, set identity = \"required\" \
                       on each agent, and reload it.";
-        findings.push(Finding::new(
-            Severity::Warning,
+        findings.push(Finding::warning(
             "identity-optional",
             "cluster",
             what,
@@ -217,13 +216,7 @@ fn of_refused_hosts(view: &View) -> impl Iterator<Item = Finding> {
         let remedy = "If they should be members, correct their settings or give them a token from \
                       'thane identity token', and restart them. For an autoscaling group, also \
                       update its template.";
-        Finding::new(
-            Severity::Warning,
-            "identity-hosts-refused",
-            "cluster",
-            what,
-            remedy,
-        )
+        Finding::warning("identity-hosts-refused", "cluster", what, remedy)
     })
 }
 
@@ -246,15 +239,8 @@ pub(super) fn of_agent(view: &View) -> Vec<Finding> {
         }
         (Some(reason), ..) => Some(format!("this agent's identity is not valid: {reason}")),
     };
-    let refused = refused.map(|what| {
-        Finding::new(
-            Severity::Error,
-            "identity-refused",
-            view.name(),
-            what,
-            NEW_TOKEN,
-        )
-    });
+    let refused =
+        refused.map(|what| Finding::error("identity-refused", view.name(), what, NEW_TOKEN));
     let dropped = ATTACKS
         .iter()
         .filter(|(counter, _)| counter(&view.recent) > 0)
@@ -265,13 +251,7 @@ pub(super) fn of_agent(view: &View) -> Vec<Finding> {
                 counter(&view.recent)
             );
             let remedy = "They had no effect. The agent's log has the senders' addresses.";
-            Finding::new(
-                Severity::Note,
-                "identity-traffic-refused",
-                view.name(),
-                what,
-                remedy,
-            )
+            Finding::note("identity-traffic-refused", view.name(), what, remedy)
         });
     refused.into_iter().chain(dropped).collect()
 }
@@ -287,7 +267,7 @@ mod tests {
             ..Diagnosis::default()
         };
         let view = View::new("", diagnosis, Vec::new());
-        let unreachable = |name| Finding::new(Severity::Warning, "order-voter", name, "", "");
+        let unreachable = |name| Finding::warning("order-voter", name, "", "");
         let mut findings = vec![unreachable("v2"), unreachable("v3")];
         omit_revoked_voters(&view, &mut findings);
         assert_eq!(

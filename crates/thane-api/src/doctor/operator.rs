@@ -142,13 +142,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
         );
         let remedy = "Check NTP on these hosts. A wrong clock affects when tokens, certificates \
                       and keys with a TTL expire.";
-        findings.push(Finding::new(
-            Severity::Warning,
-            "clock-wrong",
-            "cluster",
-            what,
-            remedy,
-        ));
+        findings.push(Finding::warning("clock-wrong", "cluster", what, remedy));
     }
     findings
 }

@@ -36,8 +36,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
         .collect();
     match outlook {
         Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
-        Outlook { there, needed, .. } if there >= needed => findings.push(Finding::new(
-            Severity::Error,
+        Outlook { there, needed, .. } if there >= needed => findings.push(Finding::error(
             "order-stopped",
             "order",
             "there is no leader, so locks, consistent keys and topics with order=total are \
@@ -46,8 +45,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
              again. If this agent cannot reach a voter, that voter may be the leader: run 'thane \
              doctor' on another agent. Otherwise, check the voters' logs.",
         )),
-        Outlook { there, needed, .. } => findings.push(Finding::new(
-            Severity::Error,
+        Outlook { there, needed, .. } => findings.push(Finding::error(
             "order-stopped",
             "order",
             format!(
@@ -65,8 +63,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
         .filter(|voter| voter.state != VoterState::Learns)
         .count();
     if votes > 0 && votes.is_multiple_of(2) {
-        findings.push(Finding::new(
-            Severity::Warning,
+        findings.push(Finding::warning(
             "order-even",
             "order",
             format!(
@@ -92,8 +89,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
 pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(missing) = &own.diagnosis.order.missing {
-        findings.push(Finding::new(
-            Severity::Error,
+        findings.push(Finding::error(
             "order-not-begun",
             "order",
             format!(
@@ -112,8 +108,7 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
     }
     let unproven: Vec<&str> = own.diagnosis.unproven.iter().map(String::as_str).collect();
     if has_voters && !unproven.is_empty() {
-        findings.push(Finding::new(
-            Severity::Note,
+        findings.push(Finding::note(
             "caller-unproven",
             unproven.join(", "),
             "cannot authenticate its requests to the voters, which accept them anyway, so other \
@@ -134,9 +129,8 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
         problem,
         ..
     } = voter;
-    let warning = |kind: &'static str, what: String, remedy: &str| {
-        Finding::new(Severity::Warning, kind, name, what, remedy)
-    };
+    let warning =
+        |kind: &'static str, what: String, remedy: &str| Finding::warning(kind, name, what, remedy);
     let mut findings: Vec<Finding> = Vec::new();
     match VoterState::from_name(state) {
         _ if is_unreached_leader(voter) => findings.push(warning(
@@ -230,8 +224,7 @@ fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<
     let names: &Vec<&str> = machines
         .values()
         .find(|names: &&Vec<&str>| names.len() > 1)?;
-    Some(Finding::new(
-        Severity::Warning,
+    Some(Finding::warning(
         "order-one-machine",
         names.join(", "),
         "are voters on the same host, so they would fail together",

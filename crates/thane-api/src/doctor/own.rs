@@ -302,13 +302,7 @@ fn restart(view: &View) -> Option<Finding> {
     );
     let remedy = "No action is needed if the restart was intended. Otherwise, check the previous \
                   run's log to see why it stopped.";
-    Some(Finding::new(
-        Severity::Note,
-        "restarted",
-        view.name(),
-        what,
-        remedy,
-    ))
+    Some(Finding::note("restarted", view.name(), what, remedy))
 }
 
 /// Reports files that the agent cannot write. Their unsaved contents would be lost on a restart.
@@ -419,8 +413,7 @@ fn store(view: &View) -> Option<Finding> {
     };
     let remedy = "Members synchronize their stores over TCP. Check for refused connections, and \
                   search the agents' logs for 'kv'.";
-    (since >= DIFFERS)
-        .then(|| Finding::new(Severity::Warning, "kv-differs", "the store", what(), remedy))
+    (since >= DIFFERS).then(|| Finding::warning("kv-differs", "the store", what(), remedy))
 }
 
 /// Reports a store whose writers, counter parts and resets take much memory.
@@ -464,13 +457,7 @@ fn store_history(view: &View) -> Option<Finding> {
                   does not shrink it. Write through long-lived agents. To start over, run 'thane \
                   kv -store export', and import the keys into a new cluster with a different \
                   gossip key.";
-    Some(Finding::new(
-        Severity::Note,
-        "kv-history",
-        "the store",
-        what,
-        remedy,
-    ))
+    Some(Finding::note("kv-history", "the store", what, remedy))
 }
 
 fn set_aside(view: &View) -> Option<Finding> {
@@ -494,13 +481,7 @@ fn set_aside(view: &View) -> Option<Finding> {
          counter's amount may already be in the live counter. Write back what you need, and then \
          run 'thane kv -store delete -recurse {SET_ASIDE_PREFIX}'."
     );
-    Some(Finding::new(
-        Severity::Warning,
-        "kv-set-aside",
-        "the store",
-        what,
-        remedy,
-    ))
+    Some(Finding::warning("kv-set-aside", "the store", what, remedy))
 }
 
 /// Reports topics that do not converge, and members whose messages are rejected.
@@ -509,8 +490,7 @@ fn topics(view: &View) -> Vec<Finding> {
         let since: Duration = Duration::from_secs(*seconds);
         (since >= DIFFERS).then(|| {
             let since = span(since);
-            Finding::new(
-                Severity::Warning,
+            Finding::warning(
                 "topic-differs",
                 format!("topic {topic}"),
                 format!("has differed from other members' copies for {since}, with no new messages"),
@@ -529,8 +509,7 @@ fn topics(view: &View) -> Vec<Finding> {
                 .any(|member| member.name == **name && member.status != MemberStatus::Left)
     };
     let doubted = view.diagnosis.keys_doubted.keys().filter(can_be_repaired).map(|member: &String| {
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "member-key",
             member,
             "has a signing key that this agent does not trust, so the agent drops its messages on \
@@ -556,8 +535,7 @@ fn topics(view: &View) -> Vec<Finding> {
         )
     });
     let aside = view.diagnosis.topics_set_aside.iter().map(|(topic, was)| {
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "topic-set-aside",
             format!("topic {topic}"),
             format!(
@@ -580,8 +558,7 @@ fn topics(view: &View) -> Vec<Finding> {
     let distrusted = (!doubters.is_empty()).then(|| {
         let name = view.name();
         let doubters = doubters.join(", ");
-        Finding::new(
-            Severity::Error,
+        Finding::error(
             "own-key",
             name,
             format!(
@@ -669,7 +646,7 @@ fn foreign_seeds(view: &View) -> impl Iterator<Item = Finding> {
              run 'thane join {addr}'. If both already have a Raft log, that command explains how \
              to combine them."
         );
-        Finding::new(Severity::Warning, "other-cluster", addr, what, remedy)
+        Finding::warning("other-cluster", addr, what, remedy)
     })
 }
 
@@ -687,13 +664,7 @@ fn health(view: &View) -> Option<Finding> {
     let remedy = "The agent now waits longer for responses, so it detects failures more slowly. If \
                   the score stays high, check this host's load and network: the problem may be \
                   here even though no member has declared it failed.";
-    Some(Finding::new(
-        Severity::Warning,
-        "unhealthy",
-        view.name(),
-        what,
-        remedy,
-    ))
+    Some(Finding::warning("unhealthy", view.name(), what, remedy))
 }
 
 fn queues(view: &View) -> Vec<Finding> {
@@ -714,7 +685,7 @@ fn queues(view: &View) -> Vec<Finding> {
             let what = format!("{depth} messages are waiting in its {queue} queue");
             let remedy = "A backlog after a large join or a burst of events clears in seconds. If \
                           it persists, messages are being sent faster than gossip can spread them.";
-            Finding::new(Severity::Warning, "queue-depth", view.name(), what, remedy)
+            Finding::warning("queue-depth", view.name(), what, remedy)
         })
         .collect()
 }
@@ -757,13 +728,7 @@ fn streams(view: &View) -> Option<Finding> {
         what = format!("{what}; members that failed, left or restarted ({gone}) may be the cause");
         let remedy = "This is expected after a rolling restart. If connections still fail while \
                       all members are running, the gossip port is blocked for TCP.";
-        return Some(Finding::new(
-            Severity::Note,
-            "streams-failed",
-            view.name(),
-            what,
-            remedy,
-        ));
+        return Some(Finding::note("streams-failed", view.name(), what, remedy));
     }
     if is_stalled {
         let what = format!("{what}; most of them connected, and then stalled");
@@ -771,8 +736,7 @@ fn streams(view: &View) -> Option<Finding> {
                       path with 'ping -M do -s 1472 ADDRESS'. If that fails, lower the interface's \
                       MTU, clamp the MSS, or let ICMP 'fragmentation needed' through. A paused or \
                       overloaded peer has the same effect.";
-        return Some(Finding::new(
-            Severity::Warning,
+        return Some(Finding::warning(
             "streams-failed",
             view.name(),
             what,
@@ -784,8 +748,7 @@ fn streams(view: &View) -> Option<Finding> {
                   exchanges need TCP: open the port between all hosts, in both directions. The \
                   agent's log shows the address and error for each failure. An address that is not \
                   a member's is a health check or a port scan.";
-    Some(Finding::new(
-        Severity::Warning,
+    Some(Finding::warning(
         "streams-failed",
         view.name(),
         what,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane_term::format::span;
 
 use super::diagnosis::SilentPlace;
-use super::finding::{Finding, Severity};
+use super::finding::Finding;
 use super::view::View;
 
 const REMEDY: &str = "Either the network link to this location is down, or the whole site is. Check what an agent \
@@ -34,14 +34,8 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
                 "{} members in {place} stopped responding together",
                 capitalised(&share)
             );
-            Finding::new(
-                Severity::Error,
-                "place-silent",
-                format!("location {place}"),
-                what,
-                REMEDY,
-            )
-            .in_short(place, headline, REMEDY, *since_ms)
+            Finding::error("place-silent", format!("location {place}"), what, REMEDY)
+                .in_short(place, headline, REMEDY, *since_ms)
         },
     )
 }

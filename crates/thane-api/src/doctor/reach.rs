@@ -1,6 +1,6 @@
 //! Checks whether other members can reach the agent at its advertised address.
 
-use super::finding::{Finding, Severity};
+use super::finding::Finding;
 use super::view::View;
 
 /// The key in the section `agent` of the statistics. It holds the advertised address until a member
@@ -32,13 +32,7 @@ pub(super) fn check(view: &View) -> Option<Finding> {
         let remedy = "Restore the address, or restart the agent with the new address in -bind and \
                       -advertise. To follow address changes automatically, name an interface or a \
                       network there, or omit both flags.";
-        return Some(Finding::new(
-            Severity::Error,
-            "address-lost",
-            view.name(),
-            what,
-            remedy,
-        ));
+        return Some(Finding::error("address-lost", view.name(), what, remedy));
     }
     let addr = view
         .diagnosis
@@ -46,8 +40,7 @@ pub(super) fn check(view: &View) -> Option<Finding> {
         .unreached_addr
         .as_ref()
         .filter(|_| view.total.probes > 1)?;
-    Some(Finding::new(
-        Severity::Error,
+    Some(Finding::error(
         "not-reached",
         view.name(),
         problem(addr),

@@ -244,13 +244,7 @@ pub(super) fn incomplete_restore(view: &View) -> Option<Finding> {
             "Let the restore finish, or run it again. To accept the current data instead, run \
              'thane kv -store delete {RESTORE_MARKER}'."
         );
-        Finding::new(
-            Severity::Warning,
-            "restore-incomplete",
-            "store",
-            what,
-            remedy,
-        )
+        Finding::warning("restore-incomplete", "store", what, remedy)
     })
 }
 
@@ -314,7 +308,7 @@ pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
         format!("the agents serve different keys at /v1/kv, because the kv setting is {sides}");
     let remedy = "Set the same -kv on every agent, and restart the agents that change. Then \
                   collect the keys in that key space with 'thane kv move -to=SPACE'.";
-    let finding = Finding::new(Severity::Error, "http-kv-differs", "-http-kv", what, remedy);
+    let finding = Finding::error("http-kv-differs", "-http-kv", what, remedy);
     Some(finding.in_short(
         "-http-kv",
         "The agents disagree about the kv setting",

@@ -12,7 +12,7 @@ pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
                     newer query has it now";
         let remedy = format!("Compare them in /v1/query. To keep the newer query, delete /v1/query/{id}; otherwise \
              delete the newer one.");
-        Finding::new(Severity::Warning, "query-shadowed", format!("query {name}"), what, remedy)
+        Finding::warning( "query-shadowed", format!("query {name}"), what, remedy)
     });
     view.diagnosis
         .service_failing
@@ -26,19 +26,12 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
     let failing = view.diagnosis.checks_failing.iter().map(|(check, what)| {
         let remedy =
             "Run 'thane checks' to see the check's output, then fix the host or the check.";
-        Finding::new(
-            Severity::Warning,
-            "check-failing",
-            format!("check {check}"),
-            what,
-            remedy,
-        )
+        Finding::warning("check-failing", format!("check {check}"), what, remedy)
     });
     let is_lost = view.diagnosis.services.lost_at_restart == Some(true);
     let lost = is_lost.then(|| {
         let what = "services registered by clients will be lost when the agent stops";
-        Finding::new(
-            Severity::Warning,
+        Finding::warning(
             "services-not-kept",
             view.name(),
             what,

@@ -761,8 +761,7 @@ fn troubled_members_are_reported_with_the_cause() {
         &[],
     );
     let mut why = failed_b();
-    let wanted = Finding::new(
-        Severity::Error,
+    let wanted = Finding::error(
         "member-failed",
         "b (10.0.0.2:7946)",
         "failed 12s ago: no answer",

@@ -35,7 +35,7 @@ pub struct View {
 impl View {
     /// Builds a view from an agent's responses.
     pub fn new(rpc_addr: &str, diagnosis: Diagnosis, mut members: Vec<Member>) -> Self {
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let total = Counters::of(&diagnosis.total);
         let recent = Counters::of(&diagnosis.recent);
         Self {

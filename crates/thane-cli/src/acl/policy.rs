@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use thane::access::{Rules, Snapshot, Token};
 use thane_api::policy_file::{self, PolicyFile};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use crate::connection::connect;
 use crate::operator::checkpoint::sign_if_due;
@@ -37,7 +37,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane acl policy delete -operator-key=operator.key vault")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
     match words[..] {
         ["set", name, file] => set(parsed, name, file, output),
@@ -49,7 +49,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
-fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(), Failure> {
+fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> CommandResult {
     let PolicyFile {
         rules, warnings, ..
     } = policy_file::parse(file, &read_text(file)?)
@@ -78,7 +78,7 @@ fn set(parsed: &Parsed, name: &str, file: &str, output: &mut Output) -> Result<(
     Ok(output.line(&format!("{done} policy '{name}'."))?)
 }
 
-fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn show(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let known = fetch(&mut connect(parsed)?, "reading the policy")?;
     let rules = known.policy(name).ok_or_else(|| {
         Failure::with_hint(
@@ -89,7 +89,7 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure>
     Ok(output.line(policy_file::render(rules).trim_end())?)
 }
 
-fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
     let now = SystemTime::now();
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));

@@ -6,7 +6,7 @@ use thane::Error;
 use thane::access::{NewToken, Record, UNKNOWN_TOKEN};
 use thane_api::client::{Client, ConnectError};
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use crate::connection::{RPC_ADDR, token};
 use crate::init_directory::InitDirectory;
@@ -57,7 +57,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane acl token revoke -operator-key=operator.key vault-1")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let words: Vec<_> = parsed.args().iter().map(String::as_str).collect();
     match words[..] {
         ["create", name] => create(parsed, name, output),
@@ -76,7 +76,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
-    let policies = parsed[POLICY].iter().flat_map(|names| names.split(','));
+    let policies = parsed.comma_separated(POLICY);
     let mut token = NewToken::generate(name, policies)
         .map_err(|error| Failure::new(format!("Error creating the token: {error}")))?;
     if let Some(file) = parsed.given(SECRET_FILE) {
@@ -89,7 +89,7 @@ fn new_token(parsed: &Parsed, name: &str) -> Result<NewToken, Failure> {
     Ok(token)
 }
 
-fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn create(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let token = new_token(parsed, name)?;
     let mut change = SignedChange::begin_with_any_token(parsed, "creating the token")?;
     let signed = change
@@ -102,7 +102,7 @@ fn create(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     report(parsed, &change, &token, output)
 }
 
-fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let mut token = new_token(parsed, name)?;
     // A concurrent rotation must see this one's token.
     let directory = InitDirectory::find(parsed);
@@ -146,7 +146,7 @@ fn rotate(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failur
     report(parsed, &change, &token, output).and(saved)
 }
 
-fn submit(parsed: &Parsed, change: &mut SignedChange, signed: Signed) -> Result<(), Failure> {
+fn submit(parsed: &Parsed, change: &mut SignedChange, signed: Signed) -> CommandResult {
     change.submit_part(signed.clone())?;
     update_directory(InitDirectory::find(parsed), change, signed);
     Ok(())
@@ -164,7 +164,7 @@ fn report(
     change: &SignedChange,
     token: &NewToken,
     output: &mut Output,
-) -> Result<(), Failure> {
+) -> CommandResult {
     let name = &token.name;
     if token.ttl.is_some() && is_refused(parsed, &token.secret) {
         return Err(Failure::with_hint(
@@ -194,7 +194,7 @@ fn is_refused(parsed: &Parsed, secret: &str) -> bool {
     matches!(connected, Err(ConnectError::Refused(error)) if error.message() == UNKNOWN_TOKEN)
 }
 
-fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> Result<(), Failure> {
+fn revoke(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let mut change = SignedChange::begin_edit(parsed, "revoking the token")?;
     let now = SystemTime::now();
     let is_own = change

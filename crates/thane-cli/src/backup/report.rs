@@ -1,20 +1,16 @@
 //! The output of `thane backup`.
 
 use thane_api::backup::{Keys, Summary};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::RestoreReport;
 
-use crate::encoding::{Format, as_json};
+use crate::encoding::Format;
 
 const ABSENT: &str = "not included";
 
-pub(super) fn summary(
-    summary: &Summary,
-    format: Format,
-    output: &mut Output,
-) -> Result<(), Failure> {
+pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) -> CommandResult {
     if format == Format::Json {
-        return Ok(output.line(&as_json(summary)?)?);
+        return output.json(summary);
     }
     let Summary {
         manifest,
@@ -85,10 +81,10 @@ pub(super) fn summary(
     ];
     let rows =
         rows.map(|(name, text)| [name.to_owned(), text.unwrap_or_else(|| ABSENT.to_owned())]);
-    Ok(output.table(&rows, 1, |_column, _cell| None)?)
+    Ok(output.plain_table(&rows, 1)?)
 }
 
-pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandResult {
     let mut lines = Vec::new();
     if let Some((keys, revision)) = report.consistent_keys.zip(report.revision) {
         lines.push(format!(

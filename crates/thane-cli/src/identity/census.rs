@@ -8,7 +8,7 @@ use thane_wire::rpc::{
     ThaneRequest,
 };
 
-use crate::connection::failed;
+use crate::connection::OrFailed as _;
 
 /// The responses of all cells to one request.
 #[derive(Debug)]
@@ -91,9 +91,7 @@ impl Census {
 }
 
 pub(crate) fn list(client: &mut Client, request: &ListIdentities) -> Result<IdentityList, Failure> {
-    client
-        .call(request)
-        .map_err(|error| failed("listing identities", &error))
+    client.call(request).or_failed("listing identities")
 }
 
 pub(super) fn has_left(member: &MemberIdentity) -> bool {

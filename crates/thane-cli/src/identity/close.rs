@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use thane::identity::{PublicKey, format_key, parse_key};
 use thane_api::documents::identity::{PUBLISHER, VALID};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{ListIdentities, MemberIdentity};
 
 use super::census::{Census, has_left, list};
@@ -29,7 +29,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane identity close-token -operator-key=operator.key ID")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let token = token_argument(parsed)?;
     let mut change = SignedChange::begin_identities(parsed, "closing the token")?;
     change.ensure_key_is_deployed(parsed, None)?;

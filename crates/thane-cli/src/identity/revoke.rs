@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
 use thane_api::documents::identity::{PUBLISHER, VALID};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{
     ListIdentities, MemberIdentity, MemberStatus, OrderStatus, OrderVoter, VoterState,
 };
@@ -44,7 +44,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane identity revoke -operator-key=operator.key web-3")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [wanted] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one member."));
     };
@@ -122,11 +122,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Without a quorum, the voters could not even remove the revoked voter.
-fn ensure_quorum_survives(
-    parsed: &Parsed,
-    name: &str,
-    cell: Option<String>,
-) -> Result<(), Failure> {
+fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> CommandResult {
     let mut client = connect(parsed)?.in_cell(cell);
     // A cell that has no voters, or does not respond, must not prevent a revocation.
     let (Ok(list), Ok(voters)) = (
@@ -202,7 +198,7 @@ fn short_of_quorum<'a>(
 /// Warns of the machines that closing the member's token would refuse, and of other tokens for the
 /// member's name. A machine that has changed its token may still have the earlier token, and the
 /// identity created with that token.
-fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> Result<(), Failure> {
+fn warn_of_tokens(change: &mut SignedChange, member: &MemberIdentity) -> CommandResult {
     if member.name.is_empty() {
         return Ok(());
     }

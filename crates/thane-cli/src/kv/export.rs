@@ -3,12 +3,12 @@
 use thane::cells::DIRECTORY_PREFIX;
 use thane_api::documents::store::KeyDocument;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{ExportKeys, ExportPage, ExportedKey, KeyEntry};
 
 use super::space::{Keys, is_unsupported};
 use super::{SHARED, STALE, for_each_page, the_prefix, with_space, with_stale};
-use crate::connection::{cell, failed, with_connection};
+use crate::connection::{OrFailed as _, cell, with_connection};
 use crate::encoding::as_json_line;
 use crate::fan_out::with_cell;
 
@@ -30,7 +30,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane kv export > store.jsonl")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let prefix = the_prefix(parsed)?;
     let mut keys = Keys::connect(parsed, "reading keys")?;
     let space = if parsed[SHARED] {
@@ -49,7 +49,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         Err(error) if is_unsupported(parsed, &error) => {
             return export_from_earlier_release(parsed, output);
         }
-        first => first.map_err(|error| failed("reading keys", &error))?,
+        first => first.or_failed("reading keys")?,
     };
     // Another cell keeps no state between requests, so its pages may come from different moments.
     let first_revision = page.revision;
@@ -66,9 +66,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
             break;
         };
         request.after.clone_from(&last.entry.key);
-        page = client
-            .call(&request)
-            .map_err(|error| failed("reading keys", &error))?;
+        page = client.call(&request).or_failed("reading keys")?;
         is_atomic &=
             cell(parsed).is_none() || space == "consistent" && page.revision == first_revision;
     }
@@ -108,7 +106,7 @@ fn omission(space: &str, page: &ExportPage) -> Option<&'static str> {
     }
 }
 
-fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn export_from_earlier_release(parsed: &Parsed, output: &mut Output) -> CommandResult {
     // An agent closes the connection after a command that it does not know.
     for_each_page(
         &mut Keys::connect(parsed, "reading keys")?,
@@ -126,7 +124,7 @@ fn write<'a>(
     parsed: &Parsed,
     keys: impl Iterator<Item = (&'a KeyEntry, u64)>,
     output: &mut Output,
-) -> Result<(), Failure> {
+) -> CommandResult {
     // Skip the directory entries that each cell writes about itself, because an import would reject
     // them.
     let keys =

@@ -13,7 +13,7 @@ use thane_api::documents::store::KeyDocument;
 use thane_api::key_space::KeySpace;
 use thane_http::flags_entry;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{EditAction, ImportConsistentKeys, ImportedKey, KeyEdit};
 
 use self::consul_export::ConsulKey;
@@ -51,7 +51,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane kv -store export | thane kv -consistent import")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let (name, input): (_, Box<dyn BufRead>) = match parsed.args() {
         [] => (STDIN, Box::new(io::stdin().lock())),
         [file] if file == "-" => (STDIN, Box::new(io::stdin().lock())),
@@ -222,7 +222,7 @@ struct Waiting {
 }
 
 impl Import {
-    fn add_consul_keys(&mut self, name: &str, keys: Vec<ConsulKey>) -> Result<(), Failure> {
+    fn add_consul_keys(&mut self, name: &str, keys: Vec<ConsulKey>) -> CommandResult {
         let Some(first) = keys.first() else {
             return Ok(());
         };
@@ -266,7 +266,7 @@ impl Import {
         }
     }
 
-    fn add(&mut self, line: u64, document: Result<KeyDocument, Error>) -> Result<(), Failure> {
+    fn add(&mut self, line: u64, document: Result<KeyDocument, Error>) -> CommandResult {
         let (edits, flags) =
             document
                 .and_then(|document| self.edits(document))
@@ -321,7 +321,7 @@ impl Import {
     }
 
     /// Sends the batch.
-    fn write(&mut self) -> Result<(), Failure> {
+    fn write(&mut self) -> CommandResult {
         self.bytes = 0;
         let waiting = std::mem::take(&mut self.waiting);
         let Some(first) = waiting.first() else {

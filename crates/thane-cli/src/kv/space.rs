@@ -14,7 +14,7 @@ use thane_wire::rpc::{
 };
 
 use super::{SHARED, STALE, consistent};
-use crate::connection::{self, cell, failed};
+use crate::connection::{self, OrFailed as _, cell};
 
 thane_term::flags! {
     STORE: bool = "store",
@@ -85,7 +85,7 @@ impl Keys {
         let chosen = chosen(parsed)?;
         let mut keys = Self::in_space(parsed, chosen.unwrap_or(KeySpace::Store))?;
         if chosen.is_none() {
-            let spaces = keys.spaces().map_err(|error| failed(what, &error))?;
+            let spaces = keys.spaces().or_failed(what)?;
             keys.space = KeySpace::named(&spaces.default).unwrap_or(KeySpace::Store);
             keys.is_hidden_from_http =
                 !keys.is_consistent() && spaces.consul == KeySpace::Consistent.name();

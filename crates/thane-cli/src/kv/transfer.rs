@@ -11,7 +11,7 @@ use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::key_space::{KeySpace, is_internal};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 use thane_wire::rpc::{
     Diagnose, ExportKeys, ExportedKey, KeyValue, ReadConsistentKeys, ReplaceKeys, ReplacedKey,
 };
@@ -19,7 +19,7 @@ use thane_wire::rpc::{
 use super::consistent::BATCH_MAX;
 use super::space::Keys;
 use super::the_prefix;
-use crate::connection::{failed, with_connection};
+use crate::connection::{OrFailed as _, failed, with_connection};
 
 thane_term::flags! {
     TO: str = "to",
@@ -50,7 +50,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane kv move -to=consistent")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let to = KeySpace::named(&parsed[TO])
         .ok_or(Failure::Usage("Specify -to=consistent or -to=store."))?;
     let from = to.other();
@@ -194,9 +194,7 @@ fn export(
             after,
             is_stale: false,
         };
-        let page = client
-            .call(&request)
-            .map_err(|error| failed("reading keys", &error))?;
+        let page = client.call(&request).or_failed("reading keys")?;
         if page.is_stale {
             return Err(Failure::with_hint(
                 "The agent is cut off from other members, so it may be missing keys. Nothing was \
@@ -238,7 +236,7 @@ fn held(client: &mut Client, prefix: &str) -> Result<BTreeSet<String>, RpcError>
 }
 
 /// Applies the changes in batches.
-fn replace(client: &mut Client, space: KeySpace, changes: Vec<ReplacedKey>) -> Result<(), Failure> {
+fn replace(client: &mut Client, space: KeySpace, changes: Vec<ReplacedKey>) -> CommandResult {
     let size = |change: &ReplacedKey| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
     let mut changes = changes.into_iter().peekable();
     while let Some(first) = changes.next() {

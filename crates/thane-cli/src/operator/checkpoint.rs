@@ -9,12 +9,12 @@ use thane::access::{Record, Snapshot, kind};
 use thane::identity::{PublicKey, format_key, parse_key};
 use thane_term::format::counted;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{
     ListIdentities, OperatorCoverage, ReadOperatorCoverage, SubmitOperatorRecords,
 };
 
-use crate::connection::failed;
+use crate::connection::OrFailed as _;
 use crate::identity::census::{Census, list};
 use crate::signed_change::{DRY_RUN, SignedChange, fetch, warn, with_operator_key};
 
@@ -56,7 +56,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane operator checkpoint -operator-key=operator.key -retire-join-tokens -dry-run")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let age = if parsed.is_set(MIN_AGE) {
         parsed[MIN_AGE].to_std()
     } else {
@@ -125,7 +125,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 
 /// Signs a checkpoint if one is due, before a change that adds a record. If that fails, the change
 /// still proceeds.
-pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> Result<(), Failure> {
+pub(crate) fn sign_if_due(parsed: &Parsed, change: &mut SignedChange) -> CommandResult {
     if change
         .known
         .plan_checkpoint(Scope::Tokens, before(SystemTime::now(), RETENTION))
@@ -166,10 +166,8 @@ fn sign_covered(change: &mut SignedChange) -> anyhow::Result<()> {
 /// Returns the time up to which the agent has all records, and the reasons why that is not the
 /// present. It then fetches the records again, so that they are at least that recent.
 fn coverage(change: &mut SignedChange) -> Result<(SystemTime, Vec<String>), Failure> {
-    let OperatorCoverage { until_ms, mut gaps } = change
-        .client
-        .call(&ReadOperatorCoverage)
-        .map_err(|error| failed(WHAT, &error))?;
+    let OperatorCoverage { until_ms, mut gaps } =
+        change.client.call(&ReadOperatorCoverage).or_failed(WHAT)?;
     let now = SystemTime::now();
     let until = SystemTime::UNIX_EPOCH
         .checked_add(Duration::from_millis(until_ms))

@@ -9,7 +9,7 @@ use thane::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX};
 use thane::{ErrorCode, ErrorKind};
 use thane_api::client::{Client, RpcError};
 use thane_term::goflags::Parsed;
-use thane_term::output::{Failure, complain};
+use thane_term::output::{CommandResult, Failure, complain};
 use thane_wire::rpc::{Publish, Published};
 
 use super::{Doubt, KEY};
@@ -136,7 +136,7 @@ impl<'a> Feed<'a> {
 
     /// Publishes a batch of lines, retrying while the agent is down. The lines may be published
     /// twice if the agent stopped before it responded.
-    fn publish(&mut self, messages: &[Vec<u8>]) -> Result<(), Failure> {
+    fn publish(&mut self, messages: &[Vec<u8>]) -> CommandResult {
         let mut trouble_since = None;
         let mut is_in_doubt = false;
         loop {

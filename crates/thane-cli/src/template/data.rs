@@ -248,7 +248,7 @@ fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
 fn members(client: &mut Client) -> Result<Value, Error> {
     answered(wait_for_cluster(client))?;
     let mut members = answered(client.members())?;
-    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     let members = members.into_iter().map(|member| {
         let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
         let name = member.name;

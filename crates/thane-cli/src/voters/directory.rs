@@ -6,11 +6,11 @@ use std::fs;
 use thane::access::{Record, kind};
 use thane::identity::PublicKey;
 use thane_term::goflags::Parsed;
-use thane_term::output::{Failure, advise, complain};
+use thane_term::output::{CommandResult, Failure, advise, complain};
 use thane_wire::rpc::{OrderStatus, VoterState};
 
 use super::KEEP_TOKEN;
-use crate::connection::failed;
+use crate::connection::OrFailed as _;
 use crate::identity::close::close_token;
 use crate::init_directory::InitDirectory;
 use crate::signed_change::{SignedChange, warn};
@@ -37,7 +37,7 @@ pub(super) fn update(parsed: &Parsed, change: Change) {
     }
 }
 
-fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Result<(), Failure> {
+fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> CommandResult {
     let [member] = parsed.args() else {
         return Ok(());
     };
@@ -48,10 +48,7 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Res
              closed.",
         ));
     }
-    let status = signed
-        .client
-        .call(&OrderStatus)
-        .map_err(|error| failed(WHAT, &error))?;
+    let status = signed.client.call(&OrderStatus).or_failed(WHAT)?;
     // This agent may not have seen the change yet.
     let others = status
         .into_iter()

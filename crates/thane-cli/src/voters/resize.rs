@@ -2,7 +2,7 @@
 
 use thane::consistent::limits::LONG_KEY_BYTES_MAX;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::ChangeOrder;
 
 use crate::connection::{call, with_connection};
@@ -31,7 +31,7 @@ fn mebibytes(size: &str) -> Option<u64> {
     Some(u64::from(number.trim().parse::<u32>().ok()?) * factor)
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let size = if let [size] = parsed.args() {
         mebibytes(size)
     } else {

@@ -24,7 +24,7 @@ pub(super) fn print(
     };
     let rows = voters.iter().map(|voter| row(name(voter), voter));
     let rows: Vec<_> = [HEAD.map(str::to_owned)].into_iter().chain(rows).collect();
-    output.table(&rows, 0, |_column, _cell| None)?;
+    output.plain_table(&rows, 0)?;
     // During an outage, the list of missing voters has their problems.
     let is_missing = |voter: &OrderVoter| outlook.missing(voters).any(|missing| missing == voter);
     for voter in voters

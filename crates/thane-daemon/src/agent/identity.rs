@@ -17,6 +17,7 @@ use super::config::keys::{DATA_DIR, IDENTITY, JOIN_TOKEN, JOIN_TOKEN_FILE, OPERA
 use super::home;
 use super::operator_keys::{NAMED_MAX, RESIGN_FIRST, read_token_record};
 use super::settings::Settings;
+use crate::replicas::voter_names;
 
 /// The name of the identity file in the data directory.
 const FILE: &str = "identity";
@@ -223,13 +224,7 @@ impl IdentitySettings {
         if self.mode != Mode::Required {
             return Ok(());
         }
-        let voters = node
-            .authority()
-            .await
-            .ok()
-            .flatten()
-            .map(|card| card.voters)
-            .unwrap_or_default();
+        let voters = voter_names(node).await;
         let mut shut_out = Vec::new();
         let mut demoted = Vec::new();
         for member in identities.report().await?.members {

@@ -184,7 +184,7 @@ pub(super) fn member_filters(route: &mut Route) {
 
 async fn list_members(mut caller: Caller, request: Request) -> Reply {
     let mut list = caller.call(FindMembers(request.member_filter()?)).await?;
-    list.members.sort_by(|a, b| a.name.cmp(&b.name));
+    list.members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
     document(&Members::of(&list))
 }
 

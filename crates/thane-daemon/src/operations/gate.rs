@@ -29,16 +29,21 @@ pub(crate) trait Operation: Send + Sized {
     const IS_FOR_HOST: bool = false;
 
     /// The only permission that the operation needs, if that does not depend on the request.
-    /// Otherwise, implement [`Operation::needs`].
+    /// Otherwise, implement [`Operation::needs`]. [`Kind::Agent`] is checked for this member's
+    /// name.
     const PERMISSION: Option<(Kind, Level)> = None;
 
     /// The permissions that the operation needs. An operation that declares none is for root only.
     /// Permissions that depend on the data are checked in [`Operation::run`], which also filters
     /// lists.
-    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
-        Self::PERMISSION.map_or_else(root_only::<Self>, |(kind, level)| {
-            vec![Need::new(kind, "", level)]
-        })
+    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
+        match Self::PERMISSION {
+            None => root_only::<Self>(),
+            Some((Kind::Agent, level)) => {
+                vec![Need::new(Kind::Agent, agent.node.name().to_owned(), level)]
+            }
+            Some((kind, level)) => vec![Need::new(kind, "", level)],
+        }
     }
 
     /// How current the operation's data has to be.

@@ -55,7 +55,7 @@ impl Operation for ListIdentities {
         )
         .await?;
         members.retain(is_wanted);
-        members.sort_by(|one, other| one.name.cmp(&other.name));
+        members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
             id: format_key(&token.id),
             names: token

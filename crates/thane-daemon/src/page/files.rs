@@ -31,54 +31,54 @@ struct File {
     tag: OnceLock<String>,
 }
 
-macro_rules! file {
-    ($name:literal) => {
-        File {
+macro_rules! files {
+    ($($name:literal,)+) => {
+        [$(File {
             name: $name,
             bytes: include_bytes!(concat!("../../page/", $name)),
             compressed: OnceLock::new(),
             tag: OnceLock::new(),
-        }
+        }),+]
     };
 }
 
-static FILES: [File; 36] = [
-    file!("index.html"),
-    file!("about_key.js"),
-    file!("about_member.js"),
-    file!("about_service.js"),
-    file!("app.js"),
-    file!("cells.js"),
-    file!("dom.js"),
-    file!("edit_key.js"),
-    file!("find.js"),
-    file!("ground.js"),
-    file!("happened.js"),
-    file!("highlights.js"),
-    file!("layout.js"),
-    file!("locks.js"),
-    file!("main.js"),
-    file!("maintenance.js"),
-    file!("map.js"),
-    file!("marks.js"),
-    file!("members.js"),
-    file!("model.js"),
-    file!("overview.js"),
-    file!("pen.js"),
-    file!("queries.js"),
-    file!("services.js"),
-    file!("sign_in.js"),
-    file!("store.js"),
-    file!("story.js"),
-    file!("stream.js"),
-    file!("style.css"),
-    file!("topics.js"),
-    file!("tree.js"),
-    file!("verdict.js"),
-    file!("voters.js"),
-    file!("why.js"),
-    file!("words.js"),
-    file!("wrong.js"),
+static FILES: [File; 36] = files![
+    "index.html",
+    "about_key.js",
+    "about_member.js",
+    "about_service.js",
+    "app.js",
+    "cells.js",
+    "dom.js",
+    "edit_key.js",
+    "find.js",
+    "ground.js",
+    "happened.js",
+    "highlights.js",
+    "layout.js",
+    "locks.js",
+    "main.js",
+    "maintenance.js",
+    "map.js",
+    "marks.js",
+    "members.js",
+    "model.js",
+    "overview.js",
+    "pen.js",
+    "queries.js",
+    "services.js",
+    "sign_in.js",
+    "store.js",
+    "story.js",
+    "stream.js",
+    "style.css",
+    "topics.js",
+    "tree.js",
+    "verdict.js",
+    "voters.js",
+    "why.js",
+    "words.js",
+    "wrong.js",
 ];
 
 pub(super) fn routes() -> Router<Page> {

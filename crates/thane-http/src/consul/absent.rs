@@ -3,10 +3,10 @@
 
 use axum::Router;
 use axum::http::Method;
-use axum::response::Response;
 use axum::routing::{any, get};
 
 use super::blocking;
+use crate::error::Reply;
 use crate::params::Name;
 use crate::{Api, ApiError};
 
@@ -52,12 +52,12 @@ pub(crate) fn routes() -> Router<Api> {
     })
 }
 
-async fn empty() -> Result<Response, ApiError> {
+async fn empty() -> Reply {
     blocking::json(&[(); 0])
 }
 
 /// Thane has no configuration entries of any kind.
-async fn entries(method: Method, Name(name): Name) -> Result<Response, ApiError> {
+async fn entries(method: Method, Name(name): Name) -> Reply {
     let is_list = method == Method::GET && !name.contains('/');
     if is_list {
         empty().await

@@ -13,6 +13,7 @@ use thane::access::{Principal, TokenId, UNKNOWN_TOKEN};
 
 use super::blocking;
 use super::records::node_id;
+use crate::error::Reply;
 use crate::params::ApiRequest;
 use crate::server::Declaration::{Checked, Constant, Lists, Needs, Open};
 use crate::server::DeclaredRoute;
@@ -126,10 +127,7 @@ async fn unsupported(State(api): State<Api>) -> ApiError {
     ApiError::not_implemented(text)
 }
 
-async fn own_token(
-    ApiRequest { api, principal, .. }: ApiRequest,
-    request: Parts,
-) -> Result<Response, ApiError> {
+async fn own_token(ApiRequest { api, principal, .. }: ApiRequest, request: Parts) -> Reply {
     if !api.authorizer().is_enforcing() {
         return Err(disabled());
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::response::{IntoResponse as _, Redirect};
 use axum::routing::{get, put};
 use serde_json::json;
 use thane::access::Kind;
@@ -18,6 +18,7 @@ use thane::{Member, Status};
 use super::blocking;
 use super::consistent::status;
 use super::records::node_id;
+use crate::error::Reply;
 use crate::params::{ApiRequest, Name};
 use crate::{Api, ApiError, KeysFrom, Params};
 
@@ -101,7 +102,7 @@ async fn voters(api: &Api) -> Vec<String> {
         .unwrap_or_default()
 }
 
-async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn itself(State(api): State<Api>) -> Reply {
     let node = api.node();
     let settings = api.settings();
     let member = node.local_member().await;
@@ -171,7 +172,7 @@ async fn itself(State(api): State<Api>) -> Result<Response, ApiError> {
     }))
 }
 
-async fn version(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn version(State(api): State<Api>) -> Reply {
     // Consul reports this date if it was built without one.
     let date = "1970-01-01T00:00:01Z";
     blocking::json(
@@ -186,7 +187,7 @@ async fn members(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     if params.has("wan") {
         return blocking::json(&wan::members(&api, &principal).await?);
     }
@@ -202,7 +203,7 @@ async fn members(
     )
 }
 
-async fn metrics(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn metrics(State(api): State<Api>, params: Params) -> Reply {
     if params.get("format") == Some("prometheus") {
         return Ok(Redirect::temporary("/metrics").into_response());
     }
@@ -240,7 +241,7 @@ async fn reload(State(api): State<Api>) -> Result<(), ApiError> {
     api.control().reload().await.map_err(ApiError::internal)
 }
 
-async fn leader(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn leader(State(api): State<Api>) -> Reply {
     match api.settings().keys {
         KeysFrom::Order => status::leader(api.node()).await,
         // The eventually consistent store has no leader, but clients wait until this route reports
@@ -249,7 +250,7 @@ async fn leader(State(api): State<Api>) -> Result<Response, ApiError> {
     }
 }
 
-async fn peers(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn peers(State(api): State<Api>) -> Reply {
     match api.settings().keys {
         KeysFrom::Order => status::peers(api.node()).await,
         KeysFrom::Store => blocking::json(&[api.node().advertise_addr().to_string()]),
@@ -260,7 +261,7 @@ async fn peers(State(api): State<Api>) -> Result<Response, ApiError> {
 fn by_id(
     entries: &BTreeMap<&str, impl serde::Serialize>,
     filter: Option<&super::filter::Filter>,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let Some(filter) = filter else {
         return blocking::json(entries);
     };

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use bytes::Bytes;
 use serde::Serialize;
 use thane::access::Principal;
@@ -21,6 +21,7 @@ pub(crate) use super::index::index;
 use super::index::{CLOCKS_DIFFER_MAX, has_hash, index_after, is_possible, time_of};
 use super::payload::Payload;
 pub(crate) use super::payload::add_index;
+use crate::error::Reply;
 use crate::server::size;
 use crate::{ApiError, JSON, Params};
 
@@ -202,7 +203,7 @@ pub(crate) async fn respond(
     params: &Params,
     mut changes: impl Changes,
     mut evaluate: impl FnMut() -> Result<Answer, ApiError>,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let wanted = Wanted::read(params)?;
     let mut answer = evaluate()?;
     let Some(Wanted { index: known, wait }) = wanted else {
@@ -272,7 +273,7 @@ pub(crate) async fn respond_after<T: Serialize>(
     params: &Params,
     period: Duration,
     evaluate: impl Future<Output = T> + Send,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let wanted = Wanted::read(params)?.filter(|wanted| is_possible(wanted.index, now()));
     if let Some(Wanted { wait, .. }) = wanted {
         tokio::time::sleep(wait.min(period)).await;
@@ -286,7 +287,7 @@ pub(crate) async fn respond_after<T: Serialize>(
 ///
 /// # Errors
 /// If the value cannot be encoded, or is too large.
-pub(crate) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
+pub(crate) fn json(value: &impl Serialize) -> Reply {
     Ok((
         [(header::CONTENT_TYPE, HeaderValue::from_static(JSON))],
         size::json(value)?,

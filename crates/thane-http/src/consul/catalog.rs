@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::Router;
 use axum::extract::State;
-use axum::response::Response;
 use axum::routing::get;
 use serde::Serialize;
 use thane::access::Kind;
@@ -16,6 +15,7 @@ use super::fingerprint::Fingerprint;
 use super::reads::{self, Found, Read};
 use super::records::{CatalogEntry, NodeEntry, ServiceEntry};
 use super::selection::{Near, Selection};
+use crate::error::Reply;
 use crate::params::{Name, ensure_given};
 use crate::{Api, ApiError};
 
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Router<Api> {
         .route("/v1/catalog/gateway-services/{*name}", get(reads::nothing))
 }
 
-async fn datacenters(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn datacenters(State(api): State<Api>) -> Reply {
     blocking::json(&api.datacenters().await?)
 }
 
@@ -58,7 +58,7 @@ fn digest(instance: &Instance) -> u64 {
         .finish()
 }
 
-async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
+async fn services(State(api): State<Api>, read: Read) -> Reply {
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
     let find = |index: &Index| {
@@ -98,11 +98,7 @@ async fn services(State(api): State<Api>, read: Read) -> Result<Response, ApiErr
     .await
 }
 
-async fn service(
-    State(api): State<Api>,
-    Name(name): Name,
-    mut read: Read,
-) -> Result<Response, ApiError> {
+async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {
     ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CATALOG_SERVICE)?;
@@ -125,7 +121,7 @@ async fn service(
     read.respond(&api, &[Subject::service(&name)], find).await
 }
 
-async fn nodes(State(api): State<Api>, mut read: Read) -> Result<Response, ApiError> {
+async fn nodes(State(api): State<Api>, mut read: Read) -> Reply {
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::NODE)?;
     let near = Near::read(&api, &mut read).await;
@@ -164,7 +160,7 @@ enum Form {
     List,
 }
 
-async fn node(api: Api, name: String, read: Read, form: Form) -> Result<Response, ApiError> {
+async fn node(api: Api, name: String, read: Read, form: Form) -> Reply {
     ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::SERVICE)?;
     let find = |index: &Index| {

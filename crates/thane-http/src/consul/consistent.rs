@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use axum::response::Response;
 use thane::Freshness;
 use thane::consistent::{ConsistentError, ConsistentKv, ConsistentStore, Scope, Why};
 use tokio::time::{Instant, sleep_until};
@@ -21,6 +20,7 @@ use tokio::time::{Instant, sleep_until};
 pub(super) use self::sessions::{ensure_session_names_node, watch_checks};
 use super::blocking::{self, Answer, with_spread};
 use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
+use crate::error::Reply;
 use crate::{Api, ApiError, Params};
 
 /// The header that reports how current a response is.
@@ -109,7 +109,7 @@ async fn respond(
     scope: Scope,
     request: Option<&str>,
     read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError> + Send,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let known = blocking::known_index(params)?;
     let mode = Mode::read(params)?;
     let until = Instant::now() + with_spread(blocking::wait(params)?);

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use axum::Router;
-use axum::response::Response;
 use axum::routing::get;
 use serde::Serialize;
 use thane::Coordinate;
 use thane::access::{Kind, Need, Principal};
 
 use super::blocking;
+use crate::error::Reply;
 use crate::params::ApiRequest;
 use crate::{Api, ApiError};
 
@@ -83,7 +83,7 @@ async fn nodes(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     blocking::respond_after(&params, PERIOD, places(&api, &principal)).await
 }
 
@@ -94,7 +94,7 @@ async fn node(
         name,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     principal.require(Need::read(Kind::Node, &name))?;
     let of_node = async || {
         places(&api, &principal)
@@ -111,7 +111,7 @@ async fn node(
     blocking::respond_after(&params, PERIOD, of_node()).await
 }
 
-async fn datacenters(ApiRequest { api, principal, .. }: ApiRequest) -> Result<Response, ApiError> {
+async fn datacenters(ApiRequest { api, principal, .. }: ApiRequest) -> Reply {
     let datacenter = api.settings().datacenter.as_str();
     let coordinates = places(&api, &principal).await;
     blocking::json(&[Area {

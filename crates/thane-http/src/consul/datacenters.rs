@@ -18,6 +18,7 @@ use tower_service::Service as _;
 
 use super::access;
 use super::consistent::ensure_session_names_node;
+use crate::error::Reply;
 use crate::server::{Declaration, declarations};
 use crate::{Api, ApiError, KeysFrom, Params};
 
@@ -202,7 +203,7 @@ impl Api {
         cell: &str,
         request: &Parts,
         body: Body,
-    ) -> Result<Response, ApiError> {
+    ) -> Reply {
         // A client that this agent would refuse must not gain access through the other cell's
         // anonymous policy.
         principal.require_policy()?;
@@ -336,7 +337,7 @@ impl Api {
         mut routes: Router,
         principal: Result<Principal, Error>,
         mut request: Request,
-    ) -> Result<Response, ApiError> {
+    ) -> Reply {
         let method = request.method();
         let path = request.uri().path();
         let declaration = declarations::find(access::DECLARATIONS, method, path);

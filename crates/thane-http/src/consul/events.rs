@@ -9,7 +9,6 @@ mod tests;
 use std::time::Duration;
 
 use axum::Router;
-use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
 use thane::access::{Kind, Need};
@@ -22,6 +21,7 @@ pub(crate) use self::recent::Recent;
 pub use self::target::event_for;
 use self::target::{Target, fired};
 use super::blocking::{self, Changes};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError};
 
@@ -62,7 +62,7 @@ async fn fire(
         params,
     }: ApiRequest,
     Content(payload): Content,
-) -> Result<Response, ApiError> {
+) -> Reply {
     ensure_given(&name, "name")?;
     principal.require(Need::send_event(&name))?;
     if name == REMOTE_EXEC {
@@ -93,7 +93,7 @@ async fn list(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let name = params.get("name").unwrap_or_default();
     let known = blocking::known_index(&params)?;
     let start = Instant::now();

@@ -11,7 +11,6 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::Response;
 use axum::routing::put;
 use bytes::Bytes;
 use thane::access::{Kind, Need, Principal};
@@ -22,6 +21,7 @@ use thane_services::definition::request::{self, CatalogChange};
 use thane_services::{Registry, RegistryError};
 
 use super::blocking;
+use crate::error::Reply;
 use crate::params::Content;
 use crate::{Api, ApiError};
 
@@ -95,7 +95,7 @@ async fn handle(
     action: Action,
     head: &Parts,
     body: Bytes,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let change = request::catalog_change(&body)?;
     if !change.datacenter.is_empty() && change.datacenter != api.settings().datacenter {
         let cells = api.node().cells();

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use axum::Router;
 use axum::extract::State;
-use axum::response::Response;
 use axum::routing::get;
 use thane::access::{Kind, Principal};
 use thane::services::{Health, Index, Instance, Service, Subject, catalog};
@@ -14,6 +13,7 @@ use super::fingerprint::Fingerprint;
 use super::reads::{self, Found, Read};
 use super::records::{CheckEntry, HealthEntry};
 use super::selection::{Near, Selection};
+use crate::error::Reply;
 use crate::params::{Name, ensure_given};
 use crate::{Api, ApiError, Params};
 
@@ -85,11 +85,7 @@ impl<'a> Criteria<'a> {
     }
 }
 
-async fn service(
-    State(api): State<Api>,
-    Name(name): Name,
-    mut read: Read,
-) -> Result<Response, ApiError> {
+async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {
     ensure_given(&name, "service name")?;
     let criteria = Criteria::read(&api, &read.params, &read.principal)?;
     let near = Near::read(&api, &mut read).await;
@@ -162,11 +158,7 @@ fn of_service<'a>(
     )
 }
 
-async fn checks(
-    State(api): State<Api>,
-    Name(name): Name,
-    mut read: Read,
-) -> Result<Response, ApiError> {
+async fn checks(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {
     ensure_given(&name, "service name")?;
     let selection = Selection::read(&read.params, &read.principal);
     let filter = reads::filter(&read.params, &fields::CHECK)?;
@@ -187,7 +179,7 @@ async fn checks(
     read.respond(&api, &[Subject::service(&name)], find).await
 }
 
-async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Response, ApiError> {
+async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Reply {
     ensure_given(&name, "node name")?;
     let filter = reads::filter(&read.params, &fields::CHECK)?;
     let find = |index: &Index| {
@@ -210,11 +202,7 @@ async fn node(State(api): State<Api>, Name(name): Name, read: Read) -> Result<Re
         .await
 }
 
-async fn state(
-    State(api): State<Api>,
-    Name(state): Name,
-    mut read: Read,
-) -> Result<Response, ApiError> {
+async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Reply {
     ensure_given(&state, "check state")?;
     let health = Health::parse(&state);
     let selection = Selection::read(&read.params, &read.principal);

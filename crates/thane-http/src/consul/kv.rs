@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::Router;
 use axum::http::StatusCode;
-use axum::response::Response;
 use axum::routing::{any, get, put};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -31,6 +30,7 @@ use super::blocking::{self, Answer};
 use super::cache::Cache;
 use super::fingerprint::Fingerprint;
 use super::reads::with_freshness;
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
@@ -178,7 +178,7 @@ async fn read(
         name: key,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let wanted = Wanted::authorized(&params, &key, &principal)?;
     let keys = api.keys();
     let store = keys.store(&api).await?;
@@ -465,7 +465,7 @@ async fn write(
         params,
     }: ApiRequest,
     Content(value): Content,
-) -> Result<Response, ApiError> {
+) -> Reply {
     ensure_given(&key, "key name")?;
     principal.require(Need::write(access::Kind::Key, &key))?;
     refuse_locks(&params)?;
@@ -504,7 +504,7 @@ async fn delete(
         name: key,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let is_tree = params.has("recurse");
     authorize_deletion(&key, is_tree, &principal)?;
     refuse_locks(&params)?;

@@ -3,12 +3,12 @@
 use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::Response;
 use axum::routing::get;
 use serde_json::{Value, json};
 
 use super::blocking;
 use super::records::node_id;
+use crate::error::Reply;
 use crate::{Api, ApiError, Params};
 
 /// The state of the voters, as [`Control::raft_status`](crate::Control::raft_status) reports it.
@@ -47,7 +47,7 @@ fn no_leader() -> ApiError {
     ApiError::internal("No cluster leader")
 }
 
-async fn configuration(State(api): State<Api>, params: Params) -> Result<Response, ApiError> {
+async fn configuration(State(api): State<Api>, params: Params) -> Reply {
     let status = api.control().raft_status().await?;
     if !status.has_quorum && !params.has("stale") {
         return Err(no_leader());
@@ -63,7 +63,7 @@ async fn configuration(State(api): State<Api>, params: Params) -> Result<Respons
 }
 
 /// As in Consul, the status is 429 unless every voter is healthy.
-async fn health(State(api): State<Api>) -> Result<Response, ApiError> {
+async fn health(State(api): State<Api>) -> Reply {
     let status = api.control().raft_status().await?;
     if !status.has_quorum {
         return Err(no_leader());

@@ -6,7 +6,6 @@ mod fallback;
 use std::net::IpAddr;
 
 use axum::http::HeaderMap;
-use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
 use serde::Serialize;
@@ -21,6 +20,7 @@ use super::blocking::{self, Answer, Changes};
 use super::fingerprint::Fingerprint;
 use super::reads::with_age;
 use super::records::HealthEntry;
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content};
 use crate::{Api, ApiError, KeysFrom, Params};
 
@@ -59,10 +59,7 @@ fn lookup_error(error: thane::Error) -> ApiError {
     }
 }
 
-async fn create(
-    ApiRequest { api, principal, .. }: ApiRequest,
-    Content(body): Content,
-) -> Result<Response, ApiError> {
+async fn create(ApiRequest { api, principal, .. }: ApiRequest, Content(body): Content) -> Reply {
     let document = QueryDocument::parse(&body)?;
     if !document.id.is_empty() {
         return Err(ApiError::internal(
@@ -135,7 +132,7 @@ async fn list(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     respond(&api, &params, |mut all| {
         all.retain(|query| principal.sees(Kind::Query, &query.definition.name));
         Ok(all)
@@ -150,7 +147,7 @@ async fn read(
         name: id,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     respond(&api, &params, |mut all| {
         all.retain(|query| query.id.eq_ignore_ascii_case(&id));
         let query = all
@@ -167,7 +164,7 @@ async fn respond(
     api: &Api,
     params: &Params,
     select: impl Fn(Vec<PreparedQuery>) -> Result<Vec<PreparedQuery>, ApiError> + Send + Sync,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let services = api.node().services();
     let queries = queries(api);
     services.loaded().await.map_err(ApiError::internal)?;
@@ -216,7 +213,7 @@ async fn explain(
         name,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let query = queries(&api).resolve(&name).await.map_err(lookup_error)?;
     principal.require(query.definition.need(Level::Read))?;
     unblockable(&api, &json!({ "Query": QueryDocument::of(query) }))
@@ -242,7 +239,7 @@ async fn execute(
     }: ApiRequest,
     client: Option<Extension<ClientIp>>,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let mut options = Options::default();
     params
         .get("near")
@@ -310,7 +307,7 @@ fn forwarded_for(headers: &HeaderMap) -> Option<IpAddr> {
 
 /// Adds the headers of a blocking query. Go's client requires them even on routes that cannot block
 /// in Consul.
-fn unblockable(api: &Api, body: &impl Serialize) -> Result<Response, ApiError> {
+fn unblockable(api: &Api, body: &impl Serialize) -> Reply {
     let mut response = blocking::json(body)?;
     blocking::add_index(response.headers_mut(), 1);
     Ok(with_age(response, api.node().services().catalog()))

@@ -15,6 +15,7 @@ use super::cache::Cache;
 use super::filter::Filter;
 use super::filter::fields::Kind;
 use super::payload::LAST_CONTACT;
+use crate::error::Reply;
 use crate::server::size;
 use crate::{Api, ApiError, Params};
 
@@ -140,7 +141,7 @@ pub(crate) fn fits<T: Serialize>(
 }
 
 /// Responds with a list that is always empty. Clients can still block on it.
-pub(crate) async fn nothing(State(api): State<Api>, read: Read) -> Result<Response, ApiError> {
+pub(crate) async fn nothing(State(api): State<Api>, read: Read) -> Reply {
     let nothing = |_: &Index| Found::list(std::iter::empty::<(u64, ())>(), None);
     read.respond(&api, &[Subject::Nodes], nothing).await
 }
@@ -158,7 +159,7 @@ impl Read {
         api: &Api,
         subjects: &[Subject],
         find: impl Fn(&Index) -> Result<Found, ApiError>,
-    ) -> Result<Response, ApiError> {
+    ) -> Reply {
         let services = api.node().services();
         services.loaded().await.map_err(ApiError::internal)?;
         let catalog = services.catalog();

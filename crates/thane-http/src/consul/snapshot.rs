@@ -4,11 +4,12 @@
 use axum::Router;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use axum::routing::get;
 use thane::access::{Level, Need};
 
 use super::blocking;
+use crate::error::Reply;
 use crate::params::ApiRequest;
 use crate::{Api, ApiError, Params};
 
@@ -32,7 +33,7 @@ async fn save(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     require_own_datacenter(&api, &params)?;
     principal.require_all(&Need::backup(Level::Read))?;
     let Snapshot { index, file } = api.control().save_snapshot(params.has("stale")).await?;

@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{
     EditAction, KeyEdit, ListCells, ReadKeys, Request, ResponseBody, Shared, WriteKeys,
 };
 
 use super::process::Scratch;
-use super::stage::{Stage, expect, failed, free_ports, perform};
+use super::stage::{OrFailed as _, Stage, expect, free_ports, perform};
 
 const CELLS: [&str; 3] = ["eu", "us", "asia"];
 /// Three names per cell. The last member of each cell is a database.
@@ -32,11 +32,11 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(_parsed: &Parsed, output: &mut Output) -> CommandResult {
     perform(output, story)
 }
 
-fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
+fn story(scratch: &Scratch, output: &mut Output) -> CommandResult {
     let agents = free_ports(NAMES.len())?;
     let seed = format!("{}:{}", Ipv4Addr::LOCALHOST, agents[0].gossip);
     let stage = &mut Stage::begin_named(scratch, output, &NAMES, &agents, |agent| {
@@ -86,9 +86,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     share_key(stage)?;
 
     for process in &mut stage.processes[6..] {
-        process
-            .kill()
-            .map_err(|error| failed("stop an agent", error))?;
+        process.kill().or_failed("stop an agent")?;
     }
     stage.say(
         "Killed every agent in asia. The other cells keep working, and commands report the missing \
@@ -101,10 +99,10 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     )
 }
 
-fn show_cells(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn show_cells(stage: &mut Stage<'_>) -> CommandResult {
     let cells = stage.clients[0]
         .call(&ListCells { pings: true })
-        .map_err(|error| failed("list the cells", error))?;
+        .or_failed("list the cells")?;
     cells.iter().try_for_each(|it| {
         stage.line(&format!(
             "           {:6}{:13}{}",
@@ -115,11 +113,11 @@ fn show_cells(stage: &mut Stage<'_>) -> Result<(), Failure> {
     })
 }
 
-fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn send_event(stage: &mut Stage<'_>) -> CommandResult {
     for client in &mut stage.clients {
         client
             .stream_at_once("user:deploy")
-            .map_err(|error| failed("listen for events", error))?;
+            .or_failed("listen for events")?;
     }
     let since = Instant::now();
     let event = Request::Event {
@@ -129,11 +127,11 @@ fn send_event(stage: &mut Stage<'_>) -> Result<(), Failure> {
     };
     stage.clients[0]
         .ask_cells(&event, |_cell, _sent| ())
-        .map_err(|error| failed("send an event", error))?;
+        .or_failed("send an event")?;
     for client in &mut stage.clients {
         let heard = client
             .next_record(Some(since + EVENT_MAX))
-            .map_err(|error| failed("listen for events", error))?;
+            .or_failed("listen for events")?;
         expect(heard.is_some(), "an agent missed the event")?;
     }
     stage.say(&format!(
@@ -166,7 +164,7 @@ fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
             Err(error) => lines.push(format!("           {cell:6}missed: {error}")),
         }
     });
-    asked.map_err(|error| failed("query the cells", error))?;
+    asked.or_failed("query the cells")?;
     lines.sort();
     stage.say(&format!(
         "thane members -all-cells -tag role=db:\n{}",
@@ -175,7 +173,7 @@ fn find_databases(stage: &mut Stage<'_>) -> Result<usize, Failure> {
     Ok(found)
 }
 
-fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn share_key(stage: &mut Stage<'_>) -> CommandResult {
     let key = "config/color".to_owned();
     let since = Instant::now();
     let read = Shared(ReadKeys {
@@ -189,7 +187,7 @@ fn share_key(stage: &mut Stage<'_>) -> Result<(), Failure> {
     }];
     stage.clients[4]
         .call(&Shared(WriteKeys { edits }))
-        .map_err(|error| failed("write a key", error))?;
+        .or_failed("write a key")?;
     stage.wait("share a key", |stage| {
         Ok(stage
             .clients

@@ -7,12 +7,12 @@ use std::time::Instant;
 use thane_api::documents::store::shown;
 use thane_term::format::table;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{EditAction, KeyEdit, KeyEntry, KeyValue, ReadKeys, WriteKeys};
 
 use super::process::Scratch;
 use super::relay::Relays;
-use super::stage::{ASH, BIRCH, CEDAR, NAMES, Stage, failed, free_ports, perform};
+use super::stage::{ASH, BIRCH, CEDAR, NAMES, OrFailed as _, Stage, free_ports, perform};
 
 pub fn flags() -> FlagSet {
     FlagSet::new(
@@ -26,11 +26,11 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(_parsed: &Parsed, output: &mut Output) -> CommandResult {
     perform(output, story)
 }
 
-fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
+fn story(scratch: &Scratch, output: &mut Output) -> CommandResult {
     // Each agent is behind a relay.
     let found = free_ports(2 * NAMES.len())?;
     let (agents, outer) = found.split_at(NAMES.len());
@@ -39,7 +39,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
         .zip(agents)
         .map(|(outer, agent)| (outer.gossip, agent.gossip));
     let pairs: Vec<_> = pairs.collect();
-    let relays = Relays::start(&pairs).map_err(|error| failed("open ports on 127.0.0.1", error))?;
+    let relays = Relays::start(&pairs).or_failed("open ports on 127.0.0.1")?;
     let address = |agent: usize| format!("{}:{}", Ipv4Addr::LOCALHOST, pairs[agent].0);
     let stage = &mut Stage::begin(scratch, output, agents, |agent| {
         let advertise = format!("-advertise={}", address(agent));
@@ -96,7 +96,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     show(stage)
 }
 
-fn put(stage: &mut Stage<'_>, agent: usize, key: &str, value: &str) -> Result<(), Failure> {
+fn put(stage: &mut Stage<'_>, agent: usize, key: &str, value: &str) -> CommandResult {
     write(
         stage,
         agent,
@@ -107,15 +107,13 @@ fn put(stage: &mut Stage<'_>, agent: usize, key: &str, value: &str) -> Result<()
     )
 }
 
-fn write(stage: &mut Stage<'_>, agent: usize, edit: KeyEdit) -> Result<(), Failure> {
+fn write(stage: &mut Stage<'_>, agent: usize, edit: KeyEdit) -> CommandResult {
     let written = stage.clients[agent].call(&WriteKeys { edits: vec![edit] });
-    written
-        .map(drop)
-        .map_err(|error| failed("write to the store", error))
+    written.map(drop).or_failed("write to the store")
 }
 
 /// Prints a table with a row for each key and a column for each agent.
-fn show(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn show(stage: &mut Stage<'_>) -> CommandResult {
     let stores = (0..NAMES.len()).map(|agent| read(stage, agent));
     let stores = stores.collect::<Result<Vec<_>, _>>()?;
     let mut keys: Vec<_> = stores.iter().flatten().map(|entry| &entry.key).collect();
@@ -143,7 +141,7 @@ fn show(stage: &mut Stage<'_>) -> Result<(), Failure> {
         .try_for_each(|line| stage.line(&format!("             {line}")))
 }
 
-fn wait_for_the_same(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn wait_for_the_same(stage: &mut Stage<'_>) -> CommandResult {
     stage.wait("converge", |stage| {
         let first = read(stage, ASH)?;
         Ok(first == read(stage, BIRCH)? && first == read(stage, CEDAR)?)
@@ -153,5 +151,5 @@ fn wait_for_the_same(stage: &mut Stage<'_>) -> Result<(), Failure> {
 fn read(stage: &mut Stage<'_>, agent: usize) -> Result<Vec<KeyEntry>, Failure> {
     stage.clients[agent]
         .call(&ReadKeys::default())
-        .map_err(|error| failed("read the store", error))
+        .or_failed("read the store")
 }

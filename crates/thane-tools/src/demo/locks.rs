@@ -5,13 +5,13 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{
     ChangeSession, ListSessions, LockTaken, OrderStatus, SessionChange, TakeLock, VoterState,
 };
 
 use super::process::Scratch;
-use super::stage::{NAMES, Stage, expect, failed, free_ports, perform};
+use super::stage::{NAMES, OrFailed as _, Stage, expect, free_ports, perform};
 
 /// The lease of the workers' sessions.
 const LEASE: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(_parsed: &Parsed, output: &mut Output) -> CommandResult {
     perform(output, story)
 }
 
@@ -48,16 +48,14 @@ impl Worker {
         };
         let session = stage.clients[agent]
             .call(&open)
-            .map_err(|error| failed("open a session", error))?;
+            .or_failed("open a session")?;
         Ok(Self { agent, session })
     }
 
-    fn renew(&self, stage: &mut Stage<'_>) -> Result<(), Failure> {
+    fn renew(&self, stage: &mut Stage<'_>) -> CommandResult {
         let request = ChangeSession::new(SessionChange::Renew, &self.session);
         let changed = stage.clients[self.agent].call(&request);
-        changed
-            .map(drop)
-            .map_err(|error| failed("renew a session", error))
+        changed.map(drop).or_failed("renew a session")
     }
 
     /// Returns the fencing token, or `None` if another worker holds the lock.
@@ -70,7 +68,7 @@ impl Worker {
         };
         let LockTaken { fence, .. } = stage.clients[self.agent]
             .call(&take)
-            .map_err(|error| failed("acquire the lock", error))?;
+            .or_failed("acquire the lock")?;
         Ok(Some(fence).filter(|fence| *fence > 0))
     }
 }
@@ -89,7 +87,7 @@ impl Storage {
     }
 }
 
-fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
+fn story(scratch: &Scratch, output: &mut Output) -> CommandResult {
     let agents = free_ports(NAMES.len())?;
     let join = format!("-retry-join={}:{}", Ipv4Addr::LOCALHOST, agents[0].gossip);
     let voters = format!("-voters={}", NAMES.join(","));
@@ -139,9 +137,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     ))?;
     show(stage, second)?;
 
-    stage.processes[first]
-        .kill()
-        .map_err(|error| failed("stop an agent", error))?;
+    stage.processes[first].kill().or_failed("stop an agent")?;
     let since = Instant::now();
     stage.say(&format!(
         "{here}'s machine fails, taking down both the lock holder and the leader."
@@ -183,9 +179,9 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Prints the locks as one agent sees them.
-fn show(stage: &mut Stage<'_>, agent: usize) -> Result<(), Failure> {
+fn show(stage: &mut Stage<'_>, agent: usize) -> CommandResult {
     let sessions = stage.clients[agent].call(&ListSessions);
-    for session in sessions.map_err(|error| failed("list the sessions", error))? {
+    for session in sessions.or_failed("list the sessions")? {
         for lock in &session.locks {
             stage.line(&format!(
                 "             {}  {}  fence {}",

@@ -9,11 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{ListServices, RegisterServices, ServiceEntry};
 
 use super::process::Scratch;
-use super::stage::{ASH, BIRCH, CEDAR, NAMES, Stage, failed, free_ports, perform};
+use super::stage::{ASH, BIRCH, CEDAR, NAMES, OrFailed as _, Stage, free_ports, perform};
 
 /// The timeout for a request.
 const REQUEST_MAX: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub fn flags() -> FlagSet {
     )
 }
 
-pub fn run(_parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub fn run(_parsed: &Parsed, output: &mut Output) -> CommandResult {
     perform(output, story)
 }
 
@@ -104,7 +104,7 @@ struct Requests {
 impl Requests {
     /// Sends a request to the next healthy instance, and falls back to the following ones if it
     /// fails.
-    fn send(&mut self, stage: &mut Stage<'_>) -> Result<(), Failure> {
+    fn send(&mut self, stage: &mut Stage<'_>) -> CommandResult {
         let instances = healthy(stage)?;
         self.turn += 1;
         for attempt in 0..instances.len() {
@@ -128,14 +128,14 @@ impl Requests {
         stage: &mut Stage<'_>,
         count: usize,
         what: &str,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         stage.wait(what, |stage| {
             self.send(stage)?;
             Ok(healthy(stage)?.len() == count)
         })
     }
 
-    fn send_for(&mut self, stage: &mut Stage<'_>, time: Duration) -> Result<(), Failure> {
+    fn send_for(&mut self, stage: &mut Stage<'_>, time: Duration) -> CommandResult {
         let until = Instant::now() + time;
         stage.wait("serve requests", |stage| {
             self.send(stage)?;
@@ -155,7 +155,7 @@ impl Requests {
     }
 }
 
-fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
+fn story(scratch: &Scratch, output: &mut Output) -> CommandResult {
     let found = free_ports(NAMES.len() + 1)?;
     let (agents, web) = found.split_at(NAMES.len());
     let join = format!("-retry-join={}:{}", Ipv4Addr::LOCALHOST, agents[0].gossip);
@@ -166,7 +166,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     let instances = [(web[0].gossip, NAMES[ASH]), (web[0].rpc, NAMES[BIRCH])];
     let instances = instances.map(|(port, name)| Instance::start(port, name));
     let instances = instances.into_iter().collect::<Result<Vec<_>, _>>();
-    let mut instances = instances.map_err(|error| failed("start the service", error))?;
+    let mut instances = instances.or_failed("start the service")?;
     let mut requests = Requests::default();
 
     stage.wait("find each other", |stage| {
@@ -201,14 +201,12 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
     requests.send_for(stage, Duration::from_secs(1))?;
     stage.say(&format!("Requests kept succeeding: {}.", requests.counts()))?;
 
-    instances[BIRCH] = Instance::start(instances[BIRCH].port, NAMES[BIRCH])
-        .map_err(|error| failed("restart the service", error))?;
+    instances[BIRCH] =
+        Instance::start(instances[BIRCH].port, NAMES[BIRCH]).or_failed("restart the service")?;
     requests.send_until_healthy(stage, 2, "find the instance again")?;
     stage.say("birch's instance is back.")?;
     instances[ASH].stop();
-    stage.processes[ASH]
-        .kill()
-        .map_err(|error| failed("stop ash", error))?;
+    stage.processes[ASH].kill().or_failed("stop ash")?;
     let since = Instant::now();
     stage.say("Now ash's whole machine fails, including the agent.")?;
     requests.send_until_healthy(stage, 1, "notice that ash is gone")?;
@@ -222,7 +220,7 @@ fn story(scratch: &Scratch, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Registers an agent's instance, with a health check.
-fn register(stage: &mut Stage<'_>, agent: usize, port: u16) -> Result<(), Failure> {
+fn register(stage: &mut Stage<'_>, agent: usize, port: u16) -> CommandResult {
     let url = format!("http://{}:{port}/", Ipv4Addr::LOCALHOST);
     let check = serde_json::json!({ "http": url, "interval": "1s", "timeout": "1s" });
     let service = serde_json::json!({ "service": { "name": "web", "port": port, "check": check } });
@@ -231,13 +229,11 @@ fn register(stage: &mut Stage<'_>, agent: usize, port: u16) -> Result<(), Failur
         text: service.to_string().into_bytes(),
     };
     let registered = stage.clients[agent].call(&request);
-    registered
-        .map(drop)
-        .map_err(|error| failed("register the service", error))
+    registered.map(drop).or_failed("register the service")
 }
 
 /// Prints the instances as cedar sees them.
-fn show(stage: &mut Stage<'_>) -> Result<(), Failure> {
+fn show(stage: &mut Stage<'_>) -> CommandResult {
     for it in instances(stage)? {
         stage.line(&format!(
             "             web  {:5}  {}:{}  {}",
@@ -254,7 +250,7 @@ fn instances(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {
     };
     stage.clients[CEDAR]
         .call(&request)
-        .map_err(|error| failed("list the services", error))
+        .or_failed("list the services")
 }
 
 fn healthy(stage: &mut Stage<'_>) -> Result<Vec<ServiceEntry>, Failure> {

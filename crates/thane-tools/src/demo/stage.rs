@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use thane_api::client::Client;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::LOG_TAIL_LINES;
 use super::ports::{self, Ports};
@@ -36,15 +36,26 @@ pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {
     Failure::new(format!("The demonstration failed: cannot {what}: {error}."))
 }
 
+/// Applies [`failed`] to an error.
+pub(super) trait OrFailed<T> {
+    fn or_failed(self, what: &str) -> Result<T, Failure>;
+}
+
+impl<T, E: std::fmt::Display> OrFailed<T> for Result<T, E> {
+    fn or_failed(self, what: &str) -> Result<T, Failure> {
+        self.map_err(|error| failed(what, error))
+    }
+}
+
 pub(super) fn free_ports(count: usize) -> Result<Vec<Ports>, Failure> {
-    ports::find(count).map_err(|error| failed("find free ports on 127.0.0.1", error))
+    ports::find(count).or_failed("find free ports on 127.0.0.1")
 }
 
 /// Runs a story, and prints the agents' last log lines if it fails.
 pub(super) fn perform(
     output: &mut Output,
-    story: impl FnOnce(&Scratch, &mut Output) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    story: impl FnOnce(&Scratch, &mut Output) -> CommandResult,
+) -> CommandResult {
     let mut scratch = Scratch::new()
         .map_err(|error| Failure::new(format!("Cannot create a log directory: {error}")))?;
     let outcome = story(&scratch, output);
@@ -99,9 +110,7 @@ impl<'a> Stage<'a> {
                 ports: *ports,
             };
             let process = AgentProcess::start(&plan, scratch, &flags(agent));
-            stage
-                .processes
-                .push(process.map_err(|error| failed("start an agent", error))?);
+            stage.processes.push(process.or_failed("start an agent")?);
             let client = stage.connect(&plan.rpc_address())?;
             stage.clients.push(client);
         }
@@ -124,7 +133,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Fails if the demo was interrupted.
-    fn go_on(&self) -> Result<(), Failure> {
+    fn go_on(&self) -> CommandResult {
         match self.interrupts.try_recv() {
             Ok(_interrupted) => Err(Failure::new("Interrupted; all agents are stopped.")),
             Err(_none) => Ok(()),
@@ -132,12 +141,12 @@ impl<'a> Stage<'a> {
     }
 
     /// Prints a sentence, prefixed with the elapsed time.
-    pub(super) fn say(&mut self, text: &str) -> Result<(), Failure> {
+    pub(super) fn say(&mut self, text: &str) -> CommandResult {
         let at = self.begun.elapsed().as_secs_f64();
         self.line(&format!("{at:5.1} s  {text}"))
     }
 
-    pub(super) fn line(&mut self, text: &str) -> Result<(), Failure> {
+    pub(super) fn line(&mut self, text: &str) -> CommandResult {
         Ok(self.output.line(text)?)
     }
 
@@ -147,9 +156,7 @@ impl<'a> Stage<'a> {
         wanted: impl Fn(usize, usize) -> Option<&'static str>,
     ) -> Result<bool, Failure> {
         for (at, client) in self.clients.iter_mut().enumerate() {
-            let members = client
-                .members()
-                .map_err(|error| failed("list the members", error))?;
+            let members = client.members().or_failed("list the members")?;
             let sees = |of: usize| {
                 wanted(at, of).is_none_or(|status| {
                     members
@@ -169,7 +176,7 @@ impl<'a> Stage<'a> {
         &mut self,
         what: &str,
         mut holds: impl FnMut(&mut Self) -> Result<bool, Failure>,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let until = Instant::now() + STEP_TIMEOUT;
         while !holds(self)? {
             self.go_on()?;
@@ -184,7 +191,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-pub(super) fn expect(holds: bool, otherwise: &str) -> Result<(), Failure> {
+pub(super) fn expect(holds: bool, otherwise: &str) -> CommandResult {
     if holds {
         Ok(())
     } else {

@@ -11,7 +11,7 @@ use thane_daemon::agent::home;
 use thane_term::format::wrap;
 use thane_term::goflags::{Flag, FlagSet, Parsed};
 use thane_term::hostport::error_text;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal;
 use thane_wire::text;
 
@@ -127,7 +127,7 @@ struct Document<'a> {
     written: &'a [String],
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let is_dry_run = parsed[DRY_RUN];
     if parsed.args().is_empty() {
@@ -183,7 +183,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
 fn options(parsed: &Parsed) -> Result<Options, Failure> {
     let text = |flag| parsed.non_empty(flag).map(str::to_owned);
     let names = |flag: Flag<[String]>| {
-        let names = parsed[flag].iter().flat_map(|names| names.split(','));
+        let names = parsed.comma_separated(flag);
         names
             .map(str::trim)
             .filter(|name| !name.is_empty())

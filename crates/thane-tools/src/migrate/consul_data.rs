@@ -22,7 +22,7 @@ use thane_cli::connection::{connect, token};
 use thane_cli::progress::Progress;
 use thane_cli::signed_change::{DRY_RUN, OPERATOR_KEY, with_operator_key};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use self::acl::{AclTarget, ConsulAcl};
 use self::consul::Consul;
@@ -129,11 +129,7 @@ impl Part {
                 "-only must be keys, services, queries or acl.",
             )),
         };
-        parsed[ONLY]
-            .iter()
-            .flat_map(|names| names.split(','))
-            .map(named)
-            .collect()
+        parsed.comma_separated(ONLY).map(named).collect()
     }
 }
 
@@ -150,7 +146,7 @@ fn preference(parsed: &Parsed) -> Result<Preference, Failure> {
     }
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if !parsed.args().is_empty() {
         return Err(Failure::Usage(
             "This command takes no arguments. Give Consul's address with -from.",

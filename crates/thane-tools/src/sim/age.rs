@@ -7,7 +7,7 @@ use thane_sim::age::{
     Aging, MONTH_DAYS, Setup, Violation, WARM_UP_MONTHS, growth_per_year, spread,
 };
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{count, count_up_to, no_arguments, number};
 
@@ -51,7 +51,7 @@ fn violated(violation: &Violation) -> Failure {
     Failure::Aside(format!("A guarantee was violated: {violation}."))
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let seed = number(parsed, SEED)?;
     let months = count(parsed, MONTHS)?;

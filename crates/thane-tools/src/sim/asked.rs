@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::thread::available_parallelism;
 
 use thane_term::goflags::{AnyFlag, Flag, Parsed};
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 
 thane_term::flags! {
     pub(super) THREADS: i64 = "threads",
@@ -13,7 +13,7 @@ thane_term::flags! {
 }
 
 /// Rejects positional arguments.
-pub(super) fn no_arguments(parsed: &Parsed) -> Result<(), Failure> {
+pub(super) fn no_arguments(parsed: &Parsed) -> CommandResult {
     if parsed.args().is_empty() {
         Ok(())
     } else {
@@ -74,7 +74,7 @@ pub(super) fn count_up_to(parsed: &Parsed, flag: Flag<i64>, most: usize) -> Resu
 
 /// Rejects flags that have no effect in the situation that `case` describes, such as "without
 /// -nodes".
-pub(super) fn none_of(parsed: &Parsed, flags: &[&dyn AnyFlag], case: &str) -> Result<(), Failure> {
+pub(super) fn none_of(parsed: &Parsed, flags: &[&dyn AnyFlag], case: &str) -> CommandResult {
     match parsed.first_set(flags) {
         None => Ok(()),
         Some(name) => Err(Failure::with_hint(

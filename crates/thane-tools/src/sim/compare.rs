@@ -1,9 +1,9 @@
 //! `thane sim compare`: compares two settings over the same seeds.
 
-use thane_cli::encoding::{Format, as_json};
+use thane_cli::encoding::Format;
 use thane_sim::lab::{Comparison, Setup, html, text};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::run::{Runs, begun, setup_failure, with_argument, with_runs, with_setup};
 
@@ -21,7 +21,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane sim compare -html both.html today.toml tomorrow.toml")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [a, b] = parsed.args() else {
         return Err(Failure::Usage("Specify two configurations, A and B."));
     };
@@ -59,7 +59,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     }
     runs.page.write(|| html::comparison_page(&both, &command))?;
     match runs.format {
-        Format::Json => output.line(&as_json(&both.document(&command))?)?,
+        Format::Json => output.json(&both.document(&command))?,
         Format::Text => print_result(&both, &command, output)?,
     }
     Ok(())
@@ -86,7 +86,7 @@ fn stopped() -> Failure {
     Failure::new("Interrupted before both configurations were measured.")
 }
 
-fn print_result(both: &Comparison, command: &str, output: &mut Output) -> Result<(), Failure> {
+fn print_result(both: &Comparison, command: &str, output: &mut Output) -> CommandResult {
     for (name, study) in [("A", &both.a), ("B", &both.b)] {
         output.line("")?;
         for finding in text::findings(study) {

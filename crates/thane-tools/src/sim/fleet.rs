@@ -7,7 +7,7 @@ use thane_cli::progress::Progress;
 use thane_sim::Crash;
 use thane_sim::fleet::{Fault, Fleet, Reach, Shape, Violation, drill};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{count, invalid, no_arguments, none_of, number};
 use super::room;
@@ -92,7 +92,7 @@ fn violated(violation: &Violation) -> Failure {
     Failure::Aside(format!("A guarantee of cells was violated. {violation}."))
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let seed = number(parsed, SEED)?;
     let seconds = count(parsed, SECONDS)? as u64;
@@ -249,7 +249,7 @@ fn event(fleet: &mut Fleet) -> Result<String, Failure> {
     ))
 }
 
-fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> Result<(), Failure> {
+fn drills(first: u64, count: usize, shape: Shape, output: &mut Output) -> CommandResult {
     let mut failed = 0;
     for seed in (first..).take(count) {
         let fault = Fault::of_seed(seed);

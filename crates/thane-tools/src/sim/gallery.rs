@@ -3,7 +3,7 @@
 
 use thane_sim::lab::{FAULT_KINDS, GALLERY, KEYS};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Output};
 
 use super::asked::no_arguments;
 
@@ -17,7 +17,7 @@ pub(super) fn list_flags() -> FlagSet {
     .example("thane sim -scenario partition -nodes 30")
 }
 
-pub(super) fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let none = |_: usize, _: &str| None;
     let rows: Vec<[String; 2]> = GALLERY
@@ -40,7 +40,7 @@ pub(super) fn keys_flags() -> FlagSet {
     .example("thane sim -set gossip_interval=100ms -set other_share=50% -set other.detector=serf")
 }
 
-pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let mut rows = vec![
         [
@@ -66,6 +66,6 @@ pub(super) fn keys(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> 
             .iter()
             .map(|(example, help)| [(*example).to_owned(), (*help).to_owned()]),
     );
-    output.table(&rows, 1, |_, _| None)?;
+    output.plain_table(&rows, 1)?;
     Ok(())
 }

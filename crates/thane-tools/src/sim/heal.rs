@@ -9,7 +9,7 @@ use thane_sim::healing::{Division, Healed, heal_all};
 use thane_sim::lab::Setup;
 use thane_sim::sweep::seeds;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{BASE, CASES_MAX, count, count_up_to, invalid, no_arguments, none_of, number};
 use super::room;
@@ -84,7 +84,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane sim heal -nodes 50 -here 25 -seconds 259200 -loss 10 -pace 100")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let is_given = parsed.is_set(NODES);
     let divisions = if is_given {

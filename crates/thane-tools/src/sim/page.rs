@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write as _;
 
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 
 thane_term::flags! {
     HTML: str = "html",
@@ -39,7 +39,7 @@ impl Page {
     }
 
     /// Writes the report, if one was requested.
-    pub(super) fn write(&self, page: impl FnOnce() -> String) -> Result<(), Failure> {
+    pub(super) fn write(&self, page: impl FnOnce() -> String) -> CommandResult {
         let Some((path, file)) = &self.0 else {
             return Ok(());
         };

@@ -2,12 +2,12 @@
 //! published figures.
 
 use serde::Serialize;
-use thane_cli::encoding::{FORMAT, Format, as_json, with_format};
+use thane_cli::encoding::{FORMAT, Format, with_format};
 use thane_cli::progress::Progress;
 use thane_sim::papers::{Options, PAPERS, Paper, PaperTable};
 use thane_term::format::for_terminal;
 use thane_term::goflags::{FlagError, FlagSet, Parsed, nearest};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{BASE, THREADS, number, threads};
 
@@ -54,7 +54,7 @@ struct Document<'a> {
     tables: Vec<PaperTable>,
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let Some((name, rest)) = parsed.args().split_first() else {
         return list(parsed, output);
     };
@@ -97,7 +97,7 @@ fn no_such(name: &str) -> Failure {
     )
 }
 
-fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     #[derive(Serialize)]
     struct Listed {
         name: &'static str,
@@ -111,7 +111,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
         })
         .collect();
     match Format::of(parsed)? {
-        Format::Json => output.line(&as_json(&papers)?)?,
+        Format::Json => output.json(&papers)?,
         Format::Text => {
             let width = papers
                 .iter()
@@ -126,7 +126,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     Ok(())
 }
 
-fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let threads = threads(parsed)?.get();
     let options = Options {
@@ -147,7 +147,7 @@ fn one(paper: &Paper, parsed: &Parsed, output: &mut Output) -> Result<(), Failur
             base: options.base,
             tables,
         };
-        output.line(&as_json(&document)?)?;
+        output.json(&document)?;
         return Ok(());
     }
     output.line(&format!("{}\n", paper.citation))?;

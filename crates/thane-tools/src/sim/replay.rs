@@ -12,13 +12,13 @@ use serde::Serialize;
 use thane::recording::{End, Happening, Header, Replay, ReplayError, Story};
 use thane::{State, Time};
 use thane_api::documents::explain::{ExplanationDocument, utc};
-use thane_cli::encoding::{Format, as_json, with_format};
+use thane_cli::encoding::{Format, with_format};
 use thane_cli::explain::{self, width};
 use thane_daemon::page::played::{self, View};
 use thane_term::format::{some_of, span, table, wrap};
 use thane_term::goflags::{Flag, FlagSet, Parsed, nearest};
 use thane_term::local_time;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
 use thane_wire::rpc::Explanation;
 
@@ -77,7 +77,7 @@ pub(super) fn flags() -> FlagSet {
         .example("thane sim replay -member web-3 -until 03:14:05 agent.rec")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [path] = parsed.args() else {
         return Err(Failure::Usage("Specify exactly one recording."));
     };
@@ -176,11 +176,7 @@ fn length(file: &[u8]) -> Duration {
 }
 
 /// Rejects a member name that is unknown at that point in the recording.
-fn check_member(
-    selection: &Selection,
-    timeline: &Timeline<'_>,
-    view: &dyn View,
-) -> Result<(), Failure> {
+fn check_member(selection: &Selection, timeline: &Timeline<'_>, view: &dyn View) -> CommandResult {
     let Some(name) = &selection.filter.member else {
         return Ok(());
     };
@@ -291,7 +287,7 @@ impl Playback<'_> {
 /// replayed for as long as this version makes the same decisions.
 fn play_back<'a>(
     recording: &Recording<'a>,
-    mut show: impl FnMut(Shown<'_>) -> Result<(), Failure>,
+    mut show: impl FnMut(Shown<'_>) -> CommandResult,
 ) -> Result<Result<Playback<'a>, ReplayError>, Failure> {
     let Recording {
         file,
@@ -343,7 +339,7 @@ fn play(
     replay: &mut Replay<'_>,
     timeline: &mut Timeline<'_>,
     selection: &Selection,
-    show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
+    show: &mut dyn FnMut(Shown<'_>) -> CommandResult,
 ) -> Result<Result<Reached, ReplayError>, Failure> {
     let mut last = Time::ZERO;
     loop {
@@ -382,8 +378,8 @@ fn show_all(
     at: Time,
     happened: impl Iterator<Item = Happening>,
     lines: &[Line],
-    show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    show: &mut dyn FnMut(Shown<'_>) -> CommandResult,
+) -> CommandResult {
     for happening in happened {
         show(Shown::Happened(at, &happening))?;
     }
@@ -397,7 +393,7 @@ impl Rest<'_> {
         shown: u64,
         selection: &Selection,
         clocks: &Clocks,
-        show: &mut dyn FnMut(Shown<'_>) -> Result<(), Failure>,
+        show: &mut dyn FnMut(Shown<'_>) -> CommandResult,
     ) -> Result<Result<Reached, ReplayError>, Failure> {
         let mut timeline =
             Timeline::new(&self.story.header().config.name, &selection.filter, clocks);
@@ -430,7 +426,7 @@ impl Rest<'_> {
     }
 }
 
-fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
+fn as_text(recording: &Recording<'_>, output: &mut Output) -> CommandResult {
     let Recording {
         path,
         header,
@@ -502,7 +498,7 @@ fn as_text(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure
 }
 
 /// Replays the recording and shows it in the web UI.
-fn on_page(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
+fn on_page(recording: &Recording<'_>, output: &mut Output) -> CommandResult {
     let Recording {
         path,
         header,
@@ -663,7 +659,7 @@ struct Entry {
     text: String,
 }
 
-fn as_document(recording: &Recording<'_>, output: &mut Output) -> Result<(), Failure> {
+fn as_document(recording: &Recording<'_>, output: &mut Output) -> CommandResult {
     let Recording {
         path,
         header,
@@ -725,7 +721,7 @@ fn as_document(recording: &Recording<'_>, output: &mut Output) -> Result<(), Fai
             End::Behind => "behind",
         }),
     };
-    output.line(&as_json(&document)?)?;
+    output.json(&document)?;
     match played_back {
         Ok(_) => Ok(()),
         Err(error) => Err(Failure::Aside(format!("{path}: {error}"))),

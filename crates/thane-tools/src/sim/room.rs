@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use thane_sim::lab::Setup;
-use thane_term::output::{Failure, complain};
+use thane_term::output::{CommandResult, Failure, complain};
 
 /// Runs that need less memory than this are not checked.
 const SMALL_BYTES: u64 = 64 << 20;
@@ -72,7 +72,7 @@ pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -
 
 /// Warns about long runs, and rejects runs that would practically never finish. `what` names the
 /// parameters to reduce.
-pub(super) fn check_run_time(work: Duration, what: &str) -> Result<(), Failure> {
+pub(super) fn check_run_time(work: Duration, what: &str) -> CommandResult {
     if work > ENDLESS {
         return Err(Failure::with_hint(
             format!(

@@ -1,13 +1,13 @@
 //! `thane sim rules`: compares the rules for when to stop gossiping a message.
 
 use serde::Serialize;
-use thane_cli::encoding::{Format, as_json, with_format};
+use thane_cli::encoding::{Format, with_format};
 use thane_cli::progress::Progress;
 use thane_sim::lab::{KEYS, Key, Setup, html};
 use thane_sim::rumour::{Cluster, Compared, Question, compare};
 use thane_sim::sweep::seeds;
 use thane_term::goflags::{Flag, FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{BASE, THREADS, count, count_up_to, no_arguments, number, threads};
 use super::page::{Page, with_page};
@@ -77,7 +77,7 @@ struct Document<'a> {
     compared: &'a Compared,
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let question: Question = question(parsed)?;
     let threads: usize = threads(parsed)?.get();
@@ -93,10 +93,10 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     drop(progress);
     page.write(|| html::rules_page(&compared, &command))?;
     match format {
-        Format::Json => output.line(&as_json(&Document {
+        Format::Json => output.json(&Document {
             command: &command,
             compared: &compared,
-        })?)?,
+        })?,
         Format::Text => print_result(&compared, &command, output)?,
     }
     Ok(())
@@ -142,7 +142,7 @@ fn command(parsed: &Parsed) -> String {
     format!("thane sim rules{flags}")
 }
 
-fn print_result(compared: &Compared, command: &str, output: &mut Output) -> Result<(), Failure> {
+fn print_result(compared: &Compared, command: &str, output: &mut Output) -> CommandResult {
     let Compared {
         nodes,
         gossip_interval,

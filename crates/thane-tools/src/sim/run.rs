@@ -4,12 +4,12 @@ use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use thane_cli::encoding::{Format, as_json, with_format};
+use thane_cli::encoding::{Format, with_format};
 use thane_cli::interrupt::note_interrupts;
 use thane_cli::progress::Progress;
 use thane_sim::lab::{self, KEYS, Setup, SetupError, Study, html, text};
 use thane_term::goflags::{Flag, FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{THREADS, invalid, threads};
 use super::page::{Page, with_page};
@@ -83,7 +83,7 @@ pub(super) fn with_runs(flags: FlagSet) -> FlagSet {
     ))
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let setup = setup(parsed)?;
     let runs = Runs::of(parsed)?;
     runs.at_once(&setup)?;
@@ -103,13 +103,13 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
     let study = runs.study(&setup, "")?;
     runs.page.write(|| html::page(&study, &command))?;
     match runs.format {
-        Format::Json => output.line(&as_json(&study.document(&command))?)?,
+        Format::Json => output.json(&study.document(&command))?,
         Format::Text => print_result(&study, &command, output)?,
     }
     Ok(())
 }
 
-fn print_result(study: &Study, command: &str, output: &mut Output) -> Result<(), Failure> {
+fn print_result(study: &Study, command: &str, output: &mut Output) -> CommandResult {
     if study.reports.is_empty() {
         return Err(Failure::new("Interrupted before anything was measured."));
     }

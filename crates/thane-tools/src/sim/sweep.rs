@@ -5,7 +5,7 @@ use thane_sim::Scenario;
 use thane_sim::shrink::shrink;
 use thane_sim::sweep::{News, seeds, sweep};
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::asked::{BASE, CASES_MAX, THREADS, count_up_to, no_arguments, none_of, number, threads};
 use super::files;
@@ -41,7 +41,7 @@ pub(super) fn flags() -> FlagSet {
     .example("thane sim sweep -plan failure.json")
 }
 
-pub(super) fn run(parsed: &Parsed, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     if let Some(file) = parsed.given(PLAN) {
         none_of(parsed, &[&SEED, &SEEDS, &BASE, &THREADS], "with -plan")?;
@@ -100,7 +100,7 @@ fn at_once(failure: &thane_sim::Failure) -> String {
 }
 
 /// Runs one seed, and prints the plan that was generated from it.
-fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
+fn one(seed: u64, output: &mut Output) -> CommandResult {
     let scenario = Scenario::draw(seed);
     output.line(&scenario.to_string())?;
     match scenario.run() {
@@ -122,7 +122,7 @@ fn one(seed: u64, output: &mut Output) -> Result<(), Failure> {
 }
 
 /// Runs a plan from a file.
-fn plan(path: &str, output: &mut Output) -> Result<(), Failure> {
+fn plan(path: &str, output: &mut Output) -> CommandResult {
     let unreadable = |error: String| {
         Failure::with_hint(
             format!("{path}: {error}"),

@@ -8,7 +8,7 @@ use thane_daemon::page::played::{Played, Player};
 use thane_daemon::page::{About, server};
 use thane_sim::lab::{self, Setup};
 use thane_term::browser;
-use thane_term::output::{Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output};
 
 use super::run::setup_failure;
 
@@ -41,7 +41,7 @@ pub(super) fn begin(
 }
 
 /// Plays a run in real time.
-pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> CommandResult {
     let mut player: Option<Player> = None;
     let mut begun = (Instant::now(), 0, Time::ZERO);
     let mut failure = None;

@@ -45,10 +45,7 @@ pub(crate) struct Join<'a> {
 impl Operation for Join<'_> {
     type Output = usize;
     const VIEW: View = View::Cluster;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<usize, Error> {
         cx.agent().join(self.addresses, self.replay).await
@@ -72,10 +69,7 @@ impl Drop for ShutdownGuard {
 impl Operation for Leave {
     type Output = ShutdownGuard;
     const VIEW: View = View::Cluster;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<ShutdownGuard, Error> {
         let agent = Arc::clone(cx.agent());
@@ -92,10 +86,7 @@ impl Operation for Reload {
     type Output = Reloaded;
     const VIEW: View = View::Cluster;
     const IS_FOR_HOST: bool = true;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::write(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Write));
 
     async fn run(self, cx: Context<'_>) -> Result<Reloaded, Error> {
         cx.agent().reload().await
@@ -148,10 +139,7 @@ impl Operation for ReadStats {
     type Output = Stats;
     const VIEW: View = View::Cluster;
     const IS_FOR_HOST: bool = true;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
         Ok(cx.agent().stats().await)
@@ -167,10 +155,7 @@ pub(crate) struct ReadStatsAfterJoin;
 impl Operation for ReadStatsAfterJoin {
     type Output = Stats;
     const VIEW: View = View::Cluster;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Stats, Error> {
         let node = cx.node();
@@ -193,10 +178,7 @@ pub(crate) struct ReadMetrics;
 impl Operation for ReadMetrics {
     type Output = Value;
     const VIEW: View = View::Cluster;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Value, Error> {
         Ok(cx

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane::access::{Kind, Level, Need, Principal};
+use thane::access::{Kind, Level, Principal};
 use thane::consistent::ConsistentStore;
 use thane::{Error, Freshness};
 use thane_api::doctor::WireForm as _;
@@ -12,7 +12,7 @@ use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::ConsistentKeysStatus;
 use tokio::time::timeout;
 
-use crate::operations::{Agent, Context, Operation, View, order};
+use crate::operations::{Context, Operation, View, order};
 
 /// Maximum time to wait for the replica. A small replica loads within this time, so that the page
 /// does not flicker.
@@ -65,10 +65,7 @@ impl<T: Send, F: FnOnce(&ConsistentStore, &Principal) -> T + Send> Operation
 impl Operation for ConsistentKeysStatus {
     type Output = BTreeMap<String, String>;
     const VIEW: View = View::ConsistentKeys;
-
-    fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
-        vec![Need::read(Kind::Agent, agent.node.name().to_owned())]
-    }
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Agent, Level::Read));
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let kv = cx.node().consistent_kv().await?;

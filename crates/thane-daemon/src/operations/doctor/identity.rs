@@ -10,6 +10,7 @@ use thane_api::doctor::diagnosis::{Diagnosis, Identity, Numbers};
 use super::refused::RefusedHost;
 use super::survey::{Survey, http_kv_settings};
 use crate::operations::Agent;
+use crate::replicas::voter_names;
 
 /// Adds the sections that start with `identity`, if this agent has one.
 pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosis) {
@@ -76,13 +77,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         }
     }
     let is_below = |name: &str, needed| roles.get(name).is_some_and(|role| *role < needed);
-    let voters = node
-        .authority()
-        .await
-        .ok()
-        .flatten()
-        .map(|card| card.voters)
-        .unwrap_or_default();
+    let voters = voter_names(node).await;
     diagnosis.identity_needs_voter = voters
         .iter()
         .filter(|it| is_below(it, Role::Voter))

@@ -22,7 +22,7 @@ use thane_term::local_time::unix_ms;
 use super::AskForKeys;
 use super::refused::RefusedHost;
 use crate::operations::Agent;
-use crate::replicas::ConsistentUsage;
+use crate::replicas::{ConsistentUsage, voter_names};
 
 /// The call service for surveys. The request is empty or a join token's ID, and the response is a
 /// [`Response`] in JSON.
@@ -147,13 +147,7 @@ impl Surveys {
 
 impl Survey {
     pub(super) async fn take(node: &Node) -> Self {
-        let voters = node
-            .authority()
-            .await
-            .ok()
-            .flatten()
-            .map(|card| card.voters)
-            .unwrap_or_default();
+        let voters = voter_names(node).await;
         let others = live_peers(node).await;
         let others: Vec<&str> = others.iter().map(String::as_str).collect();
         let mut survey = Self {
@@ -256,13 +250,7 @@ pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
 /// at random.
 pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
-    let voters = node
-        .authority()
-        .await
-        .ok()
-        .flatten()
-        .map(|card| card.voters)
-        .unwrap_or_default();
+    let voters = voter_names(node).await;
     let chosen = sample(others.iter().map(String::as_str).collect(), &voters);
     chosen.into_iter().take(count).map(str::to_owned).collect()
 }

@@ -1,7 +1,6 @@
 //! The checks of this agent.
 
 use axum::Router;
-use axum::response::Response;
 use axum::routing::{get, put};
 use thane::access::{Kind, Level, Need, Principal};
 use thane::services::Health;
@@ -12,6 +11,7 @@ use super::by_id;
 use crate::consul::filter::fields;
 use crate::consul::reads;
 use crate::consul::records::CheckEntry;
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content};
 use crate::{Api, ApiError};
 
@@ -47,7 +47,7 @@ async fn checks(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let filter = reads::filter(&params, &fields::CHECK)?;
     let mut checks = api.registry().checks();
     let node = api.node().name();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use axum::routing::{get, put};
 use serde::Serialize;
 use thane::access::{Kind, Need};
@@ -19,6 +19,7 @@ use crate::consul::filter::fields;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::records::{CheckEntry, ServiceEntry};
 use crate::consul::{blocking, reads};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
@@ -43,7 +44,7 @@ async fn services(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let filter = reads::filter(&params, &fields::SERVICE)?;
     let mut services = api.registry().services();
     services.retain(|service| principal.sees(Kind::Service, &service.name));
@@ -150,7 +151,7 @@ async fn service(
         name: id,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let known = params.nonempty("hash");
     let until = Instant::now() + blocking::wait(&params)?;
     // Watch the registry, because the catalog reports a change before the registry has applied it.
@@ -240,7 +241,7 @@ fn health_response(
     is_text: bool,
     not_found: String,
     json: &impl Serialize,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let status = match health {
         Some(Health::Passing) => StatusCode::OK,
         Some(Health::Warning) => StatusCode::TOO_MANY_REQUESTS,
@@ -264,7 +265,7 @@ async fn health_by_id(
         params,
     }: ApiRequest,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let service = api.registry().service(&id);
     let checks = api.registry().checks();
     principal.require(need_to_read(service.as_deref(), &id))?;
@@ -299,7 +300,7 @@ async fn health_by_name(
         params,
     }: ApiRequest,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
+) -> Reply {
     principal.require(Need::read(Kind::Service, &name))?;
     let services = api.registry().services();
     let checks = api.registry().checks();

@@ -2,7 +2,6 @@
 
 use axum::Router;
 use axum::http::StatusCode;
-use axum::response::Response;
 use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,6 +12,7 @@ use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, S
 use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking;
 use crate::consul::kv::{self, ANSWER_BYTES_MAX, PairDocument, TEXT, Wanted};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
 
@@ -53,7 +53,7 @@ async fn read(
         name: key,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let wanted = Wanted::authorized(&params, &key, &principal)?;
     let scope = if wanted.is_one_key() {
         Scope::Key(key.clone())
@@ -165,7 +165,7 @@ async fn write(
         params,
     }: ApiRequest,
     Content(value): Content,
-) -> Result<Response, ApiError> {
+) -> Reply {
     ensure_given(&key, "key name")?;
     principal.require(Need::write(Kind::Key, &key))?;
     let condition = Condition::read(&params)?;
@@ -228,7 +228,7 @@ async fn delete(
         name: key,
         params,
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let is_tree = params.has("recurse");
     kv::authorize_deletion(&key, is_tree, &principal)?;
     let expects = match Condition::read(&params)? {
@@ -256,7 +256,7 @@ async fn delete(
 }
 
 /// Responds with `true` if the voters applied the step, and `false` if its condition was not met.
-async fn decide(api: &Api, step: Step) -> Result<Response, ApiError> {
+async fn decide(api: &Api, step: Step) -> Reply {
     let decided = keys_of(api)
         .await?
         .transact_with(vec![step], IdenticalCas::IsSkipped)

@@ -5,7 +5,6 @@ mod checks;
 use std::time::Duration;
 
 use axum::Router;
-use axum::response::Response;
 use axum::routing::{get, put};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -17,6 +16,7 @@ use self::checks::failed_check;
 pub(in crate::consul) use self::checks::watch_checks;
 use super::{Payload, keys_of, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content};
 use crate::{Api, ApiError};
 
@@ -166,10 +166,7 @@ pub(in crate::consul) fn ensure_session_names_node(
     Ok(())
 }
 
-async fn create(
-    ApiRequest { api, principal, .. }: ApiRequest,
-    Content(body): Content,
-) -> Result<Response, ApiError> {
+async fn create(ApiRequest { api, principal, .. }: ApiRequest, Content(body): Content) -> Reply {
     let session = requested(&api, &principal, &Fields::read(&body)?).await?;
     let mark = *api.registry().failures().borrow();
     let verify = || match failed_check(&api, &session, mark) {
@@ -248,7 +245,7 @@ async fn destroy(
         name: id,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let Ok(id) = id.parse() else {
         return blocking::json(&true);
     };
@@ -273,7 +270,7 @@ async fn renew(
         name,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
     let kv = keys_of(&api).await?;
@@ -299,16 +296,16 @@ async fn renew(
     }
 }
 
-async fn info(request: ApiRequest) -> Result<Response, ApiError> {
+async fn info(request: ApiRequest) -> Reply {
     let id = request.name.parse().ok();
     sessions(&request, |it, _| Some(it) == id).await
 }
 
-async fn list(request: ApiRequest) -> Result<Response, ApiError> {
+async fn list(request: ApiRequest) -> Reply {
     sessions(&request, |_, _| true).await
 }
 
-async fn of_node(request: ApiRequest) -> Result<Response, ApiError> {
+async fn of_node(request: ApiRequest) -> Reply {
     sessions(&request, |_, session| session.member == request.name).await
 }
 
@@ -320,7 +317,7 @@ async fn sessions(
         ..
     }: &ApiRequest,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
-) -> Result<Response, ApiError> {
+) -> Reply {
     respond(api, params, Scope::Sessions, None, |store| {
         let found = store.sessions().filter(|(id, session)| {
             is_meant(*id, session) && principal.sees(Kind::Session, &session.member)

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
 use thane::Node;
 
 use crate::ApiError;
 use crate::consul::blocking;
+use crate::error::Reply;
 
 /// Maximum time to look for the leader. It is short because health checks poll this route. The
 /// response after a timeout is an empty string, as in Consul during an election.
@@ -14,7 +14,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Responds with the leader's address, or with an empty string if no leader confirms that it has a
 /// quorum.
-pub(in crate::consul) async fn leader(node: &Node) -> Result<Response, ApiError> {
+pub(in crate::consul) async fn leader(node: &Node) -> Reply {
     let find = async {
         let kv = node.consistent_kv().await.ok()?;
         kv.catch_up().await.ok()?;
@@ -31,7 +31,7 @@ pub(in crate::consul) async fn leader(node: &Node) -> Result<Response, ApiError>
 
 /// Responds with the addresses of all voters, including those that are down. A voter whose address
 /// is unknown appears by name.
-pub(in crate::consul) async fn peers(node: &Node) -> Result<Response, ApiError> {
+pub(in crate::consul) async fn peers(node: &Node) -> Reply {
     let Some(card) = node.authority().await.map_err(ApiError::internal)? else {
         let reason = node
             .missing_authority()

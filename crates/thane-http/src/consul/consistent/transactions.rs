@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
-use axum::response::Response;
 use axum::routing::put;
 use serde::{Serialize, Serializer};
 use thane::access::{Kind, Principal};
@@ -23,6 +22,7 @@ use self::plan::Plan;
 use super::{Mode, add_freshness, keys_of, undecided};
 use crate::consul::blocking;
 use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content};
 use crate::{Api, ApiError};
 
@@ -47,7 +47,7 @@ async fn transact(
         ..
     }: ApiRequest,
     Content(body): Content,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let requests = parse(&body)?;
     let is_read = requests.iter().all(KeyRequest::is_read);
     let mut operations = Vec::new();
@@ -332,7 +332,7 @@ impl ReadMeta {
     }
 }
 
-fn respond(outcome: &Outcome, meta: Option<ReadMeta>) -> Result<Response, ApiError> {
+fn respond(outcome: &Outcome, meta: Option<ReadMeta>) -> Reply {
     let is_read = meta.is_some();
     let results = outcome.as_deref().ok().map(Results);
     let errors = outcome.as_ref().err().map(Vec::as_slice);

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use thane::access::Principal;
 use thane::services::{Health, Index, Instance};
@@ -12,6 +11,7 @@ use thane::services::{Health, Index, Instance};
 use crate::ApiError;
 use crate::consul::fingerprint::Fingerprint;
 use crate::consul::{blocking, reads};
+use crate::error::Reply;
 use crate::params::{ApiRequest, Content};
 
 const ASSIGNMENT: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
@@ -85,7 +85,7 @@ struct SocketAddress {
 pub(super) async fn endpoints(
     ApiRequest { api, principal, .. }: ApiRequest,
     Content(body): Content,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let request: Request = serde_json::from_slice(&body).map_err(|error| {
         ApiError::bad_request(format!(
             "The body is not a valid JSON DiscoveryRequest: {error}"

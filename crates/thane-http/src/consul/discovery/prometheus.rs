@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use axum::response::Response;
 use serde::Serialize;
 use thane::services::{Index, Instance};
 
@@ -12,6 +11,7 @@ use crate::ApiError;
 use crate::consul::health::Criteria;
 use crate::consul::records::tagged_addresses_of;
 use crate::consul::{blocking, reads};
+use crate::error::Reply;
 use crate::params::ApiRequest;
 
 #[derive(Debug, Serialize)]
@@ -29,7 +29,7 @@ pub(super) async fn targets(
         params,
         ..
     }: ApiRequest,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let criteria = Criteria::read(&api, &params, &principal)?;
     let services = api.node().services();
     services.loaded().await.map_err(ApiError::internal)?;

@@ -14,7 +14,7 @@ use thane::access::{BUILT_IN_POLICIES, NewToken, Record, Rules};
 use thane_api::client::Client;
 use thane_cli::signed_change::{SignedChange, fetch};
 use thane_term::goflags::Parsed;
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 
 use self::translate::{Token, Translation};
 use super::consul::{Consul, or_default};
@@ -256,7 +256,7 @@ impl<'a> AclTarget<'a> {
         copier: &mut Copier<'_>,
         acl: &ConsulAcl,
         root_token: &str,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let (policies, mut tokens) = Translation::new(acl).finish(self.now, root_token);
         let missed = copier.copy(&Policies(self), &policies)?;
         translate::hold_back(&mut tokens, &missed);

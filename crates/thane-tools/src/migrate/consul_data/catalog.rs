@@ -7,10 +7,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use thane::services::MEMBER_CHECK;
 use thane_api::client::Client;
-use thane_cli::connection::failed;
+use thane_cli::connection::{OrFailed as _, failed};
 use thane_daemon::operations::migration::{self, NodeContents};
 use thane_services::definition::request::catalog_change;
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 use thane_wire::rpc::{ListServices, MigratedEntry, WriteMigrated};
 use thane_wire::wire;
 
@@ -211,10 +211,10 @@ fn external_node(
 impl ConsulNodes {
     /// Adds a note about the services that are registered with Consul agents but not with Thane
     /// agents.
-    pub(super) fn note_missing_services(&mut self, client: &mut Client) -> Result<(), Failure> {
+    pub(super) fn note_missing_services(&mut self, client: &mut Client) -> CommandResult {
         let instances = client
             .call(&ListServices::default())
-            .map_err(|error| failed("listing services", &error))?;
+            .or_failed("listing services")?;
         let present: BTreeSet<_> = instances
             .into_iter()
             .map(|instance| (instance.node, instance.id))

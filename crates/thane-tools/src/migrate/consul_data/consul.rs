@@ -13,7 +13,7 @@ use serde_json::Value;
 use thane::access::{Kind, Level, Rules};
 use thane_term::format::one_line;
 use thane_term::goflags::Parsed;
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 
 use super::Part;
 use super::acl::{ANONYMOUS_SECRET, ConsulAcl, ConsulToken};
@@ -128,7 +128,7 @@ impl Consul {
 
     /// A client agent that has ACLs turned off reports them as disabled, although its servers
     /// filter every response.
-    fn require_servers_without_acls(&mut self) -> Result<(), Failure> {
+    fn require_servers_without_acls(&mut self) -> CommandResult {
         match self
             .servers(Filtered::IsAnError)?
             .iter()
@@ -159,7 +159,7 @@ impl Consul {
     }
 
     /// Fails unless the token sees all data of these kinds.
-    pub(super) fn require(&mut self, parts: &[Part]) -> Result<(), Failure> {
+    pub(super) fn require(&mut self, parts: &[Part]) -> CommandResult {
         let Acls::On(token) = &self.acls else {
             return Ok(());
         };

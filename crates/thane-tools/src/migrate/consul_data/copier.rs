@@ -6,7 +6,7 @@ use thane::ErrorKind;
 use thane_api::client::{Client, RpcError};
 use thane_cli::connection::failed;
 use thane_cli::progress::Progress;
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 
 use super::ledger::{Ledger, Record, Records, SourceId};
 use super::merge::{Decision, Digest, Preference, decide};
@@ -98,7 +98,7 @@ pub(super) trait Target {
         _client: &mut Client,
         _present: &BTreeMap<String, Self::Item>,
         _changes: &[Change<'_, Self::Item>],
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         Ok(())
     }
 
@@ -239,7 +239,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    pub(super) fn open_ledger(&mut self, source: &SourceId, forgets: bool) -> Result<(), Failure> {
+    pub(super) fn open_ledger(&mut self, source: &SourceId, forgets: bool) -> CommandResult {
         self.ledger = Ledger::open(&mut self.client, source, forgets, self.report.is_dry_run)?;
         Ok(())
     }

@@ -11,9 +11,9 @@ use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::documents::store::shown;
 use thane_api::key_space::KeySpace;
-use thane_cli::connection::failed;
+use thane_cli::connection::{OrFailed as _, failed};
 use thane_cli::kv::{consistent, consul_space, consul_value};
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 use thane_wire::rpc::{
     Diagnose, ExportKeys, ExportedKey, KeyValue, ListSessions, ReplaceKeys, ReplacedKey,
 };
@@ -73,7 +73,7 @@ pub(super) struct KeyTarget(KeySpace);
 
 impl KeyTarget {
     pub(super) fn served_by(client: &mut Client) -> Result<Self, Failure> {
-        let space = consul_space(client, "").map_err(|error| failed("reading keys", &error))?;
+        let space = consul_space(client, "").or_failed("reading keys")?;
         space.map(Self).ok_or_else(|| {
             Failure::with_hint(
                 "The agent has no -http-addr, so it is unknown whether Consul clients will use the \
@@ -154,7 +154,7 @@ impl KeyTarget {
         client: &mut Client,
         batch: &[&Change<'_, Key>],
         refusals: &mut Refusals,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let key = |change: &&Change<'_, Key>| ReplacedKey {
             key: change.name.to_owned(),
             value: change.wanted.map(|key| key.value.clone()),
@@ -253,7 +253,7 @@ impl Target for KeyTarget {
         client: &mut Client,
         present: &BTreeMap<String, Key>,
         changes: &[Change<'_, Key>],
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let cost = |name: &str, key: Option<&Key>| {
             key.map_or(0, |key| PAIR_COST + name.len() + key.value.len())
         };

@@ -15,9 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_api::client::{Client, RpcError};
-use thane_cli::connection::failed;
+use thane_cli::connection::OrFailed as _;
 use thane_daemon::operations::migration::{LEDGER, RESTORED};
-use thane_term::output::Failure;
+use thane_term::output::{CommandResult, Failure};
 use thane_wire::rpc::{MigratedEntry, ReadMigrated, WriteMigrated};
 
 use super::merge::Digest;
@@ -82,8 +82,8 @@ impl Ledger {
         forgets: bool,
         is_dry_run: bool,
     ) -> Result<Self, Failure> {
-        let stored = read_section(client, LEDGER)
-            .map_err(|error| failed("reading the record of earlier runs", &error))?;
+        let stored =
+            read_section(client, LEDGER).or_failed("reading the record of earlier runs")?;
         let mut ledger = Self { stored };
         if !forgets || ledger.stored.contains_key(RESTORED) && ledger.is_certainly_of(source) {
             ledger.require_source(source)?;
@@ -111,7 +111,7 @@ impl Ledger {
 
     /// Checks that the source is the same Consul cluster as before. If a different cluster, such as
     /// an empty one, were mistaken for it, everything that was copied would be deleted.
-    fn require_source(&self, source: &SourceId) -> Result<(), Failure> {
+    fn require_source(&self, source: &SourceId) -> CommandResult {
         let refuse = |reason: String| {
             let hint = "Check -from. To start over, add -forget: nothing is then deleted, and \
                         every difference is a conflict.";
@@ -170,11 +170,7 @@ impl Ledger {
     }
 
     /// Records that the differences that the last restore caused in this kind of data are resolved.
-    pub(super) fn mark_reconciled(
-        &mut self,
-        client: &mut Client,
-        kind: &str,
-    ) -> Result<(), Failure> {
+    pub(super) fn mark_reconciled(&mut self, client: &mut Client, kind: &str) -> CommandResult {
         let name = format!("reconciled/{kind}");
         let entry = self
             .stored
@@ -210,7 +206,7 @@ impl Ledger {
         client: &mut Client,
         kind: &str,
         records: &Records,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         self.replace(client, &format!("{kind}/"), encode(kind, records))
     }
 
@@ -220,7 +216,7 @@ impl Ledger {
         client: &mut Client,
         prefix: &str,
         entries: BTreeMap<String, Vec<u8>>,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         let is_obsolete = |name: &String| name.starts_with(prefix) && !entries.contains_key(name);
         let deleted = self
             .stored
@@ -242,9 +238,7 @@ impl Ledger {
                 section: LEDGER.to_owned(),
                 entries: batch.to_vec(),
             };
-            client
-                .call(&request)
-                .map_err(|error| failed("recording the copy", &error))?;
+            client.call(&request).or_failed("recording the copy")?;
         }
         self.stored.retain(|name, _| !is_obsolete(name));
         self.stored.extend(entries);

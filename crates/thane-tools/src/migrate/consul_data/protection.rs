@@ -3,7 +3,7 @@
 use thane_api::client::Client;
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::Diagnosis;
-use thane_cli::connection::failed;
+use thane_cli::connection::OrFailed as _;
 use thane_term::output::Failure;
 use thane_wire::rpc::Diagnose;
 
@@ -14,7 +14,7 @@ use super::report::note_about;
 pub(super) fn check(client: &mut Client, allows_open: bool) -> Result<Option<String>, Failure> {
     let diagnosis = client
         .call(&Diagnose)
-        .map_err(|error| failed("checking that the agents enforce ACLs", &error))?;
+        .or_failed("checking that the agents enforce ACLs")?;
     let text = "Consul enforces ACLs, but these agents do not, so their clients can read and \
                 change all copied data";
     match note_about(text, &open_agents(Diagnosis::from_wire(diagnosis))) {

@@ -1,7 +1,7 @@
 //! The result of a run.
 
 use thane_term::format::{counted, some_of};
-use thane_term::output::{Failure, Output, complain};
+use thane_term::output::{CommandResult, Failure, Output, complain};
 
 /// Maximum number of items of one kind that are listed without `-verbose`.
 const LISTED_MAX: usize = 20;
@@ -137,14 +137,14 @@ impl Report {
         source: &str,
         is_verbose: bool,
         output: &mut Output,
-    ) -> Result<(), Failure> {
+    ) -> CommandResult {
         output.line(&format!("Source: {source}\n"))?;
         let head = row("data", COLUMNS.map(str::to_owned));
         let rows: Vec<_> = [head]
             .into_iter()
             .chain(self.sections.iter().map(Section::row))
             .collect();
-        output.table(&rows, 0, |_column, _cell| None)?;
+        output.plain_table(&rows, 0)?;
         output.line("")?;
         let lines: Vec<_> = self
             .sections
@@ -165,7 +165,7 @@ impl Report {
         self.conclude(output)
     }
 
-    fn conclude(&self, output: &mut Output) -> Result<(), Failure> {
+    fn conclude(&self, output: &mut Output) -> CommandResult {
         let outcomes = || {
             self.sections
                 .iter()
