@@ -14,7 +14,7 @@ use thane::identity::JoinToken;
 use thane_config::document::folder;
 use thane_term::format::shell_word;
 use thane_term::goflags::Parsed;
-use thane_term::output::{CommandResult, complain};
+use thane_term::output::{CommandResult, Failure, complain};
 
 use crate::signed_change::{key_file, warn};
 

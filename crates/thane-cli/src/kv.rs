@@ -452,10 +452,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
                     [entry.key.clone(), value.replace('\n', " ")]
                 })),
                 Format::Text => {
-                    let keys: Vec<&str> = entries
-                        .iter()
-                        .map(|entry: &KeyEntry| entry.key.as_str())
-                        .collect();
+                    let keys: Vec<&str> = entries.iter().map(|entry| entry.key.as_str()).collect();
                     output.line(&keys.join("\n"))?;
                 }
             }
@@ -554,7 +551,7 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
         (KeyUpdate::Is(entry), Format::Text) => {
             let value: Vec<u8> = shown(&entry.value)
                 .into_iter()
-                .map(|byte: u8| if byte == b'\n' { b' ' } else { byte })
+                .map(|byte| if byte == b'\n' { b' ' } else { byte })
                 .collect();
             Ok(Some([entry.key.as_bytes(), b" = ", &value].concat()))
         }
@@ -623,7 +620,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
         ["conflicts", &number("conflicts").to_string()],
         ["watches", &number("watches").to_string()],
     ]
-    .map(|row: [&str; 2]| row.map(str::to_owned))
+    .map(|row| row.map(str::to_owned))
     .into();
     if keys.is_consistent() {
         // Only the store has conflicts, and counts its watches.

@@ -3,7 +3,7 @@
 //! Requests only add lines to a bounded queue. A dedicated thread writes them, so a slow disk drops
 //! lines instead of delaying clients.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ impl AuditLog {
         let mut options = OpenOptions::new();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file: File = options.append(true).create(true).open(path)?;
+        let file = options.append(true).create(true).open(path)?;
         Self::writing_to(file)
     }
 

@@ -38,7 +38,7 @@ fn read_own() -> Option<TimeZone> {
             Err(_unreadable) => None,
         };
     };
-    let wanted: &str = wanted.to_str()?;
+    let wanted = wanted.to_str()?;
     let name: &str = match wanted.strip_prefix(':') {
         Some(name) => name,
         None if wanted.is_empty() => return Some(TimeZone::UTC),

@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use thane_cli::Command;
-
 use super::COMMANDS;
 
 const QUOTES: [char; 3] = ['\'', '"', '`'];
@@ -85,7 +83,7 @@ fn problem(arguments: &str) -> Option<String> {
     else {
         return Some(format!("unknown command {name}"));
     };
-    let subcommand: Option<&Command> = group.subcommand(rest).map(|(_, command)| command);
+    let subcommand = group.subcommand(rest).map(|(_, command)| command);
     // `sim` also accepts a scenario in place of a subcommand.
     let needs_subcommand = !group.subcommands().is_empty() && group.name() != "sim";
     let word = rest

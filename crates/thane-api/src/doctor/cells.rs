@@ -7,7 +7,7 @@ use thane::cells::CELL_TAG;
 use thane_term::format::span;
 use thane_wire::rpc::MemberStatus;
 
-use super::finding::{Finding, Severity};
+use super::finding::Finding;
 use super::view::View;
 
 /// Beyond this size, churn in a cell is a burden for all its members.

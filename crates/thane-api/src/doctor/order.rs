@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 
-use super::finding::{Finding, Severity};
+use super::finding::Finding;
 use super::view::View;
 use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
 use thane::topics::authority::REVERTED_DISK;
@@ -58,7 +58,7 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
              lost, recover from one remaining voter: see 'thane voters recover -h'.",
         )),
     }
-    let votes: usize = by_name
+    let votes = by_name
         .values()
         .filter(|voter| voter.state != VoterState::Learns)
         .count();
@@ -214,16 +214,14 @@ fn together(voters: &BTreeMap<&str, &OrderVoter>, members: &[Member]) -> Option<
     let mut machines: BTreeMap<&[u8], Vec<&str>> = BTreeMap::new();
     for member in members
         .iter()
-        .filter(|member: &&Member| voters.contains_key(member.name.as_str()))
+        .filter(|member| voters.contains_key(member.name.as_str()))
     {
         machines
             .entry(member.addr.as_deref()?)
             .or_default()
             .push(&member.name);
     }
-    let names: &Vec<&str> = machines
-        .values()
-        .find(|names: &&Vec<&str>| names.len() > 1)?;
+    let names = machines.values().find(|names| names.len() > 1)?;
     Some(Finding::warning(
         "order-one-machine",
         names.join(", "),

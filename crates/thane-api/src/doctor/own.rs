@@ -406,7 +406,7 @@ fn handlers(view: &View) -> impl Iterator<Item = Finding> {
 
 /// Reports a store that does not converge with the other members' stores.
 fn store(view: &View) -> Option<Finding> {
-    let since: Duration = Duration::from_secs(view.diagnosis.kv.as_ref()?.differs);
+    let since = Duration::from_secs(view.diagnosis.kv.as_ref()?.differs);
     let what = || {
         let since = span(since);
         format!("has differed from other members' stores for {since}, with no new writes")
@@ -487,7 +487,7 @@ fn set_aside(view: &View) -> Option<Finding> {
 /// Reports topics that do not converge, and members whose messages are rejected.
 fn topics(view: &View) -> Vec<Finding> {
     let differ = view.diagnosis.topics_differ.iter().filter_map(|(topic, seconds)| {
-        let since: Duration = Duration::from_secs(*seconds);
+        let since = Duration::from_secs(*seconds);
         (since >= DIFFERS).then(|| {
             let since = span(since);
             Finding::warning(
@@ -508,7 +508,7 @@ fn topics(view: &View) -> Vec<Finding> {
                 .iter()
                 .any(|member| member.name == **name && member.status != MemberStatus::Left)
     };
-    let doubted = view.diagnosis.keys_doubted.keys().filter(can_be_repaired).map(|member: &String| {
+    let doubted = view.diagnosis.keys_doubted.keys().filter(can_be_repaired).map(|member| {
         Finding::warning(
             "member-key",
             member,

@@ -64,9 +64,7 @@ enum Flags {
 
 /// Formats a Unix time in milliseconds. Returns `None` for 0.
 pub fn timestamp(milliseconds: u64) -> Option<String> {
-    let time = i64::try_from(milliseconds)
-        .ok()
-        .filter(|time: &i64| *time > 0);
+    let time = i64::try_from(milliseconds).ok().filter(|time| *time > 0);
     Some(Timestamp::from_millisecond(time?).ok()?.to_string())
 }
 
@@ -221,7 +219,7 @@ impl KeyDocument {
                 let ends: Timestamp = ends.parse().map_err(|error| {
                     Error::invalid(format!("\"ends\" is not a valid time: {error}"))
                 })?;
-                let left: i64 = ends.as_millisecond() - Timestamp::now().as_millisecond();
+                let left = ends.as_millisecond() - Timestamp::now().as_millisecond();
                 match u64::try_from(left) {
                     Ok(left @ 1..) => left,
                     _ => return Ok(Vec::new()),

@@ -197,5 +197,8 @@ fn json_has_the_documented_shape() {
     why.evidence.remove(0);
     why.reached_at = "192.168.7.3:7946".to_owned();
     why.network = "site".to_owned();
-    assert_eq!(as_json(&ExplanationDocument::of(&why)).unwrap(), expected);
+    assert_eq!(
+        crate::encoding::as_json(&ExplanationDocument::of(&why)).unwrap(),
+        expected
+    );
 }

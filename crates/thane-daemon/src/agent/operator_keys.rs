@@ -88,7 +88,7 @@ pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> V
         .unwrap_or_default()
         .lines()
         .filter_map(|line| line.parse().ok());
-    let missing = signers.filter(|key: &OperatorPublicKey| !keys.is_empty() && !keys.contains(key));
+    let missing = signers.filter(|key| !keys.is_empty() && !keys.contains(key));
     let explain = |key: OperatorPublicKey| {
         format!(
             "Error: revocations depend on the operator key {key}, which is not in \

@@ -496,7 +496,7 @@ fn order(config: &Layer) -> anyhow::Result<(Vec<String>, u32)> {
              order_voters"
         );
     }
-    let groups: u32 = u32::try_from(config.int(keys::ORDER_GROUPS)).unwrap_or(u32::MAX);
+    let groups = u32::try_from(config.int(keys::ORDER_GROUPS)).unwrap_or(u32::MAX);
     Ok((if names.is_empty() { older } else { names }, groups.max(1)))
 }
 

@@ -9,7 +9,7 @@ use anyhow::{anyhow, bail};
 use thane::files::Claim;
 use thane::{Events, Key, Node, StartError, Tags};
 use thane_order::Order;
-use thane_storage::{DataDir, OpenError};
+use thane_storage::DataDir;
 use thane_term::output::agent_title;
 use thane_term::{host, hostport};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -392,8 +392,7 @@ async fn start_node(
         let snapshot = folder.join(SNAPSHOT_IN_DATA_DIR);
         // Open the directory on a blocking thread, because it may need a repair after a power
         // failure.
-        let opened: Result<DataDir, OpenError> =
-            spawn_blocking(move || DataDir::open(folder)).await?;
+        let opened = spawn_blocking(move || DataDir::open(folder)).await?;
         builder = builder.storage(opened?).fallback_snapshot_path(&snapshot);
         if settings.snapshot_path.is_none() {
             super::renamed::forget_members(&snapshot, &super::validation::node_name(settings));

@@ -97,7 +97,7 @@ pub(crate) fn size(entry: &KeyEntry) -> usize {
 pub(crate) fn matches(pattern: &str, key: &str) -> bool {
     pattern
         .strip_suffix('*')
-        .map_or(pattern == key, |prefix: &str| key.starts_with(prefix))
+        .map_or(pattern == key, |prefix| key.starts_with(prefix))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::topics::{Delivery, Messages, Sender, SequencedBy, StartAt};
+use thane::topics::{Delivery, Sender, SequencedBy, StartAt};
 use thane::{CommandError, Node};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{AbortHandle, JoinSet};
@@ -54,19 +54,18 @@ pub(crate) struct Followed {
 impl Followed {
     /// Reads these topics from now on, and no others. Existing subscriptions continue.
     pub(crate) fn follow(&mut self, topics: &BTreeSet<String>, node: &Node, hub: &Arc<Hub>) {
-        self.by_topic
-            .retain(|topic: &String, task: &mut AbortHandle| {
-                let goes_on: bool = topics.contains(topic);
-                if !goes_on {
-                    task.abort();
-                }
-                goes_on
-            });
+        self.by_topic.retain(|topic, task| {
+            let goes_on = topics.contains(topic);
+            if !goes_on {
+                task.abort();
+            }
+            goes_on
+        });
         for topic in topics {
             if !self.by_topic.contains_key(topic) {
-                let task: AbortHandle =
-                    self.tasks
-                        .spawn(follow(topic.clone(), node.clone(), Arc::clone(hub)));
+                let task = self
+                    .tasks
+                    .spawn(follow(topic.clone(), node.clone(), Arc::clone(hub)));
                 self.by_topic.insert(topic.clone(), task);
             }
         }
@@ -79,10 +78,10 @@ async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
     let places: Arc<Semaphore> = Arc::new(Semaphore::new(WAITING_MAX));
     let name: Arc<str> = topic.as_str().into();
     let mut from = StartAt::Now;
-    let mut is_logged: bool = false;
+    let mut is_logged = false;
     loop {
-        let mut messages: Messages = node.topic(&topic).subscribe(from);
-        let refused: CommandError = loop {
+        let mut messages = node.topic(&topic).subscribe(from);
+        let refused = loop {
             let Ok(place) = Arc::clone(&places).acquire_owned().await else {
                 return;
             };
@@ -121,7 +120,7 @@ fn publish(topic: &Arc<str>, item: Delivery, place: OwnedSemaphorePermit, hub: &
             payload,
             placed,
         } => {
-            let message: TopicMessage = TopicMessage {
+            let message = TopicMessage {
                 topic: Arc::clone(topic),
                 sender,
                 number,

@@ -373,7 +373,7 @@ fn environment(event: &AgentEvent, own_name: &str, own_tags: &Tags) -> Vec<(Stri
             ("SERF_QUERY_LTIME", query.ltime),
         ),
         AgentEvent::Key(change) => {
-            let action: &str = if change.value.is_some() {
+            let action = if change.value.is_some() {
                 "put"
             } else {
                 "delete"

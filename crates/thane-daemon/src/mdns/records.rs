@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use domain::base::iana::{Class, Opcode, Rcode, Rtype};
-use domain::base::message_builder::{PushError, StaticCompressor};
+use domain::base::message_builder::StaticCompressor;
 use domain::base::{Header, Message, MessageBuilder, ParsedRecord, ToName};
 use domain::rdata::{A, Aaaa, Ptr, Srv, Txt, ZoneRecordData};
 
@@ -206,7 +206,7 @@ pub(super) fn question(id: u16, name: &Name, types: &[Rtype]) -> Option<Vec<u8>>
     let mut packet = MessageBuilder::new_vec();
     packet.header_mut().set_id(id);
     let mut packet = packet.question();
-    let pushed: Result<(), PushError> = types
+    let pushed = types
         .iter()
         .try_for_each(|wanted| packet.push((name, *wanted)));
     pushed.ok().map(|()| packet.finish())

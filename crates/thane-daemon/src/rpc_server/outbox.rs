@@ -211,8 +211,8 @@ impl Outbox {
     /// Marks the previous batch as written, and fills `batch` with the next one.
     pub(super) fn next(&self, batch: &mut Batch) -> Supply {
         let mut queue = self.lock();
-        let is_written: bool = queue.count_written();
-        let supply: Supply = queue.take_batch(batch);
+        let is_written = queue.count_written();
+        let supply = queue.take_batch(batch);
         drop(queue);
         if is_written {
             self.emptied.notify_waiters();

@@ -1,7 +1,6 @@
 //! The steps that every request goes through: the guard, common parameters, routing, the size limit
 //! and encoding.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -228,7 +227,7 @@ impl Site {
                 .into_response()),
             None => routes.clone().call(Request::from_parts(parts, body)).await,
         };
-        let mut response = answered.unwrap_or_else(|never: Infallible| match never {});
+        let mut response = answered.unwrap_or_else(|never| match never {});
         if response.status() == StatusCode::METHOD_NOT_ALLOWED {
             response = wrong_method(&method, &response);
         }

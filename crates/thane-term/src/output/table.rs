@@ -28,7 +28,7 @@ pub(super) fn fitted<const COLUMNS: usize>(
         })
         .collect();
     let mut widths = column_widths(&rows);
-    let others: usize = widths.iter().sum::<usize>() - widths[elastic] + 2 * (COLUMNS - 1);
+    let others = widths.iter().sum::<usize>() - widths[elastic] + 2 * (COLUMNS - 1);
     let room = width.saturating_sub(others);
     let placement = match room {
         room if room >= widths[elastic] => Placement::Whole,

@@ -26,14 +26,14 @@ impl Relays {
         let cut_off: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(NOBODY));
         let agents: Arc<[u16]> = ports.iter().map(|(_, agent)| *agent).collect();
         for (agent, (outer, _)) in ports.iter().enumerate() {
-            let relay: Relay = Relay {
+            let relay = Relay {
                 agent,
                 agents: Arc::clone(&agents),
                 cut_off: Arc::clone(&cut_off),
             };
-            let packets: UdpSocket = UdpSocket::bind((Ipv4Addr::LOCALHOST, *outer))?;
-            let streams: TcpListener = TcpListener::bind((Ipv4Addr::LOCALHOST, *outer))?;
-            let other: Relay = relay.clone();
+            let packets = UdpSocket::bind((Ipv4Addr::LOCALHOST, *outer))?;
+            let streams = TcpListener::bind((Ipv4Addr::LOCALHOST, *outer))?;
+            let other = relay.clone();
             // The threads run until the demo exits.
             thread::spawn(move || relay.pass_packets(&Arc::new(packets)));
             thread::spawn(move || other.pass_streams(&streams));
@@ -67,11 +67,8 @@ impl Relay {
 
     /// Whether traffic between this agent and the one with that port is blocked.
     fn is_cut(&self, other: SocketAddr) -> bool {
-        let cut_off: usize = self.cut_off.load(Ordering::Relaxed);
-        let sender: Option<usize> = self
-            .agents
-            .iter()
-            .position(|port: &u16| *port == other.port());
+        let cut_off = self.cut_off.load(Ordering::Relaxed);
+        let sender = self.agents.iter().position(|port| *port == other.port());
         cut_off != NOBODY && (cut_off == self.agent) != (Some(cut_off) == sender)
     }
 
@@ -88,7 +85,7 @@ impl Relay {
             if self.is_cut(from) {
                 continue;
             }
-            let socket: &Arc<UdpSocket> = match senders.entry(from) {
+            let socket = match senders.entry(from) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => {
                     let Ok(socket) = self.socket_for(from, outer) else {
@@ -105,9 +102,9 @@ impl Relay {
     fn socket_for(&self, sender: SocketAddr, outer: &Arc<UdpSocket>) -> io::Result<Arc<UdpSocket>> {
         let socket: Arc<UdpSocket> = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
         socket.connect(self.address())?;
-        let relay: Self = self.clone();
-        let back: Arc<UdpSocket> = Arc::clone(&socket);
-        let outer: Arc<UdpSocket> = Arc::clone(outer);
+        let relay = self.clone();
+        let back = Arc::clone(&socket);
+        let outer = Arc::clone(outer);
         thread::spawn(move || {
             let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
             loop {

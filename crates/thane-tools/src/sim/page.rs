@@ -29,7 +29,7 @@ impl Page {
         if path.is_empty() {
             return Ok(Self(None));
         }
-        let file: File = File::create(path).map_err(|error: std::io::Error| {
+        let file = File::create(path).map_err(|error| {
             Failure::with_hint(
                 format!("Cannot write the report '{path}': {error}"),
                 "-html must name a file in an existing directory.",
@@ -43,13 +43,12 @@ impl Page {
         let Some((path, file)) = &self.0 else {
             return Ok(());
         };
-        let mut file: &File = file;
-        file.write_all(page().as_bytes())
-            .map_err(|error: std::io::Error| {
-                Failure::with_hint(
-                    format!("Cannot write the report '{path}': {error}"),
-                    "Check whether the disk is full.",
-                )
-            })
+        let mut file = file;
+        file.write_all(page().as_bytes()).map_err(|error| {
+            Failure::with_hint(
+                format!("Cannot write the report '{path}': {error}"),
+                "Check whether the disk is full.",
+            )
+        })
     }
 }

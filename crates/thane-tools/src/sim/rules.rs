@@ -3,7 +3,7 @@
 use serde::Serialize;
 use thane_cli::encoding::{Format, with_format};
 use thane_cli::progress::Progress;
-use thane_sim::lab::{KEYS, Key, Setup, html};
+use thane_sim::lab::{KEYS, Setup, html};
 use thane_sim::rumour::{Cluster, Compared, Question, compare};
 use thane_sim::sweep::seeds;
 use thane_term::goflags::{Flag, FlagSet, Parsed};
@@ -38,8 +38,8 @@ const RUNS_MAX: usize = 100_000;
 pub(super) fn flags() -> FlagSet {
     let help = |flag: Flag<str>| {
         KEYS.iter()
-            .find(|key: &&Key| key.name == flag.name)
-            .map_or("", |key: &Key| key.help)
+            .find(|key| key.name == flag.name)
+            .map_or("", |key| key.help)
     };
     let flags: FlagSet = FlagSet::new(
         "sim rules [flags]",
@@ -79,15 +79,15 @@ struct Document<'a> {
 
 pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
-    let question: Question = question(parsed)?;
-    let threads: usize = threads(parsed)?.get();
-    let format: Format = Format::of(parsed)?;
+    let question = question(parsed)?;
+    let threads = threads(parsed)?.get();
+    let format = Format::of(parsed)?;
     check_run_time(question.work(), "fewer -nodes or -runs, or less -loss")?;
     // Open the file last, so that invalid flags do not destroy an existing report.
-    let page: Page = Page::of(parsed)?;
-    let command: String = command(parsed);
-    let progress: Progress = Progress::start("starting");
-    let compared: Compared = compare(&question, threads, |done: usize, all: usize| {
+    let page = Page::of(parsed)?;
+    let command = command(parsed);
+    let progress = Progress::start("starting");
+    let compared = compare(&question, threads, |done: usize, all: usize| {
         progress.note(&format!("{done} of {all} runs"));
     });
     drop(progress);

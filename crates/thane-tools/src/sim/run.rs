@@ -1,7 +1,7 @@
 //! `thane sim` and `thane sim run`: one setup, over one or several seeds.
 
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use thane_cli::encoding::{Format, with_format};
@@ -302,7 +302,7 @@ impl Runs {
             .map(|number| self.seed.wrapping_add(number))
             .collect();
         let line = Progress::start("starting");
-        let stop: &AtomicBool = note_interrupts();
+        let stop = note_interrupts();
         let begun = AtomicUsize::new(0);
         let since = Instant::now();
         let several = if self.count > 1 {

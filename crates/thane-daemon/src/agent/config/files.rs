@@ -90,7 +90,7 @@ fn combine(
     // Merging two hosts' files would give the agent one host's name and the other's token.
     let with_token = layers
         .iter()
-        .filter(|layer: &&Layer| layer.text(keys::JOIN_TOKEN).is_some());
+        .filter(|layer| layer.text(keys::JOIN_TOKEN).is_some());
     if let [first, second, ..] = with_token
         .flat_map(|layer| &layer.secret_files)
         .collect::<Vec<_>>()[..]

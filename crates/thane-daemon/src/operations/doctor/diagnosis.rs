@@ -9,7 +9,7 @@ use anyhow::bail;
 use thane::cells::CallError;
 use thane::kv::SET_ASIDE_PREFIX;
 use thane::services::{Health, Instance};
-use thane::topics::{MemberKey, Summary, Trust};
+use thane::topics::{MemberKey, Trust};
 use thane::{AnswerWay, KeyReport, Node, State};
 use thane_api::doctor::diagnosis::{
     self, Diagnosis, DroppedPacket, Exposed, FailingService, HandlerFailure, KeyUse, Numbers,
@@ -338,7 +338,7 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
         return;
     }
     // Listing fails if topics are disabled.
-    let topics: Vec<Summary> = node.topics().await.unwrap_or_default();
+    let topics = node.topics().await.unwrap_or_default();
     let aside = topics
         .iter()
         .filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
@@ -349,11 +349,9 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
         .unwrap_or_default()
         .into_iter()
         .collect();
-    let differ = topics
-        .into_iter()
-        .filter(|topic: &Summary| topic.differs > 0);
+    let differ = topics.into_iter().filter(|topic| topic.differs > 0);
     diagnosis.topics_differ = differ.map(|topic| (topic.name, topic.differs)).collect();
-    let keys: Vec<MemberKey> = node.member_keys().await.unwrap_or_default();
+    let keys = node.member_keys().await.unwrap_or_default();
     // With identities, the keys of a name's revoked holder stay untrusted after the name has a new
     // holder.
     let is_replaced = |old: &MemberKey| {

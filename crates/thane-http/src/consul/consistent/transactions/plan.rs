@@ -169,7 +169,7 @@ impl<'a> Plan<'a> {
                         pair.key.starts_with(&**prefix)
                             && results[start..]
                                 .last()
-                                .is_none_or(|previous: &Pair| previous.key < pair.key)
+                                .is_none_or(|previous| previous.key < pair.key)
                             && (Some(pair.modified) != revision
                                 || effects.written.contains_key(&pair.key))
                     }) {
