@@ -219,6 +219,7 @@ fn wanted_hosts(parsed: &Parsed) -> Result<Vec<Host>, Failure> {
 fn seeds(parsed: &Parsed) -> Result<Vec<String>, Failure> {
     let is_address = |seed: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
+        let seed = seed.strip_prefix("dnssrv+").unwrap_or(seed);
         hostport::split(seed).is_ok_and(|(host, port)| {
             !host.is_empty()
                 && host.chars().all(is_plain)
@@ -239,7 +240,7 @@ fn seeds(parsed: &Parsed) -> Result<Vec<String>, Failure> {
             if !is_address(seed) {
                 return Err(Failure::with_hint(
                     format!("Invalid seed '{}'.", for_terminal(seed)),
-                    "Write HOST, HOST:PORT, [IPV6]:PORT or exec=COMMAND.",
+                    "Write HOST, HOST:PORT, [IPV6]:PORT, dnssrv+NAME or exec=COMMAND.",
                 ));
             }
             seeds.push(seed.to_owned());
