@@ -35,6 +35,8 @@ pub(crate) struct Log {
     cached: Arc<Mutex<CachedLog>>,
     /// The number of appends that are not on disk yet.
     unsynced: watch::Sender<usize>,
+    /// The last entry that this process has synced, unless the log was truncated since.
+    last_synced: Arc<Mutex<Option<LogId>>>,
     committed: watch::Sender<Option<LogId>>,
     own: DiskId,
     /// A planted bug: entries are reported as flushed before they are.
@@ -98,6 +100,7 @@ impl Log {
             unsynced: watch::Sender::new(0),
             committed: watch::Sender::new(content.log_id(group, COMMITTED)?),
             own,
+            last_synced: Arc::default(),
             reports_early: false,
         })
     }
@@ -153,6 +156,10 @@ impl Log {
     pub(crate) async fn commits_past(&self, entry: Option<LogId>) {
         let mut committed = self.committed.subscribe();
         _ = committed.wait_for(|committed| *committed > entry).await;
+    }
+
+    pub(crate) fn last_synced(&self) -> Option<LogId> {
+        *lock(&self.last_synced)
     }
 
     /// The last entry that this voter knows to be committed.
@@ -357,7 +364,12 @@ impl RaftLogStorage<TypeConfig> for Log {
 
         let unsynced = self.unsynced.clone();
         unsynced.send_modify(|appends| *appends += 1);
+        let last = self.last();
+        let last_synced = Arc::clone(&self.last_synced);
         self.disk.write(writes, move |result| {
+            if result.is_ok() {
+                *lock(&last_synced) = last;
+            }
             flushed.io_completed(result.map_err(io::Error::other));
             unsynced.send_modify(|appends| *appends -= 1);
         });
@@ -376,10 +388,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             from,
             until: u64::MAX,
         };
-        self.disk
-            .write_and_wait(vec![removed])
-            .await
-            .map_err(io::Error::other)
+        let result = self.disk.write_and_wait(vec![removed]).await;
+        *lock(&self.last_synced) = None;
+        result.map_err(io::Error::other)
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

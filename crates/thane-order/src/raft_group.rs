@@ -440,8 +440,8 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::Campaign | VoterRequest::TimeoutNow => self.take_over(by).await?,
             VoterRequest::EndLease { term } => self.end_lease(term).await?,
             VoterRequest::CallBack => self.call_back(by).await,
-            VoterRequest::Progress => self.progress(),
-            VoterRequest::Synced => self.synced_progress().await?,
+            VoterRequest::Progress => self.progress(self.log.last()),
+            VoterRequest::Synced => self.progress(self.log.last_synced()),
             VoterRequest::Retire => self.retire(by).await?,
             VoterRequest::IsSaving => VoterResponse::yes_if(self.shared.has_next_snapshot()),
         })

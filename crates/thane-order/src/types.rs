@@ -253,8 +253,7 @@ pub(crate) enum VoterRequest {
     Retire,
     /// Is the receiver saving a large snapshot? Earlier releases reject it.
     IsSaving,
-    /// Like `Progress`, but the receiver responds only once the reported entries are on its disk.
-    /// Earlier releases reject it.
+    /// Like `Progress`, but only for entries that are on disk. Earlier releases reject it.
     Synced,
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {

@@ -75,19 +75,10 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    pub(super) fn progress(&self) -> VoterResponse {
-        VoterResponse::Progress {
-            last: self.log.last(),
-            committed: self.log.committed(),
-        }
-    }
-
-    pub(super) async fn synced_progress(&self) -> Result<VoterResponse, Error> {
-        let progress = self.progress();
-        // The disk completes writes in order.
-        let barrier = self.disk.write_and_wait(Vec::new());
-        barrier.await.map_err(stopped)?;
-        Ok(progress)
+    /// The response to a query about a log that ends with this entry.
+    pub(super) fn progress(&self, last: Option<LogId>) -> VoterResponse {
+        let committed = self.log.committed();
+        VoterResponse::Progress { last, committed }
     }
 
     /// Records how far the leader's disk has come. The commit index does not show that, because
