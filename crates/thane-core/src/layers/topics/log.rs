@@ -41,6 +41,7 @@ const LINGER: Duration = Duration::from_secs(10);
 const HISTORY_MAX: usize = 64;
 
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate fact")]
 pub(crate) struct Log {
     order: Order,
     keep: Keep,
