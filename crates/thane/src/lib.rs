@@ -74,7 +74,7 @@
 //! One tokio task owns the protocol state machine ([`thane_core`], which does no I/O) and both
 //! sockets. Each TCP stream has a separate task, and all tasks exit with the node. Both
 //! current-thread and multi-thread runtimes work. There is no global state, so several nodes can
-//! run in one process. Logs go to [`tracing`] under the targets `thane::memberlist`, `thane::serf`
+//! run in one process. Logs go to `tracing` under the targets `thane::memberlist`, `thane::serf`
 //! and `thane::driver`, with the fields `kind`, `member` and `suppressed`.
 //!
 //! [`Builder::own_thread`] gives a node a dedicated thread and runtime, which exit with the node.

@@ -478,7 +478,7 @@ fn a_subscriber_to_new_messages_gets_no_history() {
             })
             .collect();
         assert_eq!(numbers, [2, 3, 5]);
-        log.compared(Time::ZERO);
+        log.history_is_complete();
         assert_eq!(
             log.read(at, 9, 999),
             (Vec::new(), 6),
