@@ -254,9 +254,14 @@ impl RaftLog {
     const ORIGIN_BITS: u32 = 48;
 
     /// The identity of a log that has this first signing key, and has been recovered this often.
+    /// Each recovery raises it.
     pub fn id_of(seed: &[u8; 32], recoveries: u64) -> u64 {
         let hash = u64::from_be_bytes(thane_wire::crypto::sha256(seed));
         hash >> (u64::BITS - Self::ORIGIN_BITS) | recoveries << Self::ORIGIN_BITS
+    }
+
+    pub(crate) fn has_voter(&self, name: &str) -> bool {
+        self.voters.iter().any(|voter| voter == name)
     }
 
     /// Whether both logs come from the same original, with or without recoveries.

@@ -716,9 +716,9 @@ async fn two_clusters_with_voters_do_not_merge() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovered_copy_of_a_voter_does_not_merge_with_the_running_original() {
+async fn a_recovered_copy_of_a_voter_does_not_merge_while_the_original_has_a_quorum() {
     let net = Network::new(1);
-    let [a, _b, c] = three(&net, &Order::voters(["a", "b", "c"])).await;
+    let [a, b, c] = three(&net, &Order::voters(["a", "b", "c"])).await;
     let keys = c.node.consistent_kv().await.unwrap();
     keys.put("owner", "production").await.unwrap();
     drop(keys);
@@ -733,6 +733,12 @@ async fn a_recovered_copy_of_a_voter_does_not_merge_with_the_running_original() 
         error.to_string().contains("each with its own voters"),
         "{error}"
     );
+
+    b.stop().await;
+    until("the remaining voter to be admitted", async || {
+        a.node.join(drill.node.local_addr()).await.is_ok()
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use thane::Error;
 use thane::sync::lock;
+use thane::topics::authority::REVERTED_DISK;
 use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -129,10 +130,8 @@ impl<M: Member> RaftGroup<M> {
             .write_and_wait(vec![mark])
             .await
             .map_err(stopped)?;
-        self.give_up(format!(
-            "its disk was restored from an older copy, and is missing entries that it had \
-             acknowledged to {leader}; it will rejoin as a new voter"
-        ));
+        tracing::warn!(target: "thane::order", kind = "order_disk_incomplete", "this voter is missing entries that it had synced, according to {leader}");
+        self.give_up(REVERTED_DISK.to_owned());
         Ok(VoterResponse::Yes)
     }
 

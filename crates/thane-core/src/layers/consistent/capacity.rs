@@ -101,7 +101,9 @@ impl ConsistentStore {
         // leader's record, it can take another quarter.
         let neighbors = || self.list(directory(key), None);
         let quarter = self.capacity as usize / RESERVE_SHARE / 4;
-        let has_lock = || neighbors().any(|pair| pair.holder.is_some());
+        let has_lock = || {
+            neighbors().any(|pair| pair.holder.is_some() && directory(&pair.key) == directory(key))
+        };
         let excess = total - self.bytes_max();
         neighbors().nth(BULK_KEYS_MIN).is_none()
             && (excess <= 2 * quarter || excess <= 3 * quarter && has_lock())
@@ -185,6 +187,14 @@ mod tests {
         assert_eq!(run(&mut store, acquire), Ok(()));
         assert_eq!(put(&mut store, "vault/core/leader/2", 1500), Ok(()));
         assert_eq!(put(&mut store, "users/1/profile", 1500), Err(Why::Full));
+        let lock = Step::Acquire {
+            key: "app/jobs/lock".into(),
+            value: "b".into(),
+            flags: 0,
+            session,
+        };
+        assert_eq!(run(&mut store, lock), Ok(()));
+        assert_eq!(put(&mut store, "app/data", 1500), Err(Why::Full));
         assert_eq!(
             run(&mut store, Step::DeleteTree("vault/sys/".into())),
             Ok(())

@@ -4,7 +4,7 @@
 //! while one of its voters is alive, so a member whose voters were replaced while it was away still
 //! gets in.
 
-use thane_wire::gossip::{NodeStateKind, ip_from_bytes};
+use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
 
 use super::trailer::{self, Trailer};
@@ -51,10 +51,13 @@ impl Node {
         // A log gets a new identity if its voters start over or are recovered, and members learn of
         // that at different times.
         let mut has_namesake = false;
-        for record in remote.nodes().flatten() {
-            let is_live = matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect);
-            if is_live
-                && ours.voters.iter().any(|name| name == record.name)
+        let mut their_live_voters = 0;
+        let is_live = |record: &NodeState<'_>| {
+            matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect)
+        };
+        for record in remote.nodes().flatten().filter(is_live) {
+            their_live_voters += usize::from(theirs.has_voter(record.name));
+            if ours.has_voter(record.name)
                 && let Some(entry) = self.live_entry(record.name)
             {
                 let ip = ip_from_bytes(record.addr).map(|ip| ip.to_canonical());
@@ -64,10 +67,20 @@ impl Node {
                 has_namesake = true;
             }
         }
-        // Voters that missed a recovery must get in, so that the recovered voter can stop them. A
-        // recovered copy, as in a drill, has another name, or its original is still alive.
-        let shares_a_voter = ours.voters.iter().any(|name| theirs.voters.contains(name));
-        has_namesake || !shares_a_voter || !ours.has_origin_of(theirs)
+        if !ours.has_origin_of(theirs) {
+            return true;
+        }
+
+        // One log was recovered from the other. That was a drill only if the original still has a
+        // quorum, and the copy has another name or a namesake. Otherwise, those who missed the
+        // recovery must get in.
+        let has_quorum = if ours.id < theirs.id {
+            let live = ours.voters.iter().filter_map(|name| self.live_entry(name));
+            2 * live.count() > ours.voters.len()
+        } else {
+            2 * their_live_voters > theirs.voters.len()
+        };
+        has_quorum && (has_namesake || !ours.voters.iter().any(|name| theirs.has_voter(name)))
     }
 
     pub(super) fn raft_log(&self) -> Option<RaftLog> {

@@ -145,7 +145,7 @@ pub(super) async fn restore(
     for (index, key) in keys.iter().enumerate() {
         let entry = kv.get(&key.key);
         if !entry.as_ref().is_some_and(|entry| matches(entry, key)) {
-            batch.add(edits(kv, key, entry.as_ref(), unix_ms())).await?;
+            batch.add(edits(key, entry.as_ref(), unix_ms())).await?;
         }
         if index % KEYS_PER_TURN == 0 {
             progress(index * 100 / keys.len());
@@ -196,47 +196,40 @@ fn matches(entry: &Entry, saved: &StoreKey) -> bool {
         && (is_equivalent || backup::version(&saved.writes) == Some(entry.version))
 }
 
-/// The sum of the counter parts whose remaining lease satisfies a condition.
-fn leased_amount(parts: &[SavedPart], is_counted: impl Fn(Duration) -> bool) -> i64 {
-    let counted = parts
+/// Returns the actions that restore a counter, less the parts that have expired since the backup.
+/// An agent has only one part in a counter, so a part that has to be written again gets the
+/// lifetime of the whole key.
+fn counter_actions(
+    saved: &StoreKey,
+    sum: i64,
+    parts: &[SavedPart],
+    entry: Option<&Entry>,
+) -> Vec<Action> {
+    let expired = parts
         .iter()
-        .filter(|part| part.left.is_some_and(&is_counted));
-    counted.fold(0, |sum, part| sum.saturating_add(part.amount))
-}
-
-/// Returns the actions that restore a counter without a lease of its own. An agent has only one
-/// part in a counter, so it cannot re-create the parts that have one.
-fn counter_actions(kv: &Kv, sum: i64, parts: &[SavedPart], entry: Option<&Entry>) -> Vec<Action> {
-    let unexpired = sum.saturating_sub(leased_amount(parts, |left| left.is_zero()));
-    let lasting = sum.saturating_sub(leased_amount(parts, |_| true));
-    if let Some(entry) = entry.filter(|entry| entry.ends.is_none() && entry.others.is_empty())
-        && let Value::Counter(present) = entry.value
-    {
-        if present == unexpired {
-            return Vec::new();
-        }
-        // Unlike a deletion, adding the difference cannot collide with a concurrent increment, even
-        // on an earlier release.
-        let present_parts = backup::parts(&backup::writes(kv, &entry.key, &entry.value), 0);
-        if present_parts.iter().all(|part| part.left.is_none())
-            && let Some(difference) = lasting.checked_sub(present)
-        {
-            return vec![Action::Count(difference)];
-        }
+        .filter(|part| part.left == Some(Duration::ZERO));
+    let wanted = expired.fold(sum, |sum, part| sum.saturating_sub(part.amount));
+    let is_plain =
+        |entry: &&Entry| entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty();
+    let difference = entry.filter(is_plain).and_then(|entry| match entry.value {
+        Value::Counter(present) => wanted.checked_sub(present),
+        _ => None,
+    });
+    match difference {
+        Some(0) => Vec::new(),
+        // Unlike a deletion, this cannot collide with a concurrent increment, even on an earlier
+        // release.
+        Some(difference) => vec![Action::Count(difference)],
+        None => vec![Action::Delete, Action::Count(wanted)],
     }
-    vec![Action::Delete, Action::Count(lasting)]
 }
 
 /// Returns the edits that restore a key's saved value, regardless of its current type. Parts that
 /// have expired since the backup stay out.
-fn edits(kv: &Kv, saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
+fn edits(saved: &StoreKey, entry: Option<&Entry>, now: u64) -> Vec<Edit> {
     let parts = backup::parts(&saved.writes, now);
     let actions = match &saved.value {
-        Value::Counter(sum) if saved.expires.is_none() => counter_actions(kv, *sum, &parts, entry),
-        Value::Counter(sum) => {
-            let expired = leased_amount(&parts, |left| left.is_zero());
-            vec![Action::Delete, Action::Count(sum.saturating_sub(expired))]
-        }
+        Value::Counter(sum) => counter_actions(saved, *sum, &parts, entry),
         Value::Set(elements) => {
             let inserts = elements.iter().cloned().map(Action::Insert);
             once(Action::Delete).chain(inserts).collect()
@@ -490,6 +483,12 @@ mod tests {
         kv.write(edits).await.unwrap();
         let history = Some(backup::history(&kv, "").await.unwrap());
         let keys = save(&kv).await.unwrap();
+        // A part that is still running returns, even if its counter was deleted.
+        let mut stock = keys[1].clone();
+        stock.key = "deleted".into();
+        let restored = super::edits(&stock, None, 0).pop().unwrap();
+        assert_eq!(restored.action, Action::Count(15));
+
         let values = |kv: &Kv| kv.list("").map(|entry| entry.value).collect::<Vec<_>>();
         let door = Value::Set(["admin", "tenant"].map(str::to_owned).into());
         let wanted = [door, Value::Counter(10)];
