@@ -119,7 +119,7 @@ impl Builder {
     /// Names the voters in the node's cell. The list may be empty. It matters only the first time
     /// that the node starts in a cell with data from a cluster without cells. If neither this node
     /// nor a listed member was a voter of that cluster, the node forgets the old voters and the
-    /// messages that they ordered, so that the new cell can have its own voters. Default: the node
+    /// messages that they ordered. The new cell can then have its own voters. Default: the node
     /// keeps both.
     pub fn cell_voters(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.built_in.voters = Some(names.into_iter().map(Into::into).collect());

@@ -1,9 +1,9 @@
 //! Ties signing keys to [member identities](crate::identity), which replaces trust on first use.
 //!
 //! A member signs its topic key with its identity, and a voter does the same for the keys of the
-//! authority. If identities are required, a message counts only if its key has such an endorsement
-//! from a member that is still valid, or that the operator listed as a former publisher when its
-//! token was closed.
+//! authority. If identities are required, a message counts only if its key has such an endorsement.
+//! The endorsing member must still be valid, or the operator must have listed it as a former
+//! publisher when its token was closed.
 //!
 //! On the wire, endorsements are appended after the claims and messages that need them, so earlier
 //! releases ignore them.
