@@ -24,6 +24,7 @@ mod wire_form;
 
 use finding::Finding;
 use serde::Serialize;
+use thane::SortExt;
 use thane_term::format::wrap;
 use thane_wire::rpc::{Explanation, Member, MemberStatus, OrderVoter};
 
@@ -69,7 +70,7 @@ impl<'a> Report<'a> {
         identity::withhold_remedies_if_refused(own, &mut findings);
         findings.extend(silent.iter().map(checks::unreachable_peer));
         findings.extend(checks::all(own, troubled, peers));
-        findings.sort_by_key(|finding| finding.severity);
+        findings.sort_indirect_by_key(|finding| finding.severity);
         Self {
             own,
             peers,
@@ -181,7 +182,7 @@ impl<'a> Report<'a> {
         };
         let rest = self.findings.iter().filter(is_left).map(Finding::entry);
         let mut entries: Vec<_> = together.chain(rest).collect();
-        entries.sort_by_key(|entry| entry.severity != Severity::Error.name());
+        entries.sort_indirect_by_key(|entry| entry.severity != Severity::Error.name());
         entries
     }
 

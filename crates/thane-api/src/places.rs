@@ -15,7 +15,7 @@ use crate::distance::round_trip_ms;
 use group::{Group, groups};
 use serde::Serialize;
 pub use silence::Silence;
-use thane::{Coordinate, LastAnswer, Member};
+use thane::{CollectExt, Coordinate, LastAnswer, Member};
 
 /// Maximum relative error of a usable coordinate.
 const ERROR_MAX: f64 = 0.6;
@@ -78,7 +78,7 @@ impl Measured {
             .filter(|(_, coordinate)| coordinate.error <= ERROR_MAX);
         settled
             .map(|(name, coordinate)| (Arc::clone(name), coordinate.clone()))
-            .collect()
+            .collect_map()
     }
 
     /// Returns the last round-trip time that this member measured directly, in milliseconds.

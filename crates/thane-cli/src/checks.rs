@@ -1,6 +1,7 @@
 //! `thane checks`: lists health checks, and why they fail.
 
 use serde::Serialize;
+use thane::SortExt;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::Style;
@@ -54,7 +55,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if parsed[FAILING] {
         checks.retain(|check| check.health != "passing");
     }
-    checks.sort_by_key(|check| rank(&check.health));
+    checks.sort_indirect_by_key(|check| rank(&check.health));
     if format == Format::Json {
         let entries: Vec<_> = checks.iter().map(Entry::of).collect();
         return output.json(&entries);

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use thane::CollectExt;
 use thane_api::client::Remote;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, complain};
@@ -109,7 +110,7 @@ fn batches<T>(results: &mpsc::Receiver<(String, T)>) -> impl Iterator<Item = BTr
         Some(
             std::iter::once(results.recv().ok()?)
                 .chain(std::iter::from_fn(more))
-                .collect(),
+                .collect_map(),
         )
     })
 }

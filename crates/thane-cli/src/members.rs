@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use thane::MemberFilter;
+use thane::{MemberFilter, SortExt};
 use thane_api::documents::members::{Members, Protocol, address, protocol};
 use thane_term::format::one_line;
 use thane_term::goflags::{FlagSet, Parsed};
@@ -72,7 +72,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         .member_list(&filter)
         .or_failed("retrieving members")?;
     // Serf lists members in the order of its internal table, so no script can rely on the order.
-    list.members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    list.members.sort_indirect_by(|a, b| a.name.cmp(&b.name));
     let members = &list.members;
     match Format::of(parsed)? {
         Format::Text if parsed[DETAILED] => {

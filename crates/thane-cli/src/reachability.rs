@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use thane::CollectExt;
 use thane_api::client::Client;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, Parsed};
@@ -55,11 +56,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let is_verbose = parsed[VERBOSE] && format == Format::Text;
     let mut client = connect(parsed)?;
     let members = client.members().or_failed("getting members")?;
-    let live: BTreeSet<String> = members
+    let live = members
         .iter()
         .filter(|member| member.status == MemberStatus::Alive)
         .map(|member| member.name.clone())
-        .collect();
+        .collect_set();
     if format == Format::Text {
         output.line(&format!(
             "Total members: {}, live members: {}",

@@ -30,10 +30,11 @@
 mod recognise;
 mod seen;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
 pub use thane_wire::snapshot::SkippedLine;
 use thane_wire::snapshot::{self, Line, LineError, address_text};
 
@@ -485,7 +486,7 @@ impl SnapshotLog {
             self.saw(*event);
         }
         let listed = state.alive.iter().chain(&state.failed).chain(&state.lost);
-        let listed: BTreeSet<&str> = listed.map(|peer| &*peer.name).collect();
+        let listed = listed.map(|peer| &*peer.name).collect_set();
         let known = self
             .alive
             .keys()

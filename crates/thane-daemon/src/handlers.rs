@@ -30,6 +30,7 @@ pub(crate) use children::reap_orphans;
 pub(crate) use group::Group;
 use invoke::Payload;
 use lane::{Lane, Mark};
+use thane::CollectExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -120,7 +121,7 @@ impl HandlerSpec {
         let filters = specs.iter().flat_map(|spec| &spec.filters);
         filters
             .filter_map(|filter| filter.topic().map(str::to_owned))
-            .collect()
+            .collect_set()
     }
 
     /// Returns the key patterns that these handlers watch.
@@ -128,12 +129,12 @@ impl HandlerSpec {
         let filters = specs.iter().flat_map(|spec| &spec.filters);
         filters
             .filter_map(|filter| filter.keys().map(str::to_owned))
-            .collect()
+            .collect_set()
     }
 
     /// Lists these handlers for `stats`.
     pub(crate) fn list(specs: &[Self]) -> BTreeMap<String, String> {
-        specs.iter().flat_map(Self::listing).collect()
+        specs.iter().flat_map(Self::listing).collect_map()
     }
 
     fn wants(&self, event: &AgentEvent) -> bool {

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use thane::SortExt;
 use tokio::net::TcpListener;
 
 /// Listens on a host and port. An empty host means all of this machine's addresses. If the host has
@@ -19,7 +20,7 @@ pub(crate) async fn listen(host: &str, port: u16) -> io::Result<TcpListener> {
         };
     }
     let mut addresses = thane::look_up(host, port).await.map_err(io::Error::other)?;
-    addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
+    addresses.sort_indirect_by_key(std::net::SocketAddr::is_ipv6);
     let mut failure = io::Error::other("no such host");
     for address in addresses {
         match TcpListener::bind(address).await {

@@ -35,6 +35,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
+use thane::CollectExt;
 
 pub use self::operation::Operation;
 use self::schema::Schema;
@@ -73,7 +74,7 @@ fn paths_of(router: &Router) -> BTreeSet<String> {
     let paths = text
         .split('"')
         .filter(|part| part.starts_with('/') && !part.contains("__private__"));
-    paths.map(|path| path.replace("{*", "{")).collect()
+    paths.map(|path| path.replace("{*", "{")).collect_set()
 }
 
 /// An `OpenAPI` document under construction.
@@ -201,10 +202,10 @@ impl Document {
             });
         }
         // `/v1/kv/` is `/v1/kv/{key}` with an empty key.
-        let prefixes: BTreeSet<_> = paths
+        let prefixes = paths
             .keys()
             .filter_map(|path| Some(path.split_once('{')?.0))
-            .collect();
+            .collect_set();
         let is_described = |path: &str| paths.contains_key(path) || prefixes.contains(path);
         let undescribed: Vec<_> = served.iter().filter(|path| !is_described(path)).collect();
         let mut responses: Map<_, _> = self

@@ -37,6 +37,7 @@ pub use thane_core::cells::{
 use thane_core::cells::{Directory, PING, Request};
 use thane_core::identity::Role;
 pub use thane_core::kv::DIRECTORY_PREFIX;
+use thane_wire::CollectExt;
 use thane_wire::wire::{self, Wire};
 use thiserror::Error;
 use tokio::task::JoinSet;
@@ -399,11 +400,7 @@ impl Cells {
         call: impl Fn(Self, String) -> F,
     ) -> Answers<T> {
         let mut calls = JoinSet::new();
-        for cell in cells
-            .into_iter()
-            .map(Into::into)
-            .collect::<std::collections::BTreeSet<_>>()
-        {
+        for cell in cells.into_iter().map(Into::into).collect_set() {
             let answer = call(self.clone(), cell.clone());
             calls.spawn_on(
                 async move { (cell, answer.await) },

@@ -139,6 +139,8 @@ pub use thane_core::{
     MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
     UnknownDetector, announced_tags, shared_network,
 };
+#[doc(hidden)]
+pub use thane_wire::{CollectExt, SortExt};
 
 /// Human-readable descriptions of the causes of events.
 #[doc(hidden)]

@@ -20,6 +20,7 @@ use thane_core::{
     LastAnswer, LifeState, Measurements, Member, Network, Node as Core, Outcome, Prune, Replay,
     State, Stats, Tags, Time, vivaldi,
 };
+use thane_wire::CollectExt;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
 use tokio::task::JoinSet;
@@ -626,7 +627,7 @@ impl Node {
         let all = self.read(|core| {
             let of =
                 |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
-            core.members().filter_map(of).collect()
+            core.members().filter_map(of).collect_map()
         });
         all.await.unwrap_or_default()
     }
@@ -706,7 +707,7 @@ impl Node {
                     core.cached_coordinate(&member.name)?,
                 ))
             };
-            core.members().filter_map(of).collect()
+            core.members().filter_map(of).collect_map()
         });
         all.await.unwrap_or_default()
     }
@@ -730,7 +731,7 @@ impl Node {
                     },
                 ))
             };
-            core.members().filter_map(to).collect()
+            core.members().filter_map(to).collect_map()
         });
         all.await.unwrap_or_default()
     }

@@ -32,7 +32,7 @@ mod placement;
 pub mod prepared;
 mod record;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -42,6 +42,7 @@ use thane_core::services::View;
 use thane_core::services::command::{OnDisk, OwnRecord, ServicesAnswer, ServicesCommand, Status};
 pub use thane_core::services::limits;
 use thane_core::{Answer, CommandError, Input};
+use thane_wire::CollectExt;
 use tokio::sync::{Mutex, watch};
 
 pub use self::catalog::{Catalog, Index, Instance, InstanceEvent, MEMBER_CHECK, Subject};
@@ -259,10 +260,10 @@ impl Services {
         };
         let stored = self.directory().view.own().into_iter().filter_map(read);
         let (outputs, mut own): (Vec<_>, Vec<_>) = stored.partition(|it| !it.id.check.is_empty());
-        let mut records: BTreeMap<_, _> = own
+        let mut records = own
             .iter_mut()
             .map(|write| (&write.id, &mut write.record))
-            .collect();
+            .collect_map();
         for Write { id, record, .. } in outputs {
             let Some(Record::Output(output)) = record else {
                 continue;

@@ -58,6 +58,7 @@ pub use thane_core::topics::{
     Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
 };
 use thane_core::{Answer, CommandError, Input};
+use thane_wire::CollectExt;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
@@ -204,7 +205,7 @@ impl Node {
         let settings = settings
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
-            .collect();
+            .collect_map();
         self.change_topics(TopicCommand::Create {
             name: name.to_owned(),
             settings,

@@ -2,13 +2,13 @@
 //!
 //! Neither these types nor the trait [`Wire`] belong to this crate, so they share one [form](Form).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::BasicNode;
 use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
+use thane::CollectExt;
 use thane::topics::Sender;
 use thane_wire::DecodeError;
 use thane_wire::wire::{
@@ -139,13 +139,9 @@ impl Form<Membership> for RaftForm {
     }
 
     fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Membership, DecodeError> {
-        let voters = r.list(|r| {
-            Ok(r.list(|r| r.u64("voter"))?
-                .into_iter()
-                .collect::<BTreeSet<_>>())
-        })?;
+        let voters = r.list(|r| Ok(r.list(|r| r.u64("voter"))?.into_iter().collect_set()))?;
         let nodes = r.list(|r| Ok((r.u64("disk")?, BasicNode::new(r.str("name")?))))?;
-        let nodes: BTreeMap<_, _> = nodes.into_iter().collect();
+        let nodes = nodes.into_iter().collect_map();
         Membership::new(voters, nodes).or(Err(DecodeError::Malformed("a voter has no name")))
     }
 }

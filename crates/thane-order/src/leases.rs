@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane::consistent::{Command, ConsistentStore, SessionId};
 use tokio::time::Instant;
 
@@ -100,7 +101,7 @@ impl Leases {
             .into_iter()
             .filter(is_gone)
             .map(|(member, _)| member)
-            .collect()
+            .collect_set()
     }
 }
 

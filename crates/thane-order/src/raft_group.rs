@@ -21,7 +21,7 @@ mod superseded;
 mod transfer;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -31,10 +31,10 @@ use bytes::{Bytes, BytesMut};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy};
-use thane::Error;
 use thane::consistent::limits;
 use thane::sync::lock;
 use thane::topics::Sender;
+use thane::{CollectExt, Error};
 use thane_wire::DecodeError;
 use thane_wire::wire::UNKNOWN;
 use tokio::sync::{mpsc, watch};
@@ -283,7 +283,7 @@ impl<M: Member> RaftGroup<M> {
         let others = members
             .voter_ids()
             .filter(|id| *id != self.own)
-            .collect::<BTreeSet<DiskId>>();
+            .collect_set();
         let name = |id| Some((id, members.get_node(&id)?.addr.clone()));
         others.into_iter().filter_map(name).collect()
     }

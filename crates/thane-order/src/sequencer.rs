@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use thane::CollectExt;
 use thane::topics::Sender;
 use thane::topics::authority::{Batch, Item, KEYS_TOPIC, Origin};
 use thane::topics::limits::NUMBER_MAX;
@@ -330,8 +331,8 @@ impl Sequencer {
         } else {
             r.u64("taken")?.min(NUMBER_MAX)
         };
-        let topics = topics.into_iter().collect();
-        let sessions = sessions.into_iter().collect();
+        let topics = topics.into_iter().collect_map();
+        let sessions = sessions.into_iter().collect_map();
         Ok(Self {
             time,
             topics,
@@ -345,7 +346,7 @@ impl Sequencer {
 impl Session {
     /// The result of the original attempt.
     fn again(&self, proposal: &Proposal) -> Outcome {
-        let mut next: BTreeMap<u64, u64> = self.firsts.iter().copied().collect();
+        let mut next = self.firsts.iter().copied().collect_map();
         let mut firsts = Vec::new();
         for Item {
             topic, payloads, ..

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::BasicNode;
-use thane::Host;
 use thane::topics::authority::{Answer, GROUPS_MAX, Question, Reply, Request, VoterStatus};
+use thane::{CollectExt, Host};
 use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -187,7 +187,8 @@ async fn wait_and_open<M: Member>(
             },
         )) = VoterRequest::decode(&body)
             && (setup.voters.contains(&by)
-                || is_voter_elsewhere(member, 0, setup.voters.iter().cloned().collect(), &by).await)
+                || is_voter_elsewhere(member, 0, setup.voters.iter().cloned().collect_set(), &by)
+                    .await)
         {
             let setup = Setup {
                 groups: groups.clamp(1, GROUPS_MAX),

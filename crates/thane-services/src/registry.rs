@@ -20,6 +20,7 @@ use std::time::{Duration, SystemTime};
 use thane::kv::WriteError;
 use thane::services::{Check, Health, Record, RecordId, Service, Write};
 use thane::sync::lock;
+use thane::{CollectExt, SortExt};
 use thiserror::Error;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
@@ -288,7 +289,7 @@ impl Registry {
         };
         let mut checks: Vec<_> = state.own_entries().flat_map(own).collect();
         drop(state);
-        checks.sort_unstable_by(|a, b| a.check.id.cmp(&b.check.id));
+        checks.sort_indirect_by(|a, b| a.check.id.cmp(&b.check.id));
         checks
     }
 
@@ -559,7 +560,7 @@ impl Shared {
             writes,
             unsaved: _,
         } = changes;
-        let written: BTreeSet<_> = writes.iter().map(|write| write.id.clone()).collect();
+        let written = writes.iter().map(|write| write.id.clone()).collect_set();
         let mut writing = std::pin::pin!(self.announce(writes));
         // The records reach the node's memory immediately. Only the disk can be slow, and the next
         // change need not wait for it.

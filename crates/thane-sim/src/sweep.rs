@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use thane_wire::SortExt;
+
 use crate::check::Watch;
 use crate::lab::quantile;
 use crate::scenario::{Failure, Report, Rules, Scenario};
@@ -187,6 +189,6 @@ pub fn sweep_with(
     summary.not_run = seeds.len() - summary.passed - summary.failures.len();
     summary
         .failures
-        .sort_by_key(|failure| failure.original.scenario.parameters.seed);
+        .sort_indirect_by_key(|failure| failure.original.scenario.parameters.seed);
     summary
 }

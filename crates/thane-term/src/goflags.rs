@@ -42,6 +42,7 @@ use std::ops::Index;
 use anyhow::anyhow;
 pub use duration::{GoDuration, parse_duration};
 pub use flag::{AnyFlag, Flag, FlagType};
+use thane::SortExt;
 pub use thane_config::suggest::nearest;
 use thiserror::Error;
 use value::Value;
@@ -213,7 +214,7 @@ impl FlagSet {
             flag.section = Some(heading);
         }
         self.flags
-            .sort_by_key(|flag| place(flag).unwrap_or(names.len()));
+            .sort_indirect_by_key(|flag| place(flag).unwrap_or(names.len()));
         self
     }
 

@@ -28,6 +28,7 @@
 //! Two Cargo features are on by default. Without `encryption`, creating a [`Key`] is an error.
 //! `layers` adds [`rpc`] and [`legacy_errors`].
 
+mod compact;
 mod compress;
 pub mod coordinate;
 #[doc(hidden)]
@@ -60,6 +61,8 @@ pub mod text;
 #[doc(hidden)]
 pub mod wire;
 
+#[doc(hidden)]
+pub use compact::{CollectExt, SortExt};
 pub use error::DecodeError;
 pub use keyring::{Key, KeyError, Keyring};
 pub use packet::{Codec, CodecConfig, PacketError};

@@ -7,6 +7,7 @@
 use std::io::{self, BufRead, Read as _};
 
 use bytes::Bytes;
+use thane::CollectExt;
 use thane::consistent::{KeysBackup, Pair, Position};
 use thane::kv::Value;
 use thane::services::{external, prepared};
@@ -90,12 +91,12 @@ impl Form<Value> for Typed {
         Ok(match KeyValue::read(r, field)? {
             KeyValue::Value(bytes) => Value::Register(bytes.into()),
             KeyValue::Counter(sum) => Value::Counter(sum),
-            KeyValue::Set(elements) => Value::Set(elements.into_iter().collect()),
+            KeyValue::Set(elements) => Value::Set(elements.into_iter().collect_set()),
             KeyValue::Map(fields) => Value::Map(
                 fields
                     .into_iter()
                     .map(|(name, bytes)| (name, bytes.into()))
-                    .collect(),
+                    .collect_map(),
             ),
         })
     }

@@ -1,8 +1,9 @@
 //! Cluster-wide checks of members, keys, versions and views.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane_term::format::span;
 use thane_wire::rpc::{Explanation, Member, MemberStatus};
 
@@ -100,7 +101,7 @@ pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> 
 /// Reports members that have failed, are suspect, or are stuck leaving.
 fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = troubled.iter().filter_map(troubled_member).collect();
-    let explained: BTreeSet<&str> = troubled.iter().map(|why| why.name.as_str()).collect();
+    let explained = troubled.iter().map(|why| why.name.as_str()).collect_set();
     let more: Vec<&str> = own
         .members
         .iter()
@@ -363,13 +364,7 @@ fn releases(own: &View, peers: &[View]) -> Option<Finding> {
         .chain([own])
         .map(|view| (&view.diagnosis.agent.name, &view.diagnosis.agent.version));
     let mut agents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, version) in own
-        .diagnosis
-        .versions
-        .iter()
-        .chain(direct)
-        .collect::<BTreeMap<_, _>>()
-    {
+    for (name, version) in own.diagnosis.versions.iter().chain(direct).collect_map() {
         agents.entry(version).or_default().push(name);
     }
     let groups: Vec<_> = agents
@@ -458,11 +453,11 @@ fn differences(own: &View, peer: &View) -> Vec<Finding> {
         view.members
             .iter()
             .map(|member| (member.name.clone(), member.clone()))
-            .collect()
+            .collect_map()
     };
     let ours = by_name(own);
     let theirs = by_name(peer);
-    let names: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
+    let names = ours.keys().chain(theirs.keys()).collect_set();
     let a = own.name();
     let b = peer.name();
     let mut findings = Vec::new();

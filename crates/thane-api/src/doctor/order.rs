@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use thane::{CollectExt, SortExt};
 use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 
 use super::finding::Finding;
@@ -24,16 +25,16 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     // Groups have the same voters, so a problem in several groups is reported once.
     let mut worst_last: Vec<_> = voters.iter().collect();
-    worst_last.sort_by_key(|voter| {
+    worst_last.sort_indirect_by_key(|voter| {
         (
             voter.state == VoterState::Unreachable,
             !voter.problem.is_empty(),
         )
     });
-    let by_name: BTreeMap<_, _> = worst_last
+    let by_name = worst_last
         .into_iter()
         .map(|voter| (voter.member.as_str(), voter))
-        .collect();
+        .collect_map();
     match outlook {
         Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
         Outlook { there, needed, .. } if there >= needed => findings.push(Finding::error(

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thane::SortExt;
 use thane::kv::SET_ASIDE_PREFIX;
 use thane::topics::authority;
 use thane_term::format::span;
@@ -437,7 +438,7 @@ fn store_history(view: &View) -> Option<Finding> {
         return None;
     }
 
-    counters.sort_by_key(|(_, parts)| std::cmp::Reverse(**parts));
+    counters.sort_indirect_by_key(|(_, parts)| std::cmp::Reverse(**parts));
     let mut sources = vec![
         format!("{writers} writers"),
         format!("{resets} resets of deleted counters"),

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane_term::format::span;
 
 use super::diagnosis::{self, Diagnosis};
@@ -279,11 +280,11 @@ impl Diagnosis {
 
 /// Reports agents that serve different keys at `/v1/kv`.
 pub(super) fn http_kv(own: &View, peers: &[View]) -> Option<Finding> {
-    let settings: BTreeMap<_, _> = peers
+    let settings = peers
         .iter()
         .chain([own])
         .flat_map(|view| &view.diagnosis.http_kv)
-        .collect();
+        .collect_map();
     let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     // These members have no choice, and another finding lists them.
     let store_only = &own.diagnosis.identity_store_only;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use thane::SortExt;
 use thane_wire::rpc::{Explanation, Member, MemberStatus};
 
 use super::counters::Counters;
@@ -35,7 +36,7 @@ pub struct View {
 impl View {
     /// Builds a view from an agent's responses.
     pub fn new(rpc_addr: &str, diagnosis: Diagnosis, mut members: Vec<Member>) -> Self {
-        members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        members.sort_indirect_by(|a, b| a.name.cmp(&b.name));
         let total = Counters::of(&diagnosis.total);
         let recent = Counters::of(&diagnosis.recent);
         Self {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
+use thane::CollectExt;
 use thane_wire::rpc::Stats;
 
 /// One section of [`Stats`].
@@ -79,23 +80,25 @@ impl<T: FromStr + ToString + Default> WireForm<Section> for BTreeMap<String, T> 
         section
             .into_iter()
             .map(|(key, text)| (key, text.parse().unwrap_or_default()))
-            .collect()
+            .collect_map()
     }
 
     fn into_wire(self) -> Section {
         self.into_iter()
             .map(|(key, value)| (key, value.to_string()))
-            .collect()
+            .collect_map()
     }
 }
 
 impl WireForm<Section> for BTreeSet<String> {
     fn from_wire(section: Section) -> Self {
-        section.into_keys().collect()
+        section.into_keys().collect_set()
     }
 
     fn into_wire(self) -> Section {
-        self.into_iter().map(|key| (key, String::new())).collect()
+        self.into_iter()
+            .map(|key| (key, String::new()))
+            .collect_map()
     }
 }
 

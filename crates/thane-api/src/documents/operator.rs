@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use serde::Serialize;
+use thane::SortExt;
 use thane::access::{BUILT_IN_POLICIES, Record, Rule, Rules, Scope, Snapshot, Token};
 use thane_wire::rpc::OperatorSubmission;
 
@@ -69,7 +70,7 @@ impl<'a> AclDocument<'a> {
             .map(|token| TokenEntry::of(token, now))
             .chain(revoked)
             .collect();
-        tokens.sort_unstable_by(|left, right| {
+        tokens.sort_indirect_by(|left, right| {
             (left.name, &left.accessor_id).cmp(&(right.name, &right.accessor_id))
         });
         Self {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use thane::CollectExt;
 
 /// All acknowledgments and responses, once the query has finished.
 #[derive(Serialize)]
@@ -21,7 +22,7 @@ impl<'a> QueryAnswers<'a> {
             responses: responses
                 .iter()
                 .map(|(from, payload)| (from.as_str(), text(payload)))
-                .collect(),
+                .collect_map(),
         }
     }
 }

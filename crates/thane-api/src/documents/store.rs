@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use thane::{Error, kv};
+use thane::{CollectExt, Error, kv};
 use thane_term::goflags::{GoDuration, parse_duration};
 use thane_wire::rpc::{EditAction, KeyEdit, KeyEntry, KeyValue};
 
@@ -186,7 +186,7 @@ impl KeyDocument {
             KeyValue::Map(fields) => {
                 let field =
                     |(name, value): (&String, &Vec<u8>)| (name.clone(), FieldValue::of(value));
-                document.map = Some(fields.iter().map(field).collect());
+                document.map = Some(fields.iter().map(field).collect_map());
             }
         }
         document
@@ -348,7 +348,7 @@ impl<'a> StoreStatus<'a> {
             };
             (name.as_str(), value)
         };
-        Self(numbers.iter().map(value).collect())
+        Self(numbers.iter().map(value).collect_map())
     }
 }
 
@@ -361,7 +361,7 @@ pub fn value(value: &kv::Value) -> KeyValue {
             fields
                 .iter()
                 .map(|(name, value)| (name.clone(), value.to_vec()))
-                .collect(),
+                .collect_map(),
         ),
         other => KeyValue::Value(other.bytes().map(|it| it.to_vec()).unwrap_or_default()),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::distance::round_trip_ms;
-use thane::{Coordinate, Member, Tags};
+use thane::{CollectExt, Coordinate, Member, SortExt, Tags};
 
 /// Tags that describe a machine's location. The first one that distinguishes members is used to
 /// name the locations.
@@ -47,7 +47,7 @@ pub(super) fn groups(
 ) -> Vec<Group> {
     let alone = |member: &Member| (member.name.to_string(), vec![Arc::clone(&member.name)]);
     let groups: BTreeMap<String, Vec<Arc<str>>> = if members.len() <= ALONE_MAX {
-        members.iter().map(alone).collect()
+        members.iter().map(alone).collect_map()
     } else {
         by_tag(members).unwrap_or_else(|| match coordinates.len() * 2 {
             // With fewer than half of the members measured, the rest would appear to be somewhere
@@ -60,7 +60,7 @@ pub(super) fn groups(
         .into_iter()
         .map(|(name, members)| Group { name, members })
         .collect();
-    groups.sort_by_key(|group| std::cmp::Reverse(group.members.len()));
+    groups.sort_indirect_by_key(|group| std::cmp::Reverse(group.members.len()));
     groups
 }
 
@@ -114,7 +114,7 @@ fn by_distance(
     around
         .into_iter()
         .map(|(centre, members)| (name(centre, members.len()), members))
-        .collect()
+        .collect_map()
 }
 
 /// Starts with the previous centers, and adds the member farthest from all centers until every

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::{Member, Status, Time};
+use thane::{Member, SortExt, Status, Time};
 
 use super::Places;
 
@@ -43,7 +43,7 @@ impl Places {
                 .iter()
                 .filter(|member| member.status == Status::Failed)
                 .collect();
-            failed.sort_by_key(|member| member.state_since);
+            failed.sort_indirect_by_key(|member| member.state_since);
             let latest = failed.last()?.state_since;
             let first = failed
                 .iter()

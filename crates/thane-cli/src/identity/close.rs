@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use thane::CollectExt;
 use thane::identity::{PublicKey, format_key, parse_key};
 use thane_api::documents::identity::{PUBLISHER, VALID};
 use thane_term::goflags::{FlagSet, Parsed};
@@ -91,7 +92,7 @@ pub(crate) fn close_token(
             .filter(|member| is_wanted(member) && Some(&*member.name) != revoked);
         members
             .filter_map(|member| Some((member.name.as_str(), parse_key(&member.key)?)))
-            .collect()
+            .collect_set()
     };
     let staying = select(|member| member.identity == VALID);
     let left = &select(|it| it.identity == VALID && has_left(it)) - &select(|it| !has_left(it));

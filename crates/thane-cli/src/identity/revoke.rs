@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use thane::CollectExt;
 use thane::identity::{Grant, PublicKey, Role, format_key, parse_key};
 use thane_api::documents::identity::{PUBLISHER, VALID};
 use thane_term::goflags::{FlagSet, Parsed};
@@ -293,7 +294,7 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
     let with_keys = members
         .iter()
         .filter_map(|member| Some((parse_key(&member.key)?, member.clone())));
-    let mut found: BTreeMap<_, _> = with_keys.collect();
+    let mut found = with_keys.collect_map();
     if found.values().any(|member| member.identity != PUBLISHER) {
         found.retain(|_, member| member.identity != PUBLISHER);
     }

@@ -4,13 +4,14 @@
 //! a process can leave it. It is therefore only the fallback for systems without `/proc`. As in
 //! `kill(2)`, a negative ID stands for a process group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::{fs, process};
 
 use rustix::io::Errno;
 use rustix::process::{
     Pid, RawPid, Signal, kill_process, kill_process_group, test_kill_process_group,
 };
+use thane::CollectExt;
 
 /// The processes of this machine at one moment.
 pub(super) struct ProcessTree(BTreeMap<RawPid, Process>);
@@ -38,7 +39,7 @@ impl ProcessTree {
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         Self(
             pids.filter_map(|pid| Some((pid, Process::read(pid)?)))
-                .collect(),
+                .collect_map(),
         )
     }
 
@@ -59,7 +60,7 @@ impl ProcessTree {
 
     /// These processes and all their descendants, parents first.
     pub(super) fn with_descendants(&self, roots: impl IntoIterator<Item = RawPid>) -> Vec<RawPid> {
-        let mut seen: BTreeSet<RawPid> = roots.into_iter().collect();
+        let mut seen = roots.into_iter().collect_set();
         let mut all = seen.iter().copied().collect::<Vec<_>>();
         let mut next = 0;
         while let Some(&parent) = all.get(next) {

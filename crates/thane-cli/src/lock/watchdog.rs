@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
 use rustix::process::{RawPid, Signal};
+use thane::CollectExt;
 
 use super::lease_time;
 use super::process_tree::{ProcessTree, is_live_group, send};
@@ -134,7 +135,7 @@ pub(super) fn run_if_requested() -> bool {
         if processes.is_empty() || now >= kill_at + KILLING_MAX {
             break;
         }
-        job = processes.iter().copied().collect();
+        job = processes.iter().copied().collect_set();
         if now >= kill_at {
             send(Signal::KILL, processes);
         } else if scan == 0 {
@@ -178,13 +179,13 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
                 .split_whitespace()
                 .filter_map(|pid| pid.parse().ok())
                 .filter(|pid| !unrelated.contains(pid))
-                .collect();
+                .collect_set();
         }
         let left = deadline.map_or(SAMPLE, |at| at.saturating_duration_since(lease_time()));
         match deadlines.recv_timeout(left.min(SAMPLE)) {
             Ok((until, pid)) => (deadline, command) = (Some(until), pid),
             Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
-            Err(_) => return (children.into_iter().chain(command).collect(), deadline),
+            Err(_) => return (children.into_iter().chain(command).collect_set(), deadline),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{anyhow, bail};
+use thane::CollectExt;
 use thane::access::checkpoint::{Plan, RETENTION, Scope};
 use thane::access::{Record, Snapshot, kind};
 use thane::identity::{PublicKey, format_key, parse_key};
@@ -198,16 +199,16 @@ fn tokens_in_use(
              add -force.",
         ));
     }
-    let mut in_use: BTreeSet<_> = census
+    let mut in_use = census
         .members()
         .filter_map(|member| parse_key(&member.token))
-        .collect();
+        .collect_set();
     let tokens = change
         .known
         .records()
         .iter()
         .filter(|record| record.kind() == kind::JOIN_TOKEN);
-    let stored: BTreeSet<_> = tokens.map(|token| &token.id()[..]).collect();
+    let stored = tokens.map(|token| &token.id()[..]).collect_set();
     let missing = in_use.iter().filter(|id| !stored.contains(&id[..]));
     let missing = missing.map(|id| format!("the agent does not have the token {}", format_key(id)));
     let mut gaps: Vec<_> = census.gaps().into_iter().chain(missing).collect();

@@ -10,6 +10,7 @@ use minijinja::value::Kwargs;
 use minijinja::{Environment, Error, ErrorKind, Value, context};
 use serde::Serialize;
 use thane::sync::lock;
+use thane::{CollectExt, SortExt};
 use thane_api::client::{Client, RpcError};
 use thane_api::documents::members::ip_of;
 use thane_api::documents::store::shown;
@@ -248,7 +249,7 @@ fn wait_for_cluster(client: &mut Client) -> Result<(), RpcError> {
 fn members(client: &mut Client) -> Result<Value, Error> {
     answered(wait_for_cluster(client))?;
     let mut members = answered(client.members())?;
-    members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    members.sort_indirect_by(|a, b| a.name.cmp(&b.name));
     let members = members.into_iter().map(|member| {
         let address = ip_of(&member).map(|ip| ip.to_string()).unwrap_or_default();
         let name = member.name;
@@ -317,7 +318,7 @@ fn list(keys: &mut Keys, name: &str, tag: Option<&String>) -> Result<Vec<Service
 fn services(session: &mut Session) -> Result<Value, Error> {
     let entries = answered(session.keys.client.call(&ListServices::default()))?;
     session.note_staleness("services");
-    let names: BTreeSet<_> = entries.into_iter().map(|entry| entry.name).collect();
+    let names = entries.into_iter().map(|entry| entry.name).collect_set();
     Ok(Value::from_serialize(names))
 }
 

@@ -1,8 +1,8 @@
 //! Applies a change of the voters to the directory from `thane init`.
 
-use std::collections::BTreeSet;
 use std::fs;
 
+use thane::CollectExt;
 use thane::access::{Record, kind};
 use thane::identity::PublicKey;
 use thane_term::goflags::Parsed;
@@ -53,7 +53,7 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Com
     let others = status
         .into_iter()
         .filter(|it| it.state != VoterState::Learns && it.member != *member);
-    let mut voters: BTreeSet<_> = others.map(|voter| voter.member).collect();
+    let mut voters = others.map(|voter| voter.member).collect_set();
     voters.extend((change == Change::Added).then(|| member.clone()));
 
     let retired = directory

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
 use thane_wire::serf::{Leave, SerfMessage};
 
 use super::Context;
@@ -171,6 +172,6 @@ impl Context {
     pub(crate) fn live_names(&self) -> BTreeSet<Arc<str>> {
         self.live_members()
             .map(|(_, entry)| entry.name.clone())
-            .collect()
+            .collect_set()
     }
 }

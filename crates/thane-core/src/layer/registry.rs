@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::SortExt;
 use thane_wire::gossip::LayerMessage;
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
@@ -61,7 +62,7 @@ impl Slot {
 
 impl Layers {
     pub(crate) fn new(mut layers: Vec<Box<dyn Layer>>, seed: Seed) -> Self {
-        layers.sort_by_key(|layer| layer.number());
+        layers.sort_indirect_by_key(|layer| layer.number());
         let slot = |layer: Box<dyn Layer>| Slot {
             number: layer.number(),
             layer: Some(layer),

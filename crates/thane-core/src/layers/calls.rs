@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
 use thane_wire::wire::{self, Byte, Last, wire};
+use thane_wire::{CollectExt, DecodeError};
 
 use self::reconnect::Attempts;
 pub use self::reconnect::Reconnect;
@@ -399,7 +399,7 @@ impl Layer for Calls {
                 self.silent.insert(stream);
             }
         }
-        self.quiet = self.lines.values().copied().collect();
+        self.quiet = self.lines.values().copied().collect_set();
         if !self.quiet.is_empty() {
             self.schedule_keep_alive(cx);
         }

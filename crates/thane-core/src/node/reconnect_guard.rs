@@ -18,6 +18,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use thane_wire::CollectExt;
 use thane_wire::gossip::{Ping, ip_from_bytes};
 use thane_wire::serf::{PushPullState, SerfMessage};
 use thane_wire::stream::{PushPull, Role};
@@ -234,7 +235,7 @@ impl Node {
             .addrs
             .iter()
             .filter_map(|addr| addr.parse().ok())
-            .collect();
+            .collect_set();
         let (common, only_ours): (Vec<_>, Vec<_>) = self
             .resolved_seeds()
             .partition(|addr| theirs.contains(addr));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::{Key, Keyring};
+use thane_wire::{CollectExt, Key, Keyring};
 
 use crate::api::output::StreamId;
 use crate::api::query::{QueryId, QueryToken};
@@ -297,7 +297,9 @@ impl Value for BTreeMap<String, String> {
     }
 
     fn get(from: &mut Reader<'_>) -> Taken<Self> {
-        Ok(Vec::<(String, String)>::get(from)?.into_iter().collect())
+        Ok(Vec::<(String, String)>::get(from)?
+            .into_iter()
+            .collect_map())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane_wire::CollectExt;
 use thane_wire::secure::Refusal;
 
 use super::checkpoint::Checkpoint;
@@ -227,7 +228,7 @@ impl Directory {
             .filter(|grant| grant.role() == Role::Voter);
         self.voters = voters
             .map(|grant| grant.names().to_ascii_lowercase())
-            .collect();
+            .collect_set();
         let short = |record: &Record| u128::from_be_bytes(record.fingerprint()) as u64;
         self.digest = self.records().map(short).fold(0, u64::wrapping_add);
     }

@@ -1,7 +1,6 @@
 //! The operator's records about members: which names a join token admits in which role, and which
 //! members are banned.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -9,7 +8,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use thane_wire::crypto::sha256;
 use thane_wire::wire::{self, Form as _, Last, Plain, Reader, Wire, Writer, wire};
-use thane_wire::{DecodeError, Error};
+use thane_wire::{CollectExt, DecodeError, Error};
 
 use super::record::{Record, SigningKey, kind};
 use super::signature::PublicKey;
@@ -311,10 +310,10 @@ fn sorted_hashes<'a>(
     members: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
     publishers: impl IntoIterator<Item = (&'a str, &'a PublicKey)>,
 ) -> Vec<[u8; 32]> {
-    let mut sorted: BTreeSet<_> = members
+    let mut sorted = members
         .into_iter()
         .map(|(name, key)| member_hash(name, key))
-        .collect();
+        .collect_set();
     sorted.extend(
         publishers
             .into_iter()

@@ -1,10 +1,10 @@
 //! Parsing of the addresses in the agent's flags. (Serf: `config.go`, `AddrParts`, and
 //! `command.go`, `setupAgent`.)
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{anyhow, bail};
+use thane::CollectExt;
 use thane_term::hostport;
 
 use crate::interface as interfaces;
@@ -92,10 +92,10 @@ pub(super) fn addresses_of(interface: &str) -> anyhow::Result<Vec<IpAddr>> {
     let own: Vec<IpAddr> = on_it.map(if_addrs::Interface::ip).collect();
     // The system lists only interfaces with an address.
     if own.is_empty() && !interfaces::exists(interface) {
-        let names: BTreeSet<&str> = all
+        let names = all
             .iter()
             .map(|addr| interfaces::device(&addr.name))
-            .collect();
+            .collect_set();
         let names = Vec::from_iter(names).join(", ");
         bail!("route ip+net: no such network interface; '{interface}' is not one of {names}");
     }

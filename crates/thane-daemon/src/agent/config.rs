@@ -21,6 +21,7 @@ use keys::{Form, KEYS, Kind};
 use layer::Setting;
 pub(super) use layer::{Layer, Override};
 pub(super) use meant::flag_remedy;
+use thane::SortExt;
 pub(super) use thane_config::document::folder::contents;
 use thane_config::document::{Value, hint, json, position};
 use thane_services::definition::Specs;
@@ -75,7 +76,7 @@ pub(super) fn add_flags(set: FlagSet) -> FlagSet {
         .iter()
         .filter_map(|key| Some((key, key.flag?)))
         .collect();
-    flags.sort_by_key(|(_, flag)| flag.topic);
+    flags.sort_indirect_by_key(|(_, flag)| flag.topic);
     let set = flags.into_iter().fold(set, |set, (key, flag)| {
         let set = set.section(flag.topic.heading());
         match (key.kind, flag.form) {

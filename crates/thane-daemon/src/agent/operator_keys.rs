@@ -4,14 +4,13 @@
 //! the current record is in the database, which a running agent has locked. The agent therefore
 //! keeps a copy for `thane validate`, and likewise a list of the keys that revocations depend on.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use thane::Node;
 use thane::access::checkpoint::Checkpoint;
 use thane::access::limits::RECORD_BYTES_MAX;
 use thane::access::{OperatorPublicKey, Record, Snapshot, kind};
 use thane::identity::{Standing, is_identity_record};
+use thane::{CollectExt, Node};
 use thane_config::document::folder::contents;
 use thane_term::format::some_of;
 use tokio::task::spawn_blocking;
@@ -39,11 +38,11 @@ pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option
     };
     let lost: Vec<_> = known.records().iter().filter(is_lost).collect();
     let key = OperatorPublicKey(*lost.first()?.signer());
-    let tokens: BTreeSet<_> = lost
+    let tokens = lost
         .iter()
         .filter(|it| it.kind() == kind::JOIN_TOKEN)
         .map(|it| &it.id()[..])
-        .collect();
+        .collect_set();
     let members = match &identities {
         Some(identities) => identities
             .report()

@@ -12,7 +12,10 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use thane::access::OperatorPublicKey;
 use thane::access::limits::KEYS_MAX;
-use thane::{Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags, USER_EVENT_BYTES_MAX};
+use thane::{
+    CollectExt, Detector, NAME_BYTES_MAX, NETWORKS_MAX, Network, Profile, Tags,
+    USER_EVENT_BYTES_MAX,
+};
 use thane_services::definition::Specs;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::{host, hostport, unix_socket};
@@ -450,7 +453,7 @@ impl Settings {
         let directories = files
             .filter_map(|file| file?.parent())
             .filter(|path| !path.starts_with("/dev"));
-        directories.chain(self.data_dir.as_deref()).collect()
+        directories.chain(self.data_dir.as_deref()).collect_set()
     }
 
     /// Whether the settings neither lead to a cluster nor protect the agent, like those that the

@@ -8,8 +8,8 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use futures_util::stream::{Stream, StreamExt as _, unfold};
 use serde::Serialize;
-use thane::Error;
 use thane::cells::CallError;
+use thane::{CollectExt, Error};
 use thane_api::documents::cells::Fleet;
 use thane_api::documents::members::Members;
 use thane_http::openapi::Document;
@@ -155,7 +155,7 @@ async fn members(mut caller: Caller, request: Request) -> Reply {
     let by_cell = answered
         .into_iter()
         .map(|(cell, all)| (cell, all.iter().map(rpc_member).collect()))
-        .collect();
+        .collect_map();
     Partial {
         answered: Members::of_cells(&by_cell),
         missed,

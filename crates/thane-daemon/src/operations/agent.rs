@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use thane::access::Authorizer;
 use thane::sync::lock;
-use thane::{Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags};
+use thane::{
+    CollectExt, Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags,
+};
 use thane_api::exposure::{Exposure, Surface};
 use thane_api::key_space::KeySpace;
 use thane_services::Registry;
@@ -461,7 +463,7 @@ fn section<const N: usize>(entries: [(&str, String); N]) -> BTreeMap<String, Str
     entries
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value))
-        .collect()
+        .collect_map()
 }
 
 /// Builds the section in which Serf describes the Go runtime. We report tasks as goroutines, and

@@ -1,13 +1,12 @@
 //! The cells of the fleet, and requests that fan out to them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane::access::{Attempt, ClientService, Kind, Level, Need, Principal};
 use thane::cells::{Answers, CELLS_MAX, CallError, Listing, Serving};
-use thane::{Error, ErrorCode, Member, MemberFilter, Node};
+use thane::{CollectExt, Error, ErrorCode, Member, MemberFilter, Node};
 use thane_wire::rpc::{CellEntry, ListCells, RemoveCell, Request};
 
 use super::events::SendEvent;
@@ -25,11 +24,11 @@ impl Operation for ListCells {
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let cells = cx.node().cells();
         let names = cells.all().await?;
-        let mut entries: BTreeMap<_, _> = cells
+        let mut entries = cells
             .list()
             .iter()
             .map(|cell| (cell.name.clone(), entry(cell)))
-            .collect();
+            .collect_map();
         let own = cells.own().map(|own| own.name.clone()).unwrap_or_default();
         let mut pongs = cells.ping(
             names.into_iter().filter(|name| self.pings && *name != own),

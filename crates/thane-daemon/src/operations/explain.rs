@@ -10,7 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane::access::{Kind, Level};
 use thane::{
-    AnswerWay, Cause, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State, TcpProbe, Time,
+    AnswerWay, Cause, CollectExt, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State,
+    TcpProbe, Time,
 };
 use thane_term::format::go_quote;
 use thane_term::goflags::nearest;
@@ -344,7 +345,7 @@ impl MemberNames {
         let by_addr = members
             .iter()
             .map(|member| (member.addr, member.name.to_string()))
-            .collect();
+            .collect_map();
         Self {
             own: own.to_owned(),
             by_addr,

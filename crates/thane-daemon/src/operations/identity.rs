@@ -2,14 +2,12 @@
 
 mod roster;
 
-use std::collections::BTreeSet;
-
 use thane::access::{Kind, Level};
 use thane::identity::{
     self, Admitted, Bans, Identities, IdentityReport, Standing, format_key, is_identity_record,
     parse_key,
 };
-use thane::{Error, Freshness, Node, Status};
+use thane::{CollectExt, Error, Freshness, Node, SortExt, Status};
 use thane_api::documents::identity::{PUBLISHER, UNSIGNED, VALID};
 use thane_wire::rpc::{
     IdentityList, JoinTokenEntry, ListIdentities, ListIdentityRecords, MemberIdentity,
@@ -55,7 +53,7 @@ impl Operation for ListIdentities {
         )
         .await?;
         members.retain(is_wanted);
-        members.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        members.sort_indirect_by(|one, other| one.name.cmp(&other.name));
         let token = |token: &identity::TokenInfo| JoinTokenEntry {
             id: format_key(&token.id),
             names: token
@@ -100,12 +98,12 @@ async fn add_unlisted(
     token: Option<&str>,
 ) -> Result<(), Error> {
     let node = &agent.node;
-    let tokens: BTreeSet<_> = report
+    let tokens = report
         .tokens
         .iter()
         .filter(|it| it.grant.is_some())
         .map(|it| it.id)
-        .collect();
+        .collect_set();
     let remembered = agent
         .roster
         .unlisted()
@@ -141,14 +139,18 @@ async fn add_unlisted(
     }
 
     let identified = members.iter().filter(|member| !member.key.is_empty());
-    let mut keys: BTreeSet<_> = report.revoked.iter().map(|revoked| revoked.key).collect();
+    let mut keys = report
+        .revoked
+        .iter()
+        .map(|revoked| revoked.key)
+        .collect_set();
     keys.extend(
         identified
             .clone()
             .filter(|it| it.identity == VALID)
             .filter_map(|it| parse_key(&it.key)),
     );
-    let names: BTreeSet<_> = identified.map(|member| member.name.clone()).collect();
+    let names = identified.map(|member| member.name.clone()).collect_set();
     for (
         Admitted {
             name, key, token, ..

@@ -1,11 +1,12 @@
 //! The gossip keys of all members. (Serf: `agent.go`, `InstallKey` and related functions, and
 //! `keymanager.go`.)
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use thane::access::{Kind, Level, Need};
-use thane::{Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node, Status};
+use thane::{
+    CollectExt, Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node, Status,
+};
 use thane_term::format::some_of;
 use thane_wire::legacy_errors::is_empty_keyring;
 use thane_wire::rpc::{CheckKeyChange, ForceKeyChange, KeyReply};
@@ -285,10 +286,10 @@ async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
         .map(|member| member.name.to_string())
         .collect();
     let nodes = live.len();
-    let messages: BTreeMap<String, String> = complaint
+    let messages = complaint
         .iter()
         .flat_map(|text| live.iter().map(|name| (name.clone(), (*text).to_owned())))
-        .collect();
+        .collect_map();
     KeyReport {
         nodes,
         responses: nodes,
@@ -315,7 +316,7 @@ fn to_reply(mut report: KeyReport, request: KeyRequest<'_>) -> KeyReply {
         .keys
         .iter()
         .map(|(key, holders)| (key.clone(), count(*holders)))
-        .collect();
+        .collect_map();
     KeyReply {
         keys: (request == KeyRequest::List).then_some(keys),
         messages: report.messages,

@@ -8,7 +8,7 @@ use thane::kv::{Action, Edit, Kv};
 use thane::services::external::{ExternalCheck, ExternalNode, Part, Registration};
 use thane::services::prepared::Definition;
 use thane::services::{Check, Index, Service};
-use thane::{Error, Freshness, Node};
+use thane::{Error, Freshness, Node, SortExt};
 use thane_services::RegistryError;
 use thane_wire::rpc::{MigratedEntry, ReadMigrated, WriteMigrated};
 use thane_wire::wire::{self, Unbounded, wire};
@@ -51,8 +51,8 @@ impl NodeContents {
         mut services: Vec<Service>,
         mut checks: Vec<ExternalCheck>,
     ) -> Self {
-        services.sort_unstable_by(|one, other| one.id.cmp(&other.id));
-        checks.sort_unstable_by(|one, other| one.check.id.cmp(&other.check.id));
+        services.sort_indirect_by(|one, other| one.id.cmp(&other.id));
+        checks.sort_indirect_by(|one, other| one.check.id.cmp(&other.check.id));
         Self {
             node,
             services,

@@ -2,12 +2,11 @@
 
 mod status;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thane::access::{Kind, Level};
 use thane::topics::authority::{Answer, Card, Change, Question};
-use thane::{Error, ErrorCode, ErrorKind, Node};
+use thane::{CollectExt, Error, ErrorCode, ErrorKind, Node};
 use thane_api::quorum::is_unreached_leader;
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter, VoterState};
 use tokio::task::JoinSet;
@@ -60,7 +59,7 @@ pub(super) async fn voters(node: &Node) -> Result<Vec<OrderVoter>, Error> {
         let card = card.clone();
         groups.spawn(async move { (group, status_of(&node, &card, group).await) });
     }
-    let groups: BTreeMap<_, _> = groups.join_all().await.into_iter().collect();
+    let groups = groups.join_all().await.into_iter().collect_map();
     Ok(groups.into_values().flatten().collect())
 }
 

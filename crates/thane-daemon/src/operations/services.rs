@@ -1,11 +1,10 @@
 //! The catalog of services, and this agent's own services and checks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane::Error;
 use thane::access::{Kind, Need};
 use thane::services::{Check, Instance, Subject};
+use thane::{CollectExt, Error};
 use thane_services::definition::{self, Problem};
 use thane_services::{RegistryError, Source};
 use thane_wire::rpc::{
@@ -94,10 +93,10 @@ impl Operation for ListChecks {
         // Only this agent has the latest outputs of its checks. Other members receive them when a
         // status changes.
         let own = cx.agent().registry()?.checks();
-        let own: BTreeMap<_, _> = own
+        let own = own
             .iter()
             .map(|own| (&own.check.id, &own.check.output))
-            .collect();
+            .collect_map();
         let own_name = cx.node().name();
         let entry = |node: &str, of: Option<&Instance>, check: &Check| CheckEntry {
             id: check.id.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thane::recording::MemberChange;
-use thane::{Cause, Change, Event, Member, State, Status};
+use thane::{Cause, Change, CollectExt, Event, Member, State, Status};
 use thane_api::places::Spot;
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
@@ -111,7 +111,7 @@ impl Follower {
                 },
             )
         };
-        self.known = members.iter().map(known).collect();
+        self.known = members.iter().map(known).collect_map();
     }
 
     /// Whether a member has just arrived or is gone, in which case its services appear or disappear
@@ -169,7 +169,7 @@ impl Follower {
         let what = Batch {
             members: vec![Arc::clone(&member.name)],
             why: reason(kind, cause),
-            by: accusers(cause).iter().cloned().collect(),
+            by: accusers(cause).iter().cloned().collect_set(),
             present: present.into_iter().collect(),
         };
         log.add(millis(clock.unix_now_ns), kind, What::Members(what));

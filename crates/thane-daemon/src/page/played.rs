@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use thane::recording::{Happening, Node};
 use thane::sync::lock;
-use thane::{Evidence, LastAnswer, Member, State, Time};
+use thane::{CollectExt, Evidence, LastAnswer, Member, State, Time};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, View as DoctorView};
 use thane_api::places::{Measured, Places};
@@ -86,8 +86,8 @@ impl View for Node {
         let answer =
             |member: Member| Some((Arc::clone(&member.name), self.last_answer(&member.name)?));
         Measured {
-            coordinates: self.members().filter_map(coordinate).collect(),
-            answers: self.members().filter_map(answer).collect(),
+            coordinates: self.members().filter_map(coordinate).collect_map(),
+            answers: self.members().filter_map(answer).collect_map(),
         }
     }
 }
@@ -204,8 +204,12 @@ impl Source for Played {
                 .filter(|member| member.state == State::Suspect);
             let suspects =
                 suspects.map(|member| (member.name.to_string(), member.addr.to_string()));
-            diagnosis.suspect = suspects.collect();
-            diagnosis.unreachable = view.unreachable().iter().map(ToString::to_string).collect();
+            diagnosis.suspect = suspects.collect_map();
+            diagnosis.unreachable = view
+                .unreachable()
+                .iter()
+                .map(ToString::to_string)
+                .collect_set();
             diagnosis.agent.name.clone_from(&about.name);
             let own = DoctorView::new("", diagnosis, members.iter().map(rpc_member).collect());
             let troubled: Vec<_> = own

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Serialize;
-use thane::Freshness;
 use thane::kv::Status;
 use thane::sync::lock;
+use thane::{CollectExt, Freshness};
 use thane_api::doctor::FindingEntry;
 use thane_api::quorum::Outlook;
 use thane_term::format::json_line;
@@ -219,7 +219,7 @@ impl Summary {
             .flatten()
             .take(TOPICS_MAX)
             .map(entry)
-            .collect();
+            .collect_map();
         Parts { whole, topics }
     }
 }

@@ -19,9 +19,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
-use thane::CommandError;
 use thane::access::{self, Level, Need, Principal};
 use thane::kv::{Action, Edit, Entry, Kind, Kv, Value, WriteError, limits};
+use thane::{CollectExt, CommandError};
 
 use self::flags::Flags;
 use self::indexes::Indexes;
@@ -259,7 +259,7 @@ fn shown(value: &Value) -> Result<Bytes, ApiError> {
             let fields = fields
                 .iter()
                 .map(|(name, value)| (name, String::from_utf8_lossy(value)));
-            serde_json::to_vec(&fields.collect::<std::collections::BTreeMap<_, _>>())
+            serde_json::to_vec(&fields.collect_map())
         }
         other => {
             return Err(ApiError::internal(format!(

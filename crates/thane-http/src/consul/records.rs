@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
+use thane::CollectExt;
 use thane::services::external::ExternalNode;
 use thane::services::prepared::Match;
 use thane::services::{
@@ -96,7 +97,7 @@ fn node_addresses<'a>(
                 .tagged_addresses
                 .iter()
                 .map(|(name, address)| (&**name, &**address))
-                .collect(),
+                .collect_map(),
         );
     }
     let names = match node.address.parse() {
@@ -108,7 +109,7 @@ fn node_addresses<'a>(
         names
             .into_iter()
             .map(|name| (name, node.address.as_str()))
-            .collect(),
+            .collect_map(),
     )
 }
 
@@ -149,7 +150,7 @@ fn tagged_addresses(service: &Service) -> Addresses<'_> {
             },
         )
     });
-    own.chain(given).collect()
+    own.chain(given).collect_map()
 }
 
 #[derive(Debug, Serialize)]

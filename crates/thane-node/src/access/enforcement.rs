@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use thane_core::{Capabilities, Config, Status, calls, kv, operator, services};
+use thane_wire::CollectExt;
 
 use crate::node::Node;
 
@@ -77,7 +78,7 @@ impl Node {
                 .filter(|(member, _)| is_wanted(member.status));
             wanted
                 .filter_map(|(member, announced)| Some((member.name, Enforcement::of(announced)?)))
-                .collect()
+                .collect_map()
         });
         members.await.unwrap_or_default()
     }

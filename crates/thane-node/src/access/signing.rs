@@ -9,6 +9,7 @@ use thane_core::operator::bodies::{
 };
 use thane_core::operator::checkpoint::{Checkpoint, Plan};
 use thane_core::operator::{Record, kind};
+use thane_wire::CollectExt;
 use thane_wire::wire::{self, Wire};
 
 use super::keys::OperatorKey;
@@ -358,7 +359,7 @@ impl OperatorKey {
         let replaced =
             replaced.filter(|record| known.trusts(record) || record.has_plausible_serial());
         let own = self.public_key().0;
-        let trusted = known.keys().iter().map(|key| key.0).collect();
+        let trusted = known.keys().iter().map(|key| key.0).collect_set();
         let horizons = known
             .checkpoints()
             .iter()

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use thane_wire::SortExt;
+
 use super::{Cells, Links};
 
 /// Maximum age of a measurement that [`Cells::nearest`] uses without pinging the cell.
@@ -51,7 +53,7 @@ impl Cells {
                 .map(|distance| (cell, distance.round_trip))
         };
         let mut nearest: Vec<_> = reachable.into_iter().filter_map(measured).collect();
-        nearest.sort_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
+        nearest.sort_indirect_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
         nearest
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use thane_core::{Key, KeyCommand, KeyError, KeyReport};
+use thane_wire::CollectExt;
 use thane_wire::wire::{self, wire};
 
 use super::{CallError, Cells, FleetError, decode, failed, service};
@@ -156,7 +157,7 @@ pub(super) async fn execute(node: &Node, request: &Bytes) -> Result<Bytes, CallE
         counts
             .into_iter()
             .map(|(key, count)| (key, count as u32))
-            .collect()
+            .collect_map()
     };
     let report = Report {
         nodes: report.nodes as u32,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::{Capabilities, Status, calls};
 use thane_core::{CommandError, Error, ErrorKind, Freshness};
+use thane_wire::CollectExt;
 use tokio::sync::watch;
 
 use super::{ConsistentError, Lane, Link, Replica, View};
@@ -75,7 +76,9 @@ impl Node {
                     && announced.has(Capabilities::layer(calls::NUMBER))
                     && !announced.has(Capabilities::APPLIES_CAPACITY)
             });
-            older.map(|(member, _)| member.name.to_string()).collect()
+            older
+                .map(|(member, _)| member.name.to_string())
+                .collect_set()
         });
         members.await.unwrap_or_default()
     }

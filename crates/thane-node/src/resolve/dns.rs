@@ -1,6 +1,6 @@
 //! Sends DNS queries and parses the responses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,6 +13,7 @@ use domain::net::client::protocol::{TcpConnect, UdpConnect};
 use domain::net::client::request::{RequestMessage, SendRequest};
 use domain::net::client::{dgram, dgram_stream, multi_stream};
 use domain::rdata::{A, Aaaa, Srv};
+use thane_wire::{CollectExt, SortExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -180,16 +181,16 @@ pub(super) async fn service(
     }
     in_order(&mut targets, random);
     targets.truncate(TARGETS_MAX);
-    let mut found: BTreeMap<String, Result<Vec<IpAddr>, Problem>> = enclosed
+    let mut found = enclosed
         .into_iter()
         .map(|(host, ips)| (host, Ok(ips)))
-        .collect();
+        .collect_map();
     let mut lookups = JoinSet::new();
-    let unknown: BTreeSet<&String> = targets
+    let unknown = targets
         .iter()
         .map(|target| &target.host)
         .filter(|host| !found.contains_key(*host))
-        .collect();
+        .collect_set();
     for name in unknown {
         let servers = servers.clone();
         let name = name.clone();
@@ -244,7 +245,7 @@ struct Target {
 /// returns a number from 0 to its argument, inclusive.
 fn in_order(targets: &mut [Target], mut draw: impl FnMut(u32) -> u32) {
     // Records of weight 0 come first, so that a draw of 0 selects one of them.
-    targets.sort_by_key(|target| (target.priority, target.weight));
+    targets.sort_indirect_by_key(|target| (target.priority, target.weight));
     for i in 0..targets.len() {
         let equals = targets[i..]
             .iter()

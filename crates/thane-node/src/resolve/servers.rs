@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use domain::resolv::stub::conf::ResolvConf;
+use thane_wire::SortExt;
 
 use super::system;
 
@@ -89,7 +90,7 @@ impl Servers {
         let late = self.late.load(Ordering::Relaxed);
         let is_late = |at: usize| late >> at & 1;
         let mut order: Vec<usize> = (0..self.addrs.len()).collect();
-        order.sort_by_key(|at| is_late(*at));
+        order.sort_indirect_by_key(|at| is_late(*at));
         order.into_iter().map(|at| self.addrs[at]).collect()
     }
 

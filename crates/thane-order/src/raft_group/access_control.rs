@@ -11,6 +11,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use thane::CollectExt;
 use thane::sync::lock;
 use thane::topics::authority::{Answer, Question, VoterStatus, service};
 use tokio::task::JoinSet;
@@ -99,7 +100,7 @@ impl<M: Member> RaftGroup<M> {
         let voters = configuration
             .voter_ids()
             .filter_map(|id| Some(configuration.get_node(&id)?.addr.clone()));
-        let mut voters: BTreeSet<_> = voters.collect();
+        let mut voters = voters.collect_set();
         if voters.is_empty() {
             voters.extend(self.setup.voters.iter().cloned());
         }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use thane::Backoff;
 use thane::consistent::ConsistentStore;
 use thane::topics::authority::{Reply, Request};
+use thane::{Backoff, CollectExt};
 use tokio::time::{sleep, timeout};
 
 use super::{Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup};
@@ -137,7 +137,7 @@ impl<M: Member> RaftGroup<M> {
             .into_iter()
             .zip(progress)
             .map(|(topic, progress)| (topic, progress.kept))
-            .collect();
+            .collect_map();
         self.shared.set_persisted(&ends);
         let metrics = self.metrics();
         let saved = metrics.snapshot;

@@ -9,7 +9,7 @@ use openraft::{BasicNode, ChangeMembers};
 use thane::consistent::ConsistentStore;
 use thane::layer::RaftLog;
 use thane::topics::authority::{Card, Change, Request};
-use thane::{Error, ErrorKind};
+use thane::{CollectExt, Error, ErrorKind};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -37,7 +37,7 @@ impl<M: Member> RaftGroup<M> {
     pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
         let metrics = self.metrics();
         let members = metrics.membership_config.membership().clone();
-        let voters: BTreeSet<_> = members.voter_ids().collect();
+        let voters = members.voter_ids().collect_set();
         let named = |name: &str| {
             members
                 .nodes()
@@ -93,7 +93,7 @@ impl<M: Member> RaftGroup<M> {
     async fn remove_learners(&self, name: &str) -> Result<bool, Error> {
         let members = self.metrics().membership_config.membership().clone();
         let is_named = |id: &DiskId| members.get_node(id).is_some_and(|node| node.addr == name);
-        let learners: BTreeSet<_> = members.non_write_voter_ids().filter(is_named).collect();
+        let learners = members.non_write_voter_ids().filter(is_named).collect_set();
         if learners.is_empty() {
             return Ok(false);
         }
@@ -308,7 +308,11 @@ impl<M: Member> RaftGroup<M> {
     /// Announces the log before its first write, after which it has something to lose in a merge.
     pub(super) async fn announce_first_use(&self) {
         let metrics = self.metrics();
-        let voters = metrics.membership_config.membership().voter_ids().collect();
+        let voters = metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .collect_set();
         // If this fails, `maintain` reports why.
         _ = self.announce_voters(&metrics, &voters).await;
         self.announce_identity().await;
@@ -461,7 +465,11 @@ impl<M: Member> RaftGroup<M> {
                     .await;
             }
         }
-        let voters = metrics.membership_config.membership().voter_ids().collect();
+        let voters = metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .collect_set();
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
         for (disk, name) in unreachable {

@@ -1,10 +1,11 @@
 //! Batches members' proposals and appends them to the replicated log.
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane::consistent::has_waiters;
 use thane::sync::lock;
 use thane::topics::Sender;
@@ -112,7 +113,7 @@ impl<M: Member> RaftGroup<M> {
     }
 
     fn refuses(self: &Arc<Self>, proposal: &Proposal) -> Option<Answer> {
-        let topics: BTreeSet<_> = proposal.items.iter().map(|it| it.topic).collect();
+        let topics = proposal.items.iter().map(|it| it.topic).collect_set();
         if proposal.messages() > POST_MESSAGES_MAX
             || proposal.bytes() > MESSAGE_BYTES_MAX
             || topics.len() > PROPOSAL_TOPICS_MAX

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane::consistent::{Command, ConsistentStore, Session, SessionId};
 use tokio::time::Instant;
 
@@ -74,7 +75,7 @@ impl<M: Member> RaftGroup<M> {
         let now = Instant::now();
         let absent = self
             .member
-            .lost(bound.iter().map(|(_, member)| member.clone()).collect())
+            .lost(bound.iter().map(|(_, member)| member.clone()).collect_set())
             .await;
         let lost = leases.gone(absent, now);
         bound

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::BasicNode;
+use thane::SortExt;
 use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
 use tokio::task::JoinSet;
 
@@ -87,7 +88,7 @@ impl<M: Member> RaftGroup<M> {
             }
         };
         let mut voters: Vec<_> = members.nodes().map(voter).collect();
-        voters.sort_by(|a, b| a.name.cmp(&b.name));
+        voters.sort_indirect_by(|a, b| a.name.cmp(&b.name));
         let disk = self.disk.clone();
         let (median, slowest) = self.disk.times();
         VoterStatus {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
+use thane::SortExt;
 use thane_wire::text;
 
 pub use self::plain::{Definitions, read, read_contents};
@@ -166,7 +167,7 @@ pub fn read_specs(
         is_error,
     };
     if !from.faults.is_empty() {
-        from.faults.sort_by_key(|fault| fault.at);
+        from.faults.sort_indirect_by_key(|fault| fault.at);
         return Err(from
             .faults
             .into_iter()

@@ -2,6 +2,7 @@
 
 mod catalog;
 
+use thane::SortExt;
 use thane::services::Health;
 use thiserror::Error;
 
@@ -148,7 +149,7 @@ fn read<T>(
         tracing::debug!(target: "services", "{note}");
     }
     // Report a forbidden request only if it is otherwise valid.
-    from.faults.sort_by_key(|fault| fault.is_forbidden);
+    from.faults.sort_indirect_by_key(|fault| fault.is_forbidden);
     match (from.faults.into_iter().next(), found) {
         (None, Some(found)) => Ok(found),
         (Some(fault), _) if fault.is_forbidden => Err(RequestError::Refused(fault.text)),

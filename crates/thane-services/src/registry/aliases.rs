@@ -9,6 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane::SortExt;
 use thane::services::{Check, Health, RecordId};
 
 use super::draft::Draft;
@@ -172,7 +173,7 @@ impl Draft<'_> {
             .collect();
         // Propagate the worst verdicts first, so that the first verdict to reach a service is
         // final.
-        causes.sort_by_key(|(_, verdict)| verdict.rank());
+        causes.sort_indirect_by_key(|(_, verdict)| verdict.rank());
         let mut verdicts = BTreeMap::new();
         for (origin, verdict) in causes {
             let mut reached = vec![origin];

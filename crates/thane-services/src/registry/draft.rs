@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use thane::CollectExt;
 use thane::services::{Check, Health, MEMBER_CHECK, RecordId, Service, Write};
 
 use super::entry::{About, Defined, Entry};
@@ -111,7 +112,7 @@ impl<'a> Draft<'a> {
         let record = RecordId::service(&id);
         if existing == ExistingChecks::Replace {
             let former = self.entry(&record).map(Entry::checks).unwrap_or_default();
-            let retained: BTreeSet<_> = ids.iter().collect();
+            let retained = ids.iter().collect_set();
             let gone = former
                 .iter()
                 .filter(|check| !is_maintenance(check) && !retained.contains(&check.id));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use thane::SortExt;
 use thane::services::{Record, RecordId, Write};
 
 use super::entry::{About, Defined, Entry};
@@ -119,7 +120,7 @@ impl Entry {
         };
         let stored = read(&id, &private)?;
         let mut entry = Self::new(about, source(stored.is_from_file));
-        entry.checks_mut().sort_by(|a, b| a.id.cmp(&b.id));
+        entry.checks_mut().sort_indirect_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
         let mut defined = BTreeMap::new();
         for StoredCheck {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use thane_core::{Key, Keyring, Member, State, Status};
+use thane_wire::CollectExt;
 
 use super::Delivered;
 use crate::world::{Ending, ProcessId};
@@ -45,8 +46,10 @@ pub fn disagreements(
 ) -> Vec<String> {
     let mut wrong = Vec::new();
     for (holder, view) in views {
-        let listed: BTreeMap<&str, &Member> =
-            view.iter().map(|member| (&*member.name, member)).collect();
+        let listed = view
+            .iter()
+            .map(|member| (&*member.name, member))
+            .collect_map();
         for (name, real) in truth {
             match (real, listed.get(name.as_str())) {
                 (Truth::Runs(..), None) => {

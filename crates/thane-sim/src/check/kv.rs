@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thane_core::Time;
 use thane_core::kv::{Entry, Value, View};
+use thane_wire::CollectExt;
 
 /// The history of operations on a store's registers.
 #[derive(Debug, Default)]
@@ -37,14 +38,14 @@ pub fn values(entry: &Entry) -> BTreeSet<String> {
     std::iter::once(&entry.value)
         .chain(&entry.others)
         .filter_map(text)
-        .collect()
+        .collect_set()
 }
 
 /// The contents of a store: the values under each key.
 pub fn contents(view: &View) -> BTreeMap<String, BTreeSet<String>> {
     view.all("")
         .map(|entry| (entry.key.to_string(), values(&entry)))
-        .collect()
+        .collect_map()
 }
 
 impl StoreHistory {
@@ -154,7 +155,7 @@ pub struct Seen {
 impl Seen {
     /// Records the current contents, and returns a value that has reappeared, if any.
     pub fn look(&mut self, view: &View) -> Option<String> {
-        let now: BTreeSet<String> = contents(view).into_values().flatten().collect();
+        let now = contents(view).into_values().flatten().collect_set();
         self.gone.extend(self.there.difference(&now).cloned());
         self.there = now;
         self.there.intersection(&self.gone).next().cloned()

@@ -10,6 +10,7 @@
 //! treats operations with indistinguishable effects as a single choice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use thane_wire::CollectExt;
 
 /// An operation on one key. All times come from the same clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,10 +148,10 @@ impl Search {
         history.sort_by_key(|operation| operation.called);
         // Values that no operation reads or compares with are interchangeable, so replace them all
         // with the first such value.
-        let observed: BTreeSet<_> = history
+        let observed = history
             .iter()
             .filter_map(|operation| operation.action.observed())
-            .collect();
+            .collect_set();
         let mut unobserved = None;
         let mut search = Self {
             completed: Vec::new(),

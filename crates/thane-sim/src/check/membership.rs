@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use thane_core::{Cause, Event, LifeState, Member, State, Status, Time};
+use thane_wire::CollectExt;
 
 use super::{Checker, Observation};
 use crate::world::{Ending, ProcessId};
@@ -245,7 +246,8 @@ impl Checker for NobodyIsGivenUp {
                 self.going.insert(process);
             }
             Observation::Seeking(names) => {
-                self.sought.insert(process, names.iter().cloned().collect());
+                self.sought
+                    .insert(process, names.iter().cloned().collect_set());
             }
             Observation::View(view) if !self.going.contains(&process) => {
                 let gone = view
@@ -256,7 +258,7 @@ impl Checker for NobodyIsGivenUp {
                     self.depart(name);
                 }
                 let owed = self.owed.entry(process).or_default();
-                let listed: BTreeSet<_> = view.iter().map(|member| &*member.name).collect();
+                let listed = view.iter().map(|member| &*member.name).collect_set();
                 let sought = self.sought.get(&process);
                 let lost = |name: &&String| {
                     !listed.contains(name.as_str())

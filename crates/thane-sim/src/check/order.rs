@@ -1,7 +1,8 @@
 //! Checks total order: each message appears once, at the same position everywhere, and no
 //! acknowledged message is lost.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use thane_wire::CollectExt;
 
 /// A message that a client tried to publish. Payloads are unique, and all times come from the same
 /// clock.
@@ -96,7 +97,7 @@ pub fn one_order(wanted: &[Wanted], members: &BTreeMap<String, Vec<Heard>>) -> V
             }
         }
     }
-    let texts: BTreeSet<_> = wanted.iter().map(|it| it.text.as_str()).collect();
+    let texts = wanted.iter().map(|it| it.text.as_str()).collect_set();
     for text in places.keys().filter(|text| !texts.contains(**text)) {
         wrong.push(format!("{text:?} was delivered, but never published"));
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thane_core::topics::settings::{Order, Words};
 use thane_core::topics::{Delivery, Sender};
+use thane_wire::CollectExt;
 
 /// A message's sender and sequence number.
 pub type MessageId = (Sender, u64);
@@ -29,10 +30,10 @@ pub fn topic_kept_its_promises(
     delivered: &BTreeMap<String, Vec<Delivery>>,
     complete: bool,
 ) -> Vec<String> {
-    let sent: BTreeMap<&MessageId, &Published> = published
+    let sent = published
         .iter()
         .map(|message| (&message.id, message))
-        .collect();
+        .collect_map();
     let mut wrong = Vec::new();
     for (member, items) in delivered {
         let mut before: BTreeSet<MessageId> = BTreeSet::new();

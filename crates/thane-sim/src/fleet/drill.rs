@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thane_core::Replay;
 use thane_core::kv::command::Action;
+use thane_wire::CollectExt;
 
 use super::operations::{CLOCK_ERROR, Heritage};
 use super::{Fleet, Promise, Shape, Violation, cell_name, cell_numbered};
@@ -240,7 +241,7 @@ impl Fleet {
                     .world
                     .hosts()
                     .filter(|it| it.index() % hosts.len() >= GATEWAYS)
-                    .collect();
+                    .collect_set();
                 self.world.crash(hosts[0], Crash::Machine);
                 return self.reach_all();
             }
@@ -254,7 +255,7 @@ impl Fleet {
                 self.replace_cell(cell, self.hosts_of(other)[0], Heritage::NamesAndDisks)?;
             }
             Fault::GatewayRestarts => {
-                self.world.network.firewalled = hosts[1..].iter().copied().collect();
+                self.world.network.firewalled = hosts[1..].iter().copied().collect_set();
                 self.restart_gateway(cell, self.hosts_of(other)[0])?;
             }
             Fault::ClocksWrong => {

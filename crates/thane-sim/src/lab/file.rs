@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use thane_wire::SortExt;
 use toml::de::{DeTable, DeValue};
 
 use super::keys::{self, FAULTS, OTHER};
@@ -36,7 +37,7 @@ impl Setup {
         })?;
         let mut entries = Vec::new();
         collect(table.get_ref(), None, &mut entries);
-        entries.sort_by_key(|entry| (entry.key != "scenario", entry.at));
+        entries.sort_indirect_by_key(|entry| (entry.key != "scenario", entry.at));
         let mut setup = self;
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
         for Entry {

@@ -19,6 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
+use thane_wire::SortExt;
 
 use crate::Latency;
 
@@ -272,7 +273,7 @@ pub fn for_each<T: Sync, R: Send>(
         }
     });
     let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
-    results.sort_by_key(|(at, _)| *at);
+    results.sort_indirect_by_key(|(at, _)| *at);
     results.into_iter().map(|(_, result)| result).collect()
 }
 

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use thane_core::{Config, Detector, Event, Output, Time};
+use thane_wire::CollectExt;
 
 use super::{Cell, Options, PaperTable, Progress, Row, Runner, mean, quantile};
 use crate::network::{Effect, Hosts, LinkFault, Loss, Quality};
@@ -283,9 +284,9 @@ pub fn removal(
         faulty: faulty
             .iter()
             .map(|host| world.name(*host).to_owned())
-            .collect(),
-        faulty_hosts: faulty.iter().copied().collect(),
-        size: hosts.iter().map(|host| (*host, members)).collect(),
+            .collect_set(),
+        faulty_hosts: faulty.iter().copied().collect_set(),
+        size: hosts.iter().map(|host| (*host, members)).collect_map(),
         healthy: members - FAULTY,
         ..Watch::default()
     };

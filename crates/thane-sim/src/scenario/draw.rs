@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane_core::{Prune, Replay, Time};
+use thane_wire::SortExt;
 
 use super::{Action, Parameters, Planned, Profile, Rules, Scenario};
 use crate::byzantine::{Byzantine, Lie};
@@ -119,7 +120,7 @@ fn scatter(
             action: action(HostId::numbered(rng.below(parameters.hosts))),
         });
     }
-    plan.sort_by_key(|planned| planned.at);
+    plan.sort_indirect_by_key(|planned| planned.at);
     plan
 }
 
@@ -254,7 +255,7 @@ fn draw_plan(parameters: &Parameters, rng: &mut SimRng) -> Vec<Planned> {
         add(planned.at, planned.action);
     }
     // Use a stable sort, so that simultaneous steps keep the order in which they were generated.
-    plan.sort_by_key(|planned| planned.at);
+    plan.sort_indirect_by_key(|planned| planned.at);
     plan
 }
 

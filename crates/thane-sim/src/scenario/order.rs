@@ -1,9 +1,10 @@
 //! The last phase of a run, which checks that every feature works in the healed cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane_core::{Key, KeyCommand, Keyring, Node};
+use thane_wire::CollectExt;
 
 use super::run::Run;
 use super::{Action, FailureCause, Profile};
@@ -108,7 +109,10 @@ impl Run<'_> {
     fn rotate_keys(&mut self, host: HostId) -> Result<(), FailureCause> {
         let new = Key::new(&[8; 32]).expect("invariant: 32 bytes make a key");
         let rings = self.world.nodes_on(self.running()).map(Node::keyring);
-        let old: BTreeSet<_> = rings.flat_map(Keyring::keys).map(Key::to_base64).collect();
+        let old = rings
+            .flat_map(Keyring::keys)
+            .map(Key::to_base64)
+            .collect_set();
         self.keys(host, &KeyCommand::Install(new.clone()))?;
         self.keys(host, &KeyCommand::Use(new.clone()))?;
         for old in old
@@ -118,7 +122,7 @@ impl Run<'_> {
         {
             self.keys(host, &KeyCommand::Remove(old))?;
         }
-        let rings: BTreeMap<String, _> = self
+        let rings = self
             .running()
             .into_iter()
             .filter_map(|host| {
@@ -127,7 +131,7 @@ impl Run<'_> {
                     self.world.node(host)?.keyring().clone(),
                 ))
             })
-            .collect();
+            .collect_map();
         let differences = keyrings_agree(&rings);
         if differences.is_empty() {
             return Ok(());

@@ -10,6 +10,7 @@ use thane_core::{
     Config, Key, KeyReport, Keyring, LifeState, Member, OpId, Outcome, Prune, Replay, Status, Tags,
     Time,
 };
+use thane_wire::CollectExt;
 
 use super::deeds::Rotation;
 use super::{Action, Failure, FailureCause, Prepare, Profile, Report, Scenario};
@@ -316,7 +317,7 @@ impl<'a> Run<'a> {
                 .into_iter()
                 .filter_map(|host| self.programs.get(&host))
                 .map(|program| (program.process, program.listens_from.max(self.events_from)))
-                .collect();
+                .collect_map();
             let differences = events_agree(self.world.observer().delivered(), &listening);
             if differences.is_empty() {
                 return Ok(());
@@ -406,11 +407,11 @@ impl<'a> Run<'a> {
     fn join_strangers(&mut self) -> Result<(), FailureCause> {
         loop {
             let running = self.running();
-            let mut part: BTreeMap<HostId, usize> = running
+            let mut part = running
                 .iter()
                 .enumerate()
                 .map(|(number, host)| (*host, number))
-                .collect();
+                .collect_map();
             for &a in &running {
                 for member in self
                     .world

@@ -1,12 +1,13 @@
 //! A topic that members publish to while faults are active.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use thane_core::topics::Delivery;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::keys::{MemberKey, Trust};
 use thane_core::topics::settings::{Order, Token, Words};
+use thane_wire::CollectExt;
 
 use super::run::Run;
 use super::{Action, FailureCause, Scenario};
@@ -165,13 +166,16 @@ fn ids(items: &[Delivery]) -> Vec<MessageId> {
 /// Finds messages that one member has, but that another member is missing without having reported a
 /// gap.
 fn missing(delivered: &BTreeMap<String, Vec<Delivery>>) -> Vec<String> {
-    let all: BTreeSet<_> = delivered.values().flat_map(|items| ids(items)).collect();
+    let all = delivered
+        .values()
+        .flat_map(|items| ids(items))
+        .collect_set();
     let mut missing = Vec::new();
     for (member, items) in delivered {
         let has_gap = items
             .iter()
             .any(|item| matches!(item, Delivery::Gap { .. }));
-        let own: BTreeSet<MessageId> = ids(items).into_iter().collect();
+        let own = ids(items).into_iter().collect_set();
         for (sender, number) in all.difference(&own).filter(|_| !has_gap) {
             missing.push(format!(
                 "{member} is missing message {number} from {} (process {})",

@@ -1,6 +1,7 @@
 //! The report of a translation: the outcome of every setting, and what the operator must still do.
 
 use serde::Serialize;
+use thane::SortExt;
 
 /// Everything that a translation has to say. It never contains a secret.
 #[derive(Debug, Default, Serialize)]
@@ -56,7 +57,7 @@ impl Report {
 
     pub(super) fn sort(&mut self) {
         self.settings
-            .sort_by(|a, b| (a.outcome, &a.setting).cmp(&(b.outcome, &b.setting)));
+            .sort_indirect_by(|a, b| (a.outcome, &a.setting).cmp(&(b.outcome, &b.setting)));
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use thane::CollectExt;
 use thane_wire::rpc::{EventName, MemberStatus};
 
 use super::ports::Ports;
@@ -232,7 +233,7 @@ impl World {
                 view.statuses = members
                     .into_iter()
                     .map(|member| (member.name, Sight::of_status(&member.status)))
-                    .collect();
+                    .collect_map();
                 return None;
             }
             Word::Member { event, member, by } => {

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::fs;
 use std::path::Path;
 
+use thane::SortExt;
 use thane_cli::Command;
 use thane_term::format::wrap;
 use thane_term::goflags::{FlagInfo, Width};
@@ -54,12 +55,12 @@ fn common_flags() -> Vec<FlagInfo> {
     let mut all: Vec<_> = commands
         .flat_map(|command| (command.flags)().infos().collect::<Vec<_>>())
         .collect();
-    all.sort_by_key(|flag| (flag.name, flag.help_and_default.clone()));
+    all.sort_indirect_by_key(|flag| (flag.name, flag.help_and_default.clone()));
     let mut common: Vec<_> = all
         .chunk_by(|a, b| a == b)
         .filter(|same| same.len() >= COMMON_MIN)
         .collect();
-    common.sort_by_key(|same| Reverse(same.len()));
+    common.sort_indirect_by_key(|same| Reverse(same.len()));
     common.into_iter().map(|same| same[0].clone()).collect()
 }
 

@@ -16,9 +16,11 @@
 //! list from joins and leaves alone, removing the old address when the member departs. For the same
 //! reason, a departure is reported with the previously reported address and tags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+use thane_wire::CollectExt;
 
 use super::{MemberEventKind, Room};
 use crate::api::event::{Cause, Change};
@@ -97,7 +99,7 @@ impl MemberStage {
     pub(super) fn catch_up(&mut self, members: &[Member]) {
         // Delayed events are older than the list.
         self.held.clear();
-        let found: BTreeSet<&str> = members.iter().map(|member| &*member.name).collect();
+        let found = members.iter().map(|member| &*member.name).collect_set();
         let forgotten = self
             .delivered
             .values()
@@ -159,11 +161,11 @@ impl MemberStage {
         let joins = news
             .iter()
             .filter(|(kind, _)| *kind == MemberEventKind::Join);
-        let joined: BTreeSet<(Arc<str>, IpAddr)> = joins
+        let joined = joins
             .map(|(_, change)| (change.member.name.clone(), change.member.addr.ip()))
-            .collect();
-        let names: BTreeSet<&str> = joined.iter().map(|(name, _)| &**name).collect();
-        let addresses: BTreeSet<IpAddr> = joined.iter().map(|(_, address)| *address).collect();
+            .collect_set();
+        let names = joined.iter().map(|(name, _)| &**name).collect_set();
+        let addresses = joined.iter().map(|(_, address)| *address).collect_set();
         let mut ordered: BTreeMap<(Turn, MemberEventKind), Vec<Change>> = BTreeMap::new();
         for (kind, change) in news {
             let goes = !matches!(kind, MemberEventKind::Join | MemberEventKind::Update);

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::SortExt;
 
 use crate::api::freshness::Freshness;
 use crate::layers::kv::{self, DIRECTORY_PREFIX, Entry, View};
@@ -219,7 +220,7 @@ impl Directory {
         let mut summaries: Vec<_> = values
             .filter_map(|value| Summary::parse(value.bytes()?))
             .collect();
-        summaries.sort_by_key(|summary| summary.live);
+        summaries.sort_indirect_by_key(|summary| summary.live);
         let mut summary = summaries.pop()?;
         for contact in summaries.into_iter().flat_map(|other| other.contacts) {
             if !summary.contacts.contains(&contact) {

@@ -4,13 +4,12 @@
 //! away then finds the writes that it knows, so it neither doubles a counter nor revives a deleted
 //! key. This module is for Thane's own crates.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::wire::{self, Flat, Unbounded, wire};
-use thane_wire::{DecodeError, Error};
+use thane_wire::{CollectExt, DecodeError, Error};
 
 use super::contents::Contents;
 use super::counters::Reset;
@@ -318,7 +317,7 @@ impl Replica {
             return Ok(());
         }
         let SavedWrites { writes } = wire::decode(&saved.writes).map_err(damaged)?;
-        let saved_dots: BTreeSet<_> = writes.iter().map(|saved| saved.write.dot).collect();
+        let saved_dots = writes.iter().map(|saved| saved.write.dot).collect_set();
         let mut replaced = contents.dots(&saved.key);
         replaced.retain(|dot| self.restoring.seen.has(*dot) && !saved_dots.contains(dot));
 

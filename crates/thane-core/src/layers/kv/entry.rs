@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 
 use super::key_table::Key;
 use super::write::{Dot, Kind, Write};
@@ -132,7 +133,7 @@ fn read(kind: Kind, writes: &[Write], total: impl Fn() -> i64) -> (Value, Vec<Va
             Value::Set(
                 same.iter()
                     .map(|write| write.payload.name().to_owned())
-                    .collect(),
+                    .collect_set(),
             ),
             Vec::new(),
         ),

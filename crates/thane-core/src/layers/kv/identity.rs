@@ -20,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::contents::Contents;
 use super::counters::RESETS_PREFIX;
 use super::key_table::hash_of;
@@ -451,7 +453,7 @@ impl Identity {
         } = &self.author;
         let first = *recent.first_key_value()?.0;
         let last = *recent.last_key_value()?.0;
-        let mut numbers: BTreeSet<_> = recent.keys().rev().take(SAMPLE / 2).copied().collect();
+        let mut numbers = recent.keys().rev().take(SAMPLE / 2).copied().collect_set();
         numbers.extend(reported_deleted.iter().take(SAMPLE));
         numbers
             .extend((0..SAMPLE / 2).map(|_| first + u64::from(cx.random()) % (last - first + 1)));

@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::contents::Contents;
 use super::hash_tree::HashRange;
 use super::identity::keeps_writers;
@@ -266,7 +268,7 @@ impl Replica {
                         self.mark_all_seen(*writer, numbers);
                     }
                 }
-                Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect()),
+                Part::VersionVector(seen) => session.seen = Some(seen.into_iter().collect_map()),
                 Part::EntryHashes(_) | Part::WantEntries { .. } | Part::PackedEntries(_) => {
                     session.fetched.receive(&self.seen, &part);
                 }
@@ -657,8 +659,8 @@ impl Replica {
         theirs: &[WriteRef],
         steps: &mut VecDeque<Step>,
     ) {
-        let ours: BTreeSet<_> = ours.collect();
-        let theirs = theirs.iter().copied().collect();
+        let ours = ours.collect_set();
+        let theirs = theirs.iter().copied().collect_set();
         steps.extend(ours.difference(&theirs).copied().map(Step::SendOrOffer));
         steps.extend(
             theirs
@@ -815,11 +817,11 @@ impl Session {
         if self.to_report.is_empty() && self.to_remove.is_empty() {
             return BTreeSet::new();
         }
-        let busy: BTreeSet<_> = self
+        let busy = self
             .pending
             .iter()
             .filter_map(|step| step.transfers())
-            .collect();
+            .collect_set();
         self.pending.extend(
             self.to_report
                 .extract_if(.., |it| !busy.contains(&it.hash))

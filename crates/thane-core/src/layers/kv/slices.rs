@@ -6,6 +6,7 @@
 
 use std::ops::RangeInclusive;
 
+use thane_wire::SortExt;
 use thane_wire::wire::wire;
 
 use super::contents::Contents;
@@ -229,7 +230,8 @@ impl FetchedEntries {
     }
 
     pub(super) fn request(&mut self, message: &mut Message) {
-        self.wanted.sort_by_key(|(writers, _)| writers.first);
+        self.wanted
+            .sort_indirect_by_key(|(writers, _)| writers.first);
         for (writers, has_some) in self
             .wanted
             .drain(..self.wanted.len().min(Self::REQUESTS_MAX))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::{DecodeError, Error, wire};
+use thane_wire::{CollectExt, DecodeError, Error, wire};
 
 use super::command::{Notification, Tally};
 use super::contents::{Merged, Rejection, Source};
@@ -169,7 +169,7 @@ impl Replica {
     }
 
     pub(super) fn trust(&mut self, cx: &mut LayerContext<'_>, keys: Vec<PublicKey>) {
-        if self.view.write().trust(keys.into_iter().collect()) {
+        if self.view.write().trust(keys.into_iter().collect_set()) {
             // Peers may have records that were rejected until now.
             self.schedule.restart(cx);
             self.announce_soon(cx);

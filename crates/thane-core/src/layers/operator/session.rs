@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use thane_wire::{DecodeError, wire};
+use thane_wire::{CollectExt, DecodeError, wire};
 
 use super::contents::Contents;
 use super::limits::PAGE_RECORDS_MAX;
@@ -128,8 +128,8 @@ impl Session {
                 self.next_bucket = last.checked_add(1);
                 self.compare(
                     self.side(&contents),
-                    buckets.into_iter().collect(),
-                    fingerprints.into_iter().collect(),
+                    buckets.into_iter().collect_set(),
+                    fingerprints.into_iter().collect_set(),
                 );
             }
             (

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::contents::Contents;
 use super::limits::TURN_BYTES_MAX;
 use super::messages::{Message, Part};
@@ -430,7 +432,7 @@ impl Replica {
         let is_set_back = *session.with == **owner && seen >= theirs.seen && digest != 0;
         let mut missing = match known {
             Some(known) => known.lacks(&theirs),
-            None => theirs.dots.iter().copied().collect(),
+            None => theirs.dots.iter().copied().collect_set(),
         };
         let differs = seen == theirs.seen
             && missing.is_empty()
@@ -444,10 +446,10 @@ impl Replica {
             .remove(owner)
             .map(|copying| copying.arrived)
             .unwrap_or_default();
-        let arrived: BTreeMap<_, _> = former
+        let arrived = former
             .into_iter()
             .filter(|(dot, _)| missing.remove(dot))
-            .collect();
+            .collect_map();
         let is_complete = missing.is_empty();
         session.copying.insert(
             Arc::clone(owner),

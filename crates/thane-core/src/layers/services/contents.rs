@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use thane_wire::gossip;
+use thane_wire::{CollectExt, gossip};
 
 use super::owner::{Change, Dot, Owner, Summary};
 use super::view;
@@ -184,7 +184,7 @@ impl Contents {
             owner
                 .ids()
                 .map(|id| (Arc::clone(id), owner.dot(id)))
-                .collect()
+                .collect_set()
         };
         let before = self.owner(name).map(dots).unwrap_or_default();
         self.change(name, |owner| owner.merge(theirs, changes));
@@ -373,7 +373,7 @@ impl Contents {
             for member in &members {
                 self.all_changed(member);
             }
-            self.news.members = members.into_iter().collect();
+            self.news.members = members.into_iter().collect_set();
         }
         let members = std::mem::take(&mut self.news.members).into_iter();
         let members = members.map(|name| match self.members.get(&name) {

@@ -1,8 +1,7 @@
 //! Execution of commands from the application.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use thane_wire::CollectExt;
 
 use super::Services;
 use super::command::{OwnRecord, ServicesAnswer, ServicesCommand, Status};
@@ -104,11 +103,11 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
         check_size("the record", id, length(record.as_ref()), RECORD_BYTES_MAX)?;
         check_size("the state", id, private.len(), PRIVATE_BYTES_MAX)?;
     }
-    let written: BTreeSet<_> = records
+    let written = records
         .iter()
         .filter(|it| it.record.is_some())
         .map(|it| &it.id)
-        .collect();
+        .collect_set();
     let added = written
         .iter()
         .filter(|id| !contents.own.contains_key(**id))

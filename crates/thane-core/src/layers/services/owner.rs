@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_wire::gossip;
 use thane_wire::wire::wire;
+use thane_wire::{CollectExt, gossip};
 
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
@@ -141,7 +141,7 @@ impl Owner {
 
     /// The changes that wrote the records with these dots. Some may have been replaced.
     pub(crate) fn changes(&self, dots: &[Dot]) -> Vec<Change> {
-        let wanted: BTreeSet<_> = dots.iter().collect();
+        let wanted = dots.iter().collect_set();
         let found = self
             .records
             .iter()
@@ -240,14 +240,14 @@ impl Owner {
 
     /// Returns the dots of the records that another replica has and this replica is missing.
     pub(crate) fn lacks(&self, theirs: &Summary) -> BTreeSet<Dot> {
-        let ours: BTreeSet<_> = self.records.values().map(|record| record.dot).collect();
+        let ours = self.records.values().map(|record| record.dot).collect_set();
         let is_wanted = |dot: &&Dot| {
             // A replica that has seen more may still have an older record, if the owner was rolled
             // back.
             let is_news = **dot > self.seen || theirs.seen > self.seen;
             is_news && !ours.contains(dot) && !self.ahead.contains_key(dot)
         };
-        theirs.dots.iter().filter(is_wanted).copied().collect()
+        theirs.dots.iter().filter(is_wanted).copied().collect_set()
     }
 
     /// Merges the state of another replica. `changes` are the records that this replica [was
@@ -255,7 +255,7 @@ impl Owner {
     pub(crate) fn merge(&mut self, theirs: &Summary, changes: Vec<Change>) {
         let has_seen_more = theirs.seen >= self.seen;
         if has_seen_more {
-            let dots: BTreeSet<_> = theirs.dots.iter().collect();
+            let dots = theirs.dots.iter().collect_set();
             let is_removed =
                 |record: &Record| record.dot <= theirs.seen && !dots.contains(&record.dot);
             let removed = self.records.iter().filter(|(_, record)| is_removed(record));

@@ -5,10 +5,11 @@
 //! members open a stream. They work out which topics differ, then which messages, and then each
 //! sends what the other is missing. The core's push/pull exchanges start the same comparison.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 
 use super::authority::is_group_name;
 use super::batch::MessageBatch;
@@ -384,9 +385,9 @@ impl Topics {
             return;
         };
         let lists = received.trailer.lists.as_ref();
-        let theirs = theirs.iter().copied().collect();
+        let theirs = theirs.iter().copied().collect_set();
         answer.claims = self.claims_for(cx, &theirs, lists.is_none());
-        let ours: BTreeSet<_> = self.members.digests().into_iter().collect();
+        let ours = self.members.digests().into_iter().collect_set();
         // Do not request claims again that were rejected here, or that the peer keeps to itself.
         let may_continue = received.claims.is_empty() || restart_comparisons;
         let may_request = restart_comparisons
@@ -440,7 +441,7 @@ impl Topics {
         theirs: &[(u64, u64)],
         answer: &mut SyncMessage,
     ) {
-        let theirs: BTreeMap<_, _> = theirs.iter().copied().collect();
+        let theirs = theirs.iter().copied().collect_map();
         let now = cx.now();
         let compared = self.compared_state(cx);
         for (id, topic) in self

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::wire::{Form, Most, Reader, Unbounded, Wire, Writer, wire};
-use thane_wire::{DecodeError, Error};
+use thane_wire::{CollectExt, DecodeError, Error};
 
 pub(super) use self::discovery::Discovery;
 use super::Topics;
@@ -101,7 +101,7 @@ impl Card {
         words
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
-            .collect()
+            .collect_map()
     }
 
     pub(super) fn from_words(words: &Words) -> Option<Self> {

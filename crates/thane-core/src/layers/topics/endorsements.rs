@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
 use thane_wire::wire::{self, Writer, wire};
 
 use super::Topics;
@@ -113,11 +114,7 @@ impl Topics {
             key: admission.key,
             token: admission.token,
         };
-        valid
-            .map(identity)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        valid.map(identity).collect_set().into_iter().collect()
     }
 
     /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its

@@ -1,6 +1,7 @@
 //! Execution of the application's [commands](super::command).
 
 use bytes::Bytes;
+use thane_wire::SortExt;
 
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
@@ -280,7 +281,7 @@ impl Topics {
             .chain(self.archive.all())
             .map(|definition| self.summary(definition, now))
             .collect();
-        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all.sort_indirect_by(|a, b| a.name.cmp(&b.name));
         all
     }
 

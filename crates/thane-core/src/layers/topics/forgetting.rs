@@ -10,6 +10,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::Topics;
 use super::authority::is_group_name;
 use super::limits::{IDLE_KEYS_MAX, INHERITED_KEYS_MAX, KEYS_MAX};
@@ -96,7 +98,7 @@ impl Topics {
             .filter(|(_, topic)| topic.settings.token == Token::Ed25519);
         signed
             .flat_map(|(_, topic)| topic.log.recent_members())
-            .collect()
+            .collect_set()
     }
 
     /// Returns a test for whether a member's keys are in use: they belong to the voters, to a live

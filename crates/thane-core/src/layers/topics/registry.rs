@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use thane_wire::gossip::digest;
 use thane_wire::wire::{Reader, Wire, Writer};
-use thane_wire::{DecodeError, wire};
+use thane_wire::{CollectExt, DecodeError, wire};
 
 use super::batch::is_topic_name;
 use super::limits::{DEFINITION_BYTES_MAX, TOPICS_MAX};
@@ -389,10 +389,10 @@ impl Registry {
 
     /// Returns the definitions that outrank the peer's, or that the peer does not have.
     pub(crate) fn newer_than(&self, theirs: &[Definition]) -> Vec<Definition> {
-        let theirs: BTreeMap<_, _> = theirs
+        let theirs = theirs
             .iter()
             .map(|definition| (definition.name.as_str(), definition))
-            .collect();
+            .collect_map();
         let is_later = |ours: &&Definition| {
             theirs
                 .get(ours.name.as_str())

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 use thane_wire::wire::{Reader, Wire as _};
 
 use super::authority::{self, Card, GROUPS_MAX};
@@ -33,7 +34,7 @@ pub(crate) fn persisted_voters(rows: &[(Bytes, Bytes)]) -> Option<Vec<String>> {
 pub(crate) fn persisted_members(rows: &[(Bytes, Bytes)]) -> BTreeSet<&str> {
     rows.iter()
         .filter_map(|(key, _)| str::from_utf8(key.strip_prefix(&[row::MEMBER])?).ok())
-        .collect()
+        .collect_set()
 }
 
 /// Removes the voters' names, their keys and the messages that they ordered. The topics themselves

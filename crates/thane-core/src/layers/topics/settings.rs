@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::limits::KEEP_BYTES_MAX;
 use super::stop::{self, Rule};
 
@@ -215,7 +217,7 @@ impl Settings {
             .into_iter()
             .chain(of_total)
             .map(|(name, value)| (name.to_owned(), value))
-            .collect()
+            .collect_map()
     }
 }
 

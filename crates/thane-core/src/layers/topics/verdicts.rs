@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::command::TopicAnswer;
 use super::keys::{PublicKey, Trust};
 use super::messages::{KeyVerdict, Part};
@@ -144,10 +146,7 @@ impl Topics {
             key: own.key,
         };
         if self.verdicts.initial.is_none() {
-            let awaited = cx
-                .choose(INITIAL_VERDICTS)
-                .into_iter()
-                .collect::<BTreeSet<_>>();
+            let awaited = cx.choose(INITIAL_VERDICTS).into_iter().collect_set();
             if awaited.is_empty() {
                 return false;
             }

@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 use thane_wire::exchange::{Body, Digest, MemberDigest};
 use thane_wire::gossip::short_name;
 use thane_wire::serf::{PushPullState, SerfMessage};
@@ -173,7 +174,7 @@ impl Node {
             } => {
                 // Build the reply first, so that it shows the table as it was before the merge, as
                 // in memberlist.
-                let wanted: BTreeSet<u32> = wanted.into_iter().collect();
+                let wanted = wanted.into_iter().collect_set();
                 let entries = self
                     .cx
                     .table
@@ -222,7 +223,7 @@ impl Node {
                 digest: theirs,
                 members,
             } => {
-                let theirs_by_name: BTreeSet<MemberDigest> = members.into_iter().collect();
+                let theirs_by_name = members.into_iter().collect_set();
                 let mut differ = Vec::new();
                 let mut same = BTreeSet::new();
                 for (id, entry) in self.cx.table.iter() {

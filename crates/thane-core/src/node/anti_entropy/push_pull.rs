@@ -3,12 +3,13 @@
 //! Source: memberlist `net.go` and `state.go` (sendLocalState, mergeRemoteState, mergeState); Serf
 //! `delegate.go`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 use thane_wire::gossip::{Alive, Dead, NodeState, NodeStateKind, Suspect, ip_bytes, ip_from_bytes};
 use thane_wire::serf::{PushPullState, SerfMessage, UserEvent, UserEvents};
 use thane_wire::stream::{PushPull, Role};
@@ -554,7 +555,7 @@ impl Node {
         let mut left_sorted: Vec<&str> = left.to_vec();
         left_sorted.sort_unstable();
         if !left.is_empty() {
-            let ltime_of: BTreeMap<&str, u64> = state.status_ltimes.iter().copied().collect();
+            let ltime_of = state.status_ltimes.iter().copied().collect_map();
             for name in left {
                 let listed = ltime_of.get(name).copied().unwrap_or(0);
                 self.serf.listed_as_left(&mut self.cx, name, listed, via);

@@ -17,6 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
 use thane_wire::gossip::{Dead, Finding, Message, Report};
 
 use crate::api::event::{Cause, Path};
@@ -173,7 +174,7 @@ impl FailureDetector {
             .other_observers(cx, id)
             .into_iter()
             .map(|id| (id, None))
-            .collect();
+            .collect_map();
         let verification = self
             .verifications
             .entry(id)

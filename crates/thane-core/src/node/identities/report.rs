@@ -1,8 +1,8 @@
 //! Getters for the state of identities.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
 use thane_wire::secure::Refusal;
 
 use crate::api::identity::{IdentityCounters, Mode};
@@ -179,11 +179,11 @@ impl Node {
             key: *key,
             name: String::from_utf8_lossy(record.body()).into_owned(),
         });
-        let ids: BTreeSet<_> = directory
+        let ids = directory
             .tokens()
             .map(|token| &token.id)
             .chain(directory.closed())
-            .collect();
+            .collect_set();
         let tokens = ids.into_iter().map(|id| TokenInfo {
             id: *id,
             grant: directory.token(id).map(|token| token.grant.clone()),

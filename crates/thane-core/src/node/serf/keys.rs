@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use thane_wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
-use thane_wire::{Key, KeyError};
+use thane_wire::{CollectExt, Key, KeyError};
 
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{CommandError, Outcome, Output};
@@ -110,11 +110,11 @@ impl KeyRound {
     ///
     /// Differs from Serf: it makes the change anyway, leaving those members unreachable.
     fn lockout_report(&self, live: BTreeSet<Arc<str>>) -> Option<KeyReport> {
-        let complaints: BTreeMap<String, String> = self
+        let complaints = self
             .rings
             .iter()
             .filter_map(|(name, ring)| Some((name.to_string(), ring.complaint(&self.command)?)))
-            .collect();
+            .collect_map();
         // A member that has failed in the meantime counts as silent, since it may be back at any
         // moment.
         let mut silent = live;

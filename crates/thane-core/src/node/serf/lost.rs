@@ -1,11 +1,12 @@
 //! Members that failed and were reaped. They are still pinged occasionally, because even a long
 //! partition can heal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
 use thane_wire::packet::Checksum;
 
 use crate::api::member::Status;
@@ -142,7 +143,7 @@ impl LostMembers {
     /// machine under the old name.
     fn drop_found(&mut self, cx: &mut Context) {
         let live = cx.table.iter().filter(|(_, entry)| entry.is_live());
-        let taken: BTreeSet<SocketAddr> = live.map(|(_, entry)| entry.reached_at()).collect();
+        let taken = live.map(|(_, entry)| entry.reached_at()).collect_set();
         let before = self.members.len();
         let mut found = 0;
         self.members.retain(|name, lost| {

@@ -9,6 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, Outcome};
@@ -89,8 +91,8 @@ impl Node {
             .known
             .iter()
             .map(|peer| (Arc::clone(&peer.name), peer.addr));
-        self.rejoin.earlier = earlier.collect();
-        self.cx.search.former = self.previous_run_names().cloned().collect();
+        self.rejoin.earlier = earlier.collect_map();
+        self.cx.search.former = self.previous_run_names().cloned().collect_set();
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
         self.shuffle_known();
         self.rejoin_step();

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
 use thane_wire::stream::StreamError;
 
 use crate::api::notice::{Level, Subsystem};
@@ -232,7 +233,7 @@ impl Node {
     fn seeds_looked_up(&mut self, addrs: &[SocketAddr]) {
         self.seeds.last_lookup = Some((self.cx.now, !addrs.is_empty()));
         if !addrs.is_empty() {
-            self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect();
+            self.seeds.places = addrs.iter().copied().take(PLACES_MAX).collect_set();
         }
         let Seeds {
             places,

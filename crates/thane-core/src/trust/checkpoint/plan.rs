@@ -1,10 +1,10 @@
 //! Decides what a new checkpoint keeps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::{Error, wire};
+use thane_wire::{CollectExt, Error, wire};
 
 use super::{
     Body, EXPIRY_PART, EXPIRY_VERSION, Hash, IDENTITY_PART, VERSION, hash, is_behind, part_of,
@@ -184,9 +184,9 @@ fn join_tokens<'a>(
             .copied()
             .filter(move |record| record.kind() == kind)
     };
-    let mut closings: BTreeMap<_, _> = of_kind(kind::CLOSED_TOKEN)
+    let mut closings = of_kind(kind::CLOSED_TOKEN)
         .map(|it| (it.id(), it))
-        .collect();
+        .collect_map();
     let mut kept = Vec::new();
     let mut admitted = Vec::new();
     let mut retired = Vec::new();

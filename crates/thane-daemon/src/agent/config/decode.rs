@@ -1,9 +1,8 @@
 //! Decodes a parsed file into configuration keys, and reports invalid keys with Serf's messages.
 //! (Serf: `config.go`, `DecodeConfig`, whose messages come from the mapstructure package.)
 
-use std::collections::BTreeMap;
-
 use thane::identity::JoinToken;
+use thane::{CollectExt, SortExt};
 use thane_config::document::{Entry, Tree, Value};
 use thane_term::goflags::parse_duration;
 
@@ -66,7 +65,9 @@ pub(super) fn decode(tree: &Tree, is_toml: bool) -> Result<Decoded, Refusal> {
             }));
         }
     }
-    decoder.faults.sort_by(|a, b| a.message.cmp(&b.message));
+    decoder
+        .faults
+        .sort_indirect_by(|a, b| a.message.cmp(&b.message));
     if !decoder.faults.is_empty() {
         return Err(Refusal::Many(decoder.faults));
     }
@@ -126,7 +127,7 @@ impl Decoder {
         if unknown.is_empty() {
             return;
         }
-        unknown.sort_by(|a, b| a.name.cmp(&b.name));
+        unknown.sort_indirect_by(|a, b| a.name.cmp(&b.name));
         let names: Vec<&str> = unknown.iter().map(|entry| &*entry.name).collect();
         let remedies = unknown
             .iter()
@@ -268,7 +269,7 @@ impl Decoder {
             let text = self.text(key, &format!("{}[{}]", key.name, entry.name), &entry.tree)?;
             Some((entry.name.clone(), text))
         });
-        Some(Setting::Map(pairs.collect::<BTreeMap<_, _>>()))
+        Some(Setting::Map(pairs.collect_map()))
     }
 
     /// Detects settings that were put among the tags by mistake. Every member could see them there.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use thane::CollectExt;
 use thane_api::exposure::Exposure;
 use thane_term::goflags::{GoDuration, parse_duration};
 
@@ -108,7 +109,7 @@ impl Layer {
                 (key.name, setting)
             });
         Self {
-            settings: settings.collect(),
+            settings: settings.collect_map(),
             ..Self::default()
         }
     }
@@ -143,7 +144,7 @@ impl Layer {
             .settings
             .keys()
             .map(|name| (*name, file.to_owned()))
-            .collect();
+            .collect_map();
         if KEYS.iter().any(|key| {
             key.kind == Kind::Secret
                 && self

@@ -12,6 +12,7 @@ use std::{fs, io};
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
+use thane::CollectExt;
 use thane::consistent::Pair;
 use thane::kv::Entry;
 use thane::sync::lock;
@@ -114,10 +115,10 @@ fn file_name(pattern: &str) -> String {
 /// Deletes the records of all other patterns. A handler that is added again later starts from the
 /// keys at that time.
 pub(super) fn remove_others(directory: &Path, patterns: &BTreeSet<String>) {
-    let wanted: BTreeSet<PathBuf> = patterns
+    let wanted = patterns
         .iter()
         .map(|pattern| directory.join(file_name(pattern)))
-        .collect();
+        .collect_set();
     for path in fs::read_dir(directory)
         .into_iter()
         .flatten()
@@ -191,7 +192,7 @@ impl HandledKeys {
     }
 
     pub(super) fn keys(&self) -> BTreeSet<Arc<str>> {
-        lock(&self.state).keys.keys().cloned().collect()
+        lock(&self.state).keys.keys().cloned().collect_set()
     }
 
     /// Records the state of a key, and returns whether it differs from the previous one. `None`

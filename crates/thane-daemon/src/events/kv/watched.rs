@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use thane::Node;
 use thane::access::Principal;
 use thane::consistent::Scope;
 use thane::kv::{Entry, Kv, KvEvent, Watch};
+use thane::{CollectExt, Node};
 use thane_api::documents::store::value;
 use thane_api::key_space::KeySpace;
 use thane_wire::rpc::KeyValue;
@@ -113,7 +113,7 @@ impl Watched {
         if let Some(directory) = &self.directory {
             handled::remove_others(
                 directory,
-                &patterns.iter().map(|it| self.record_name(it)).collect(),
+                &patterns.iter().map(|it| self.record_name(it)).collect_set(),
             );
         }
         for pattern in patterns {

@@ -5,11 +5,9 @@
 //! would then ban. A revocation names a key too, so it misses a machine that has rejoined with a
 //! new key.
 
-use std::collections::BTreeSet;
-
 use thane::access::{Record, Snapshot, kind};
 use thane::identity::{Admitted, Bans, Grant, PublicKey, Role, Standing, format_key, parse_key};
-use thane::{Error, Node};
+use thane::{CollectExt, Error, Node};
 use thane_api::documents::identity::{UNSIGNED, VALID};
 use thane_wire::rpc::{ListIdentities, MemberIdentity, MemberStatus};
 
@@ -43,7 +41,7 @@ impl Caller {
         let closings = of_kind(kind::CLOSED_TOKEN).filter(|closing| takes_effect(known, closing));
         for token in closings
             .filter_map(|closing| closing.id().first_chunk())
-            .collect::<BTreeSet<_>>()
+            .collect_set()
         {
             let id = format_key(token);
             let request = ListIdentities {
@@ -97,12 +95,12 @@ async fn ensure_revoked_stay_out(
         return Ok(());
     };
     let is_revocation = |record: &&Record| record.kind() == kind::REVOKED_MEMBER;
-    let present: BTreeSet<_> = known
+    let present = known
         .records()
         .iter()
         .filter(is_revocation)
         .map(Record::id)
-        .collect();
+        .collect_set();
     let new: Vec<_> = saved
         .iter()
         .filter(is_revocation)

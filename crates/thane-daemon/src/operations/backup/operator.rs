@@ -1,11 +1,9 @@
 //! The operator records in a backup. A restore merges them, so it can bring back lost records but
 //! never undo a change.
 
-use std::collections::BTreeSet;
-
-use thane::Error;
 use thane::access::checkpoint::{Checkpoint, is_live};
 use thane::access::{Access, OperatorPublicKey, Record, Snapshot, kind};
+use thane::{CollectExt, Error};
 use thane_term::local_time::unix_ms;
 
 use super::restore::unsupported;
@@ -57,15 +55,15 @@ pub(super) fn saved(access: &Access) -> Vec<Record> {
 /// the agent has a record that supersedes it, and is an error otherwise.
 pub(super) fn restorable(access: &Access, saved: Vec<Record>) -> Result<Vec<Record>, Error> {
     let known = access.snapshot();
-    let present: BTreeSet<_> = known
+    let present = known
         .records()
         .iter()
         .filter(|record| known.is_in_effect(record))
         .map(subject)
-        .collect();
+        .collect_set();
     let (trusted, others): (Vec<_>, Vec<_>) =
         saved.into_iter().partition(|record| known.trusts(record));
-    let keys = known.keys().iter().map(|key| key.0).collect();
+    let keys = known.keys().iter().map(|key| key.0).collect_set();
     let is_dropped = |checkpoints: &[Checkpoint], record: &Record| {
         checkpoints.iter().any(|it| it.forgets(record, &keys))
     };

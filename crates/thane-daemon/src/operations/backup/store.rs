@@ -4,15 +4,15 @@
 //! what still differs. A marker key exists meanwhile. If the agent dies halfway, the marker stays,
 //! and keeps a half-restored store from being saved as a good backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane::Error;
 use thane::kv::backup::{self, RESETS_PREFIX, SavedKey, SavedPart};
 use thane::kv::{Action, Edit, Entry, Kv, Value};
+use thane::{CollectExt, Error};
 use thane_api::backup::{Backup, RESTORE_MARKER, StoreKey};
 use thane_term::local_time::unix_ms;
 use tokio::task::yield_now;
@@ -114,12 +114,12 @@ pub(super) async fn restore(
     let (running, expired): (Vec<_>, Vec<_>) = overdue
         .into_iter()
         .partition(|key| kv.get(&key.key).is_some_and(|entry| entry.ends.is_some()));
-    let wanted: BTreeSet<&str> = keys
+    let wanted = keys
         .iter()
         .chain(&running)
         .map(|key| &*key.key)
         .chain([RESTORE_MARKER])
-        .collect();
+        .collect_set();
     let mut batch = Batch {
         kv,
         edits: Vec::new(),

@@ -1,7 +1,6 @@
 //! The sections of a diagnosis that describe access control.
 
-use std::collections::BTreeSet;
-
+use thane::CollectExt;
 use thane::access::Enforcement;
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{KEY_CHARS, WireForm};
@@ -27,7 +26,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
                 .members(Enforcement::Open)
                 .chain(absent)
                 .map(str::to_owned)
-                .collect(),
+                .collect_set(),
         );
     }
     let Some(access) = agent
@@ -53,12 +52,12 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
 /// Shortens the gossip keys in a diagnosis to the characters that `doctor` shows. A numeric suffix
 /// keeps the shortened keys distinct.
 pub(super) fn redact_gossip_keys(diagnosis: &mut Diagnosis) {
-    let keys: BTreeSet<_> = diagnosis
+    let keys = diagnosis
         .keys
         .keys()
         .chain(diagnosis.primary_keys.keys())
         .cloned()
-        .collect();
+        .collect_set();
     for (key, number) in keys.iter().zip(1..) {
         for section in [&mut diagnosis.keys, &mut diagnosis.primary_keys] {
             if let Some(holders) = section.remove(key) {

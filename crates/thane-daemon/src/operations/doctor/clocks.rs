@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use thane::Node;
+use thane::{CollectExt, Node};
 use thane_api::doctor::diagnosis::Texts;
 use thane_term::format::span;
 use thane_term::local_time::unix_ms;
@@ -115,7 +115,7 @@ pub(super) fn far_off(own: &str, offsets: &BTreeMap<String, i64>) -> Texts {
         let direction = if ms > middle { "ahead" } else { "behind" };
         (distance > SKEW_MAX).then(|| (name.to_owned(), format!("{} {direction}", span(distance))))
     });
-    described.collect()
+    described.collect_map()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use thane::cells::CallError;
 use thane::kv::SET_ASIDE_PREFIX;
 use thane::services::{Health, Instance};
 use thane::topics::{MemberKey, Trust};
-use thane::{AnswerWay, KeyReport, Node, State};
+use thane::{AnswerWay, CollectExt, KeyReport, Node, State};
 use thane_api::doctor::diagnosis::{
     self, Diagnosis, DroppedPacket, Exposed, FailingService, HandlerFailure, KeyUse, Numbers,
     Settings, SilentPlace, Texts,
@@ -65,7 +65,7 @@ impl Backend {
         diagnosis.foreign_seeds = foreign_seeds
             .into_iter()
             .map(|(addr, reason)| (addr.to_string(), reason))
-            .collect();
+            .collect_map();
         diagnosis.cells_unreachable = unreachable.unwrap_or_default();
         access::add(agent, &survey, &mut diagnosis).await;
         identity::add(agent, &survey, &mut diagnosis).await;
@@ -138,11 +138,11 @@ impl Diagnostics {
                 .await
                 .unwrap_or_default()
                 .into_iter()
-                .collect(),
+                .collect_set(),
             files_failed: faults::files()
                 .into_iter()
                 .map(|(file, why)| (file.to_owned(), why))
-                .collect(),
+                .collect_map(),
             handler_failed: handler_failures(),
             // A node without a store has no status.
             kv: node
@@ -157,9 +157,11 @@ impl Diagnostics {
         diagnosis.kv_set_aside = set_aside
             .iter()
             .map(|entry| entry.key.to_string())
-            .collect();
+            .collect_set();
         let counters = node.kv().view().large_counters().into_iter();
-        diagnosis.kv_large_counters = counters.map(|(key, parts)| (key, parts as u64)).collect();
+        diagnosis.kv_large_counters = counters
+            .map(|(key, parts)| (key, parts as u64))
+            .collect_map();
         diagnosis
             .kv_history
             .insert("resets".to_owned(), node.kv().view().resets() as u64);
@@ -192,7 +194,7 @@ impl Diagnostics {
             counts
                 .iter()
                 .map(|(key, count)| (key.clone(), *count as u64))
-                .collect()
+                .collect_map()
         };
         match &self.known_keys().report {
             None => {}
@@ -236,11 +238,11 @@ async fn add_cells(node: &Node, diagnosis: &mut Diagnosis) {
     diagnosis.cells_live = cells
         .iter()
         .map(|cell| (cell.name.clone(), cell.summary.live))
-        .collect();
+        .collect_map();
     let silent = cells.iter().filter(|cell| cell.is_silent());
     diagnosis.cells_silent = silent
         .map(|cell| (cell.name.clone(), cell.age.as_secs()))
-        .collect();
+        .collect_map();
 }
 
 /// Pings the other cells, unless the diagnosis must not wait. Silent cells are reported separately.
@@ -282,7 +284,7 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
                 format!("is {}: {first_line}", own.check.health),
             )
         });
-    diagnosis.checks_failing = failing.collect();
+    diagnosis.checks_failing = failing.collect_map();
     diagnosis.services.lost_at_restart = Some(agent.loses_services.load(Ordering::Relaxed));
     let services = agent.node.services();
     // A partial copy could make a healthy service look as if all its instances were failing.
@@ -293,7 +295,7 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
         .missing_members()
         .iter()
         .map(ToString::to_string)
-        .collect();
+        .collect_set();
     let failing = index
         .services()
         .filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
@@ -342,15 +344,17 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
     let aside = topics
         .iter()
         .filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
-    diagnosis.topics_set_aside = aside.collect();
+    diagnosis.topics_set_aside = aside.collect_map();
     diagnosis.key_doubted_by = node
         .key_distrusted_by()
         .await
         .unwrap_or_default()
         .into_iter()
-        .collect();
+        .collect_set();
     let differ = topics.into_iter().filter(|topic| topic.differs > 0);
-    diagnosis.topics_differ = differ.map(|topic| (topic.name, topic.differs)).collect();
+    diagnosis.topics_differ = differ
+        .map(|topic| (topic.name, topic.differs))
+        .collect_map();
     let keys = node.member_keys().await.unwrap_or_default();
     // With identities, the keys of a name's revoked holder stay untrusted after the name has a new
     // holder.
@@ -365,12 +369,12 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
         .filter(|key| key.trust == Trust::Doubted && !is_replaced(key));
     diagnosis.keys_doubted = doubted
         .map(|key| (key.member.clone(), key.made.to_string()))
-        .collect();
+        .collect_map();
 }
 
 /// Reads the counters of the core, the sockets (`io_...`) and the agent (`agent_...`).
 async fn readings(node: &Node) -> Readings {
-    let mut readings: Readings = node.counters().await.iter().collect();
+    let mut readings = node.counters().await.iter().collect_map();
     readings.extend(operator::counters(node));
     if let Some(identities) = node.identities() {
         readings.extend(identities.counters().await.named());
@@ -405,7 +409,7 @@ fn numbers(readings: &Readings) -> Numbers {
     readings
         .iter()
         .map(|(name, count)| ((*name).to_owned(), *count))
-        .collect()
+        .collect_map()
 }
 
 async fn add_members(node: &Node, diagnosis: &mut Diagnosis) {
@@ -414,13 +418,13 @@ async fn add_members(node: &Node, diagnosis: &mut Diagnosis) {
         .await
         .iter()
         .map(ToString::to_string)
-        .collect();
+        .collect_set();
     diagnosis.observers = node
         .observers()
         .await
         .iter()
         .map(ToString::to_string)
-        .collect();
+        .collect_set();
     let answers = node.last_answers().await;
     for member in node.members().await {
         if member.state == State::Suspect {

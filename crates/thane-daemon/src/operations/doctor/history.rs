@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use thane::CollectExt;
 
 /// Time between two readings.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -44,7 +45,7 @@ impl History {
         let added = now
             .iter()
             .map(|(name, count)| (*name, count - before.get(name).unwrap_or(&0).min(count)));
-        (at.duration_since(*since), added.collect())
+        (at.duration_since(*since), added.collect_map())
     }
 }
 

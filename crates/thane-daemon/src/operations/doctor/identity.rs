@@ -1,10 +1,10 @@
 //! The sections of a diagnosis that describe member identities.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use thane::Status;
 use thane::cells::GATEWAY_TAG;
 use thane::identity::{IdentityReport, Mode, Role, Standing, format_key};
+use thane::{CollectExt, Status};
 use thane_api::doctor::diagnosis::{Diagnosis, Identity, Numbers};
 
 use super::refused::RefusedHost;
@@ -49,7 +49,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
             _ => _ = diagnosis.identity_unsigned.insert(name),
         }
     }
-    diagnosis.identity_optional = survey.identity_optional.iter().cloned().collect();
+    diagnosis.identity_optional = survey.identity_optional.iter().cloned().collect_set();
     diagnosis.identity_departed = growing_groups(agent, &report);
     let roles = roles(&report);
     // A host that has been given a new token may have joined through another agent.
@@ -82,23 +82,23 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         .iter()
         .filter(|it| is_below(it, Role::Voter))
         .cloned()
-        .collect();
+        .collect_set();
     let revoked = voters
         .iter()
         .filter(|it| is_revoked(&report, it) && !roles.contains_key(it.as_str()));
-    diagnosis.identity_revoked_voters = revoked.cloned().collect();
+    diagnosis.identity_revoked_voters = revoked.cloned().collect_set();
     let lacks_locks = |name: &String| is_below(name, Role::Locks);
     diagnosis.identity_needs_locks = users_of_locks(agent, survey)
         .into_iter()
         .filter(lacks_locks)
-        .collect();
+        .collect_set();
     let settings = http_kv_settings(agent, survey);
     if settings.values().any(|setting| setting == "order") {
         let with_store = settings
             .into_iter()
             .filter(|(_, setting)| setting == "store")
             .map(|(name, _)| name);
-        diagnosis.identity_store_only = with_store.filter(lacks_locks).collect();
+        diagnosis.identity_store_only = with_store.filter(lacks_locks).collect_set();
     }
     if !voters.is_empty() {
         let members = node.members().await;
@@ -108,7 +108,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         diagnosis.identity_gateways = gateways
             .map(|it| it.name.to_string())
             .filter(lacks_locks)
-            .collect();
+            .collect_set();
     }
 }
 
@@ -119,7 +119,7 @@ fn growing_groups(agent: &Agent, report: &IdentityReport) -> Numbers {
         .members
         .iter()
         .filter(|member| member.status == Status::Alive);
-    let alive: BTreeSet<_> = alive.map(|member| &*member.name).collect();
+    let alive = alive.map(|member| &*member.name).collect_set();
     let mut counts = BTreeMap::<_, [u64; 2]>::new();
     for member in agent.roster.lasting() {
         counts.entry(member.token).or_default()[usize::from(alive.contains(&*member.name))] += 1;
@@ -129,7 +129,7 @@ fn growing_groups(agent: &Agent, report: &IdentityReport) -> Numbers {
         .filter(|(_, [absent, live])| *absent >= ABSENT_MIN.max(2 * live));
     growing
         .map(|(token, [absent, _])| (format_key(&token), absent))
-        .collect()
+        .collect_map()
 }
 
 fn roles(report: &IdentityReport) -> BTreeMap<&str, Role> {
@@ -140,7 +140,7 @@ fn roles(report: &IdentityReport) -> BTreeMap<&str, Role> {
             Standing::Valid { role, .. } => Some((&*member.name, role)),
             _ => None,
         });
-    valid.collect()
+    valid.collect_map()
 }
 
 fn is_revoked(report: &IdentityReport, name: &str) -> bool {

@@ -1,8 +1,6 @@
 //! The parts of a diagnosis that describe the operator records.
 
-use std::collections::BTreeSet;
-
-use thane::Node;
+use thane::{CollectExt, Node};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::expiry;
 
@@ -61,18 +59,18 @@ pub(super) fn add(node: &Node, survey: &Survey, diagnosis: &mut Diagnosis) {
     diagnosis
         .operator_keys
         .insert(node.name().to_owned(), trusted_keys(node));
-    diagnosis.records_untrusted = snapshot.untrusted().take(NAMES_MAX).collect();
+    diagnosis.records_untrusted = snapshot.untrusted().take(NAMES_MAX).collect_set();
     let due = expiry::due_tokens(&snapshot, now).take(NAMES_MAX);
     diagnosis.tokens_expiring = due
         .map(|(token, end)| (token.name.clone(), expiry::describe(end, now)))
-        .collect();
+        .collect_map();
 
     let named = snapshot
         .tokens()
         .filter(|token| !token.is_expired(now))
         .flat_map(|token| &token.policies);
-    let missing: BTreeSet<_> = named
+    let missing = named
         .filter(|policy| snapshot.policy(policy).is_none())
-        .collect();
-    diagnosis.policies_missing = missing.into_iter().take(NAMES_MAX).cloned().collect();
+        .collect_set();
+    diagnosis.policies_missing = missing.into_iter().take(NAMES_MAX).cloned().collect_set();
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use thane::access::Enforcement;
 use thane::calls::CallError;
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
-use thane::{Freshness, Node, State, Status};
+use thane::{CollectExt, Freshness, Node, State, Status};
 use thane_api::key_space::KeySpace;
 use thane_term::local_time::unix_ms;
 
@@ -306,12 +306,12 @@ async fn absent_here(
         .filter(|it| it.token == wanted);
     let remembered = remembered.map(|it| (it.name, it.key));
     Absent {
-        failed_members: with_status(Status::Failed).collect(),
+        failed_members: with_status(Status::Failed).collect_set(),
         left_members: with_status(Status::Left)
             .chain(remembered)
             .take(FORMER_MAX)
-            .collect(),
-        publishers: publishers.take(FORMER_MAX).collect(),
+            .collect_set(),
+        publishers: publishers.take(FORMER_MAX).collect_set(),
     }
 }
 
@@ -374,7 +374,7 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
 /// The `-http-kv` setting of this agent and of each surveyed member.
 pub(super) fn http_kv_settings(agent: &Agent, survey: &Survey) -> BTreeMap<String, String> {
     let own = http_kv(agent).map(|setting| (agent.node.name().to_owned(), setting));
-    survey.http_kv.clone().into_iter().chain(own).collect()
+    survey.http_kv.clone().into_iter().chain(own).collect_map()
 }
 
 #[cfg(test)]

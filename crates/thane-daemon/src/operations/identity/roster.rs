@@ -15,7 +15,7 @@ use std::time::Duration;
 use thane::access::{Record, Snapshot};
 use thane::identity::{Admitted, Bans, Grant, IdentityReport, PublicKey, Standing};
 use thane::sync::lock;
-use thane::{Node, Status};
+use thane::{CollectExt, Node, Status};
 use thane_term::local_time::unix_ms;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -97,7 +97,7 @@ impl Roster {
         lock(&self.0).members = entries
             .into_iter()
             .map(|entry| (entry.member.key, entry))
-            .collect();
+            .collect_map();
         let roster = self.clone();
         async move {
             tokio::select! {
@@ -165,7 +165,7 @@ impl State {
         self.listed = listed
             .iter()
             .map(|(member, _)| (member.name.clone(), member.key))
-            .collect();
+            .collect_map();
         let before = self.members.len();
         self.members.retain(|key, Entry { member, seen_hour }| {
             match self.listed.get(&member.name) {
@@ -220,7 +220,7 @@ fn tokens(records: &[Record], is_wanted: fn(&Grant) -> bool) -> BTreeSet<PublicK
         .filter(|record| Grant::of(record).as_ref().is_some_and(is_wanted));
     wanted
         .filter_map(|record| record.id()[..].try_into().ok())
-        .collect()
+        .collect_set()
 }
 
 fn hour() -> u64 {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::Node;
 use thane::topics::authority::{Answer, Card, Question, Voter, VoterStatus, service};
+use thane::{CollectExt, Node};
 use thane_api::quorum::{NEW_DISK, distinct_voters};
 use thane_wire::rpc::{OrderVoter, VoterState};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -59,7 +59,7 @@ impl Reports {
             join_all(card.voters.iter().map(request))
                 .await
                 .into_iter()
-                .collect(),
+                .collect_map(),
         )
     }
 
@@ -188,7 +188,7 @@ impl Reports {
         });
         links
             .filter(|pair| pair.iter().all(|name| works(name)))
-            .collect()
+            .collect_set()
     }
 
     /// Assigns each cut link to one of its ends, choosing few voters. The remaining voters all

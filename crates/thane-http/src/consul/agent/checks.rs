@@ -2,6 +2,7 @@
 
 use axum::Router;
 use axum::routing::{get, put};
+use thane::CollectExt;
 use thane::access::{Kind, Level, Need, Principal};
 use thane::services::Health;
 use thane_services::definition::request;
@@ -59,7 +60,7 @@ async fn checks(
         let entry = CheckEntry::new(&it.check, node, it.service.as_deref(), 0, 0);
         (&*it.check.id, entry)
     });
-    by_id(&entries.collect(), filter.as_ref())
+    by_id(&entries.collect_map(), filter.as_ref())
 }
 
 async fn register(

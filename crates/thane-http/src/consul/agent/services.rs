@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::{get, put};
 use serde::Serialize;
+use thane::CollectExt;
 use thane::access::{Kind, Need};
 use thane::services::{Health, Service};
 use thane_services::definition::request;
@@ -52,7 +53,7 @@ async fn services(
         &services
             .iter()
             .map(|it| (&*it.id, ServiceEntry::own(it)))
-            .collect(),
+            .collect_map(),
         filter.as_ref(),
     )
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::Serialize;
+use thane::CollectExt;
 use thane::services::{Index, Instance};
 
 use crate::ApiError;
@@ -85,10 +86,10 @@ fn target(index: &Index, instance: &Instance, datacenter: &str) -> Target {
         ("service_port", &port),
         ("tags", &tags),
     ];
-    let mut labels: BTreeMap<String, String> = plain
+    let mut labels = plain
         .into_iter()
         .map(|(name, value)| (format!("__meta_consul_{name}"), value.to_owned()))
-        .collect();
+        .collect_map();
     let mut add = |kind: &str, name: &str, value: &str| {
         labels.insert(
             format!("__meta_consul_{kind}_{}", label(name)),

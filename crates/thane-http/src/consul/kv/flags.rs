@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use thane::CollectExt;
 pub use thane::access::FLAGS_PREFIX;
 use thane::kv::{Action, Edit, Entry, Kv, limits};
 
@@ -83,7 +84,7 @@ impl FromIterator<Entry> for Flags {
                 (flags.parse().ok()?, u64::from_str_radix(of, 16).ok()?),
             ))
         };
-        Self(companions.into_iter().filter_map(read).collect())
+        Self(companions.into_iter().filter_map(read).collect_map())
     }
 }
 

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 use serde::Deserialize;
-use thane::Error;
 use thane::cells::Cells;
 use thane::services::prepared::Match;
 use thane::services::{
     Check, Health, Instance, MEMBER_CHECK, Service, ServiceAddress, Weights, catalog,
 };
+use thane::{CollectExt, Error};
 
 use crate::BoxFuture;
 use crate::consul::datacenters;
@@ -165,7 +165,7 @@ impl Entry {
             meta: meta.unwrap_or_default(),
             address,
             port,
-            tagged_addresses: tagged_addresses.into_iter().map(tagged).collect(),
+            tagged_addresses: tagged_addresses.into_iter().map(tagged).collect_map(),
             weights: Weights {
                 passing: weights.passing,
                 warning: weights.warning,

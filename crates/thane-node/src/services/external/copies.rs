@@ -16,6 +16,7 @@ use bytes::Bytes;
 use thane_core::kv::SYSTEM_NUMBER;
 use thane_core::services::limits::RECORD_BYTES_MAX;
 use thane_core::{Capabilities, Member, Status, Time, calls, services};
+use thane_wire::CollectExt;
 use thane_wire::gossip::digest;
 
 use super::records::Copies;
@@ -59,7 +60,7 @@ impl Peers {
         let rank = order.iter().take_while(|(_, name)| **name != *own).count();
         Self {
             earlier,
-            candidates: order.into_iter().map(|(_, name)| name).collect(),
+            candidates: order.into_iter().map(|(_, name)| name).collect_set(),
             rank,
         }
     }
@@ -138,7 +139,9 @@ pub(super) fn copies_of(index: &Index, node: &Node) -> BTreeMap<String, Bytes> {
         .map(|instance| Service::clone(&instance.service));
     let services = services.map(|service| (service.id.clone(), Record::Service(service)));
     let records = services.chain([(String::new(), Record::Node(about))]);
-    records.map(|(id, record)| (id, encode(record))).collect()
+    records
+        .map(|(id, record)| (id, encode(record)))
+        .collect_map()
 }
 
 fn encode(mut record: Record) -> Bytes {

@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use thane_wire::{CollectExt, SortExt};
+
 use super::item::{self, Item, Removal, Stamped};
 use super::records::Records;
 use super::{ExternalCheck, ExternalError, ExternalNode, Part, Registration};
@@ -95,11 +97,11 @@ impl<'a> Plan<'a> {
                 .parents_naming(&name, &new.check.id)
                 .all(|parent| parent != new.service_id)
         };
-        let extended: BTreeSet<_> = checks
+        let extended = checks
             .iter()
             .filter(is_new)
             .map(|new| new.service_id.as_str())
-            .collect();
+            .collect_set();
         let is_replaced = |id: &str| service.as_ref().is_some_and(|service| service.id == id);
         let repeated = extended
             .iter()
@@ -335,10 +337,10 @@ impl<'a> Plan<'a> {
     /// Leaves a tombstone for each check that a remaining node or service names.
     fn delete_items(&mut self, items: &[&Stamped]) {
         let records = self.records;
-        let deleted: BTreeSet<_> = items
+        let deleted = items
             .iter()
             .filter_map(|stamped| stamped.item.as_parent())
-            .collect();
+            .collect_set();
         for Stamped { item, .. } in items {
             let still_named = item.as_check().filter(|&(node, id)| {
                 records
@@ -407,7 +409,7 @@ fn stored_items<'a>(records: &'a Records, node: &str, part: &Part) -> Vec<&'a St
         }
         Part::Service(_) | Part::Check(_) => records.get(node, part).into_iter().collect(),
     };
-    items.sort_by_key(|stamped| match stamped.item {
+    items.sort_indirect_by_key(|stamped| match stamped.item {
         Item::Service { .. } => 0,
         Item::Check { .. } | Item::Tombstone { .. } => 1,
         Item::Node(_) | Item::Removal(_) => 2,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
+
 use super::item::{self, Item, REMOVALS, Removal, Stamped};
 use super::{ExternalCheck, ExternalNode, PREFIX, Part};
 use crate::kv::Update;
@@ -173,7 +175,7 @@ impl Records {
             Update::Is(_of_another_feature) => Vec::new(),
             Update::Gone(key) => self.set(key, None),
             Update::Again => {
-                self.unconfirmed = self.items.keys().cloned().collect();
+                self.unconfirmed = self.items.keys().cloned().collect_set();
                 Vec::new()
             }
             Update::Complete => std::mem::take(&mut self.unconfirmed)

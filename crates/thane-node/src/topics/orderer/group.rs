@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_core::{CommandError, Error};
+use thane_wire::CollectExt;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -250,7 +251,7 @@ impl Client {
             Ok(Reply::Progress(progress)) => topics
                 .into_iter()
                 .zip(progress.iter().map(|it| it.told))
-                .collect(),
+                .collect_map(),
             _ => BTreeMap::new(),
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use thane_wire::SortExt;
+
 use crate::node::Node;
 use crate::topics::authority::{Answer, Change, Question, Voter, VoterStatus, service};
 
@@ -38,7 +40,7 @@ impl Node {
             return;
         };
         voters.retain(|voter| voter.has_vote && voter.is_reached && voter.name != self.name());
-        voters.sort_by_key(|voter| voter.behind);
+        voters.sort_indirect_by_key(|voter| voter.behind);
         for Voter { name, .. } in voters {
             let request = Question::Change(Change::Lead(name.clone())).encode();
             let response = self

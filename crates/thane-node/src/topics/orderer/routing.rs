@@ -1,12 +1,13 @@
 //! Finds the Raft group of each queued message, and hands the message to that group's client.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::topics::settings::{Authority, Shard, Start};
+use thane_wire::CollectExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -75,12 +76,12 @@ struct Lookup {
 
 impl Lookup {
     async fn new(node: &Node, calls: &[Waiting]) -> Result<Self, CommandError> {
-        let names: BTreeSet<&str> = calls.iter().map(|call| &*call.topic).collect();
+        let names = calls.iter().map(|call| &*call.topic).collect_set();
         let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
         let mut redefined = node.feature::<Notifications>().redefined.clone();
         redefined.mark_unchanged();
         let (sender, card, routes) = node.routes(names.clone()).await?;
-        let routes = names.into_iter().zip(routes).collect();
+        let routes = names.into_iter().zip(routes).collect_map();
         Ok(Self {
             sender,
             card: card.map(Arc::new),

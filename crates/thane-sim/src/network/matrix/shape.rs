@@ -4,10 +4,11 @@
 //! names match. Anything else is rejected, because times assigned to the wrong places would go
 //! unnoticed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use thane_config::suggest::edit_distance;
 use thane_core::Error;
+use thane_wire::CollectExt;
 
 use super::number::{is_name, is_time};
 use super::table::Table;
@@ -242,7 +243,7 @@ fn by_name(
         names
             .iter()
             .map(|name| name.to_lowercase())
-            .collect::<BTreeSet<_>>()
+            .collect_set()
             .len()
     };
     let is_folded = lower(heading) == heading.len() && lower(names) == names.len();

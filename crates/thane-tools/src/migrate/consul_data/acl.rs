@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use thane::Error;
 use thane::access::{BUILT_IN_POLICIES, NewToken, Record, Rules};
+use thane::{CollectExt, Error};
 use thane_api::client::Client;
 use thane_cli::signed_change::{SignedChange, fetch};
 use thane_term::goflags::Parsed;
@@ -321,7 +321,7 @@ impl Target for Policies<'_> {
             .filter(|(name, _)| !BUILT_IN_POLICIES.contains(name));
         Ok(own
             .map(|(name, rules)| (name.to_owned(), Rules::clone(rules)))
-            .collect())
+            .collect_map())
     }
 
     fn write(
@@ -382,13 +382,13 @@ impl Target for Tokens<'_> {
         let valid = known.tokens().filter(|token| !token.is_expired(self.0.now));
         let item = |token: &thane::access::Token| Token {
             name: token.name.clone(),
-            policies: token.policies.iter().cloned().collect(),
+            policies: token.policies.iter().cloned().collect_set(),
             expires: token.expires,
             secret: String::new(),
         };
         Ok(valid
             .map(|token| (token.id.accessor_id(), item(token)))
-            .collect())
+            .collect_map())
     }
 
     fn write(

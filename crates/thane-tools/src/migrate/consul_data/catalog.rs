@@ -1,10 +1,11 @@
 //! External nodes with their services and checks, and prepared queries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::anyhow;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use thane::CollectExt;
 use thane::services::MEMBER_CHECK;
 use thane_api::client::Client;
 use thane_cli::connection::{OrFailed as _, failed};
@@ -73,7 +74,7 @@ impl Target for Encoded {
         Ok(entries
             .into_iter()
             .map(|(name, value)| (name, Entry { value, label: None }))
-            .collect())
+            .collect_map())
     }
 
     fn write(
@@ -215,10 +216,10 @@ impl ConsulNodes {
         let instances = client
             .call(&ListServices::default())
             .or_failed("listing services")?;
-        let present: BTreeSet<_> = instances
+        let present = instances
             .into_iter()
             .map(|instance| (instance.node, instance.id))
-            .collect();
+            .collect_set();
         let missing = self
             .on_agents
             .iter()

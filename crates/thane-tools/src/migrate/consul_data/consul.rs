@@ -10,6 +10,7 @@ use hyper::header::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use thane::CollectExt;
 use thane::access::{Kind, Level, Rules};
 use thane_term::format::one_line;
 use thane_term::goflags::Parsed;
@@ -230,7 +231,7 @@ impl Consul {
             .servers(Filtered::IsAllowed)?
             .iter()
             .filter_map(id)
-            .collect();
+            .collect_set();
         Ok(SourceId {
             index: self.key_index()?,
             datacenter: self.datacenter.clone(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thane::ErrorKind;
+use thane::{CollectExt, ErrorKind};
 use thane_api::client::{Client, RpcError};
 use thane_cli::connection::failed;
 use thane_cli::progress::Progress;
@@ -292,7 +292,7 @@ impl<'a> Copier<'a> {
                 .iter()
                 .map(|row| (row.id, row.intent()))
                 .chain(untouched)
-                .collect();
+                .collect_map();
             refusals = self.write(target, &changes, records)?;
             if is_restored
                 && refusals.is_empty()

@@ -1,11 +1,11 @@
 //! Keys with their flags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use anyhow::anyhow;
 use serde::Deserialize;
-use thane::ErrorKind;
 use thane::consistent::limits::{CAPACITY_MAX, PAIR_COST};
+use thane::{CollectExt, ErrorKind};
 use thane_api::client::Client;
 use thane_api::doctor::WireForm as _;
 use thane_api::doctor::diagnosis::Diagnosis;
@@ -91,11 +91,11 @@ impl KeyTarget {
         let mut sessions: Vec<Session> = consul.get("session/list?consistent")?;
         let (pairs, index) = consul.list::<Pair>("kv/?recurse&consistent", Filtered::IsAnError)?;
         sessions.extend(consul.get::<Vec<Session>>("session/list?consistent")?);
-        let deleting: BTreeSet<_> = sessions
+        let deleting = sessions
             .into_iter()
             .filter(|session| session.behavior == "delete")
             .map(|session| session.id)
-            .collect();
+            .collect_set();
 
         let mut source = Source::new();
         let mut released = Vec::new();

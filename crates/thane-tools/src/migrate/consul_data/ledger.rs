@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane::CollectExt;
 use thane_api::client::{Client, RpcError};
 use thane_cli::connection::OrFailed as _;
 use thane_daemon::operations::migration::{LEDGER, RESTORED};
@@ -176,7 +177,7 @@ impl Ledger {
             .stored
             .get(RESTORED)
             .map(|restored| (name.clone(), restored.clone()));
-        self.replace(client, &name, entry.into_iter().collect())
+        self.replace(client, &name, entry.into_iter().collect_map())
     }
 
     /// Servers are replaced one at a time, so one server in common is enough to identify the same
@@ -198,7 +199,7 @@ impl Ledger {
             .iter()
             .filter(|(name, _)| name.starts_with(&prefix))
             .flat_map(|(_, value)| decode(value))
-            .collect()
+            .collect_map()
     }
 
     pub(super) fn save(
@@ -286,7 +287,7 @@ fn encode(kind: &str, records: &Records) -> BTreeMap<String, Vec<u8>> {
     entries
         .into_iter()
         .map(|(first, value)| (format!("{kind}/{first:02x}"), value))
-        .collect()
+        .collect_map()
 }
 
 fn decode(entry: &[u8]) -> impl Iterator<Item = (Digest, Record)> {

@@ -7,7 +7,7 @@ use thane::kv::{Action, Edit};
 use thane::recording::{
     Happening, Input, KvCommand, MemberChange, Node, Output, Passage, Step, TopicCommand,
 };
-use thane::{Change, Evidence, Level, Path, State, Time};
+use thane::{Change, CollectExt, Evidence, Level, Path, State, Time};
 use thane_cli::explain::sentence;
 use thane_daemon::operations::explain::{MemberNames, record};
 use thane_daemon::page::played::View;
@@ -112,7 +112,7 @@ impl<'a> Timeline<'a> {
             .cloned()
             .chain(known)
             .chain([self.own.clone()])
-            .collect()
+            .collect_set()
     }
 
     /// Returns the lines for a replayed step. `node` is the state after the step.

@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane_wire::CollectExt;
+
 use super::{Author, Identity, OwnWrite, ReusedWriter, UNKNOWN, short};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
@@ -43,10 +45,10 @@ impl Replica {
         if author.writer == 0 || *ignores_reuse {
             return;
         }
-        let foreign: BTreeSet<_> = parts
+        let foreign = parts
             .iter()
             .flat_map(|part| author.foreign_in(part))
-            .collect();
+            .collect_set();
         if foreign.is_empty() {
             return;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_wire::wire::{Form, Last, Most, Reader, Wire, Writer};
-use thane_wire::{DecodeError, Error};
+use thane_wire::{DecodeError, Error, SortExt};
 
 use super::{Claim, ClaimResult, MemberKey, OwnKey, PublicKey, Signed, Trust, is_signed};
 use crate::layers::topics::authority::is_group_name;
@@ -106,7 +106,7 @@ impl KeyDirectory {
         keys.claims.reserve_exact(1);
         keys.claims.push(claim.clone());
         keys.claims
-            .sort_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
+            .sort_indirect_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
             return ClaimResult::Again;
@@ -137,7 +137,7 @@ impl KeyDirectory {
         keys.endorsements.retain(is_valid);
         keys.endorsements.push(endorsement);
         keys.endorsements
-            .sort_by_key(|it| std::cmp::Reverse((it.made, it.key)));
+            .sort_indirect_by_key(|it| std::cmp::Reverse((it.made, it.key)));
         keys.endorsements.truncate(BELIEVED_MAX);
         let is_retained = keys.endorsements.iter().any(|it| it.key == key);
         if is_retained && !keys.revoked.contains(&key) {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use thane_wire::CollectExt;
+
 use super::{GapReason, Log, PublisherState};
 use crate::layers::topics::batch::{MessageBatch, Sender};
 use crate::layers::topics::forgetting::Compared;
@@ -50,7 +52,7 @@ fn by_sender(known: &[KnownMessages]) -> BTreeMap<&Sender, &IntervalSet> {
     known
         .iter()
         .map(|known| (&known.sender, &known.numbers))
-        .collect()
+        .collect_map()
 }
 
 impl Log {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire, Writer};
+use thane_wire::{CollectExt, DecodeError};
 
 use super::{Entry, EntryKind, GapReason, Log, Order, PublisherState};
 use crate::layer::rows::Changes;
@@ -237,8 +237,8 @@ impl Log {
     fn resubmit(&mut self) {
         self.disk.submitted = self.disk.has;
         self.disk.is_era_changed = true;
-        self.disk.forgotten = self.eras.forgotten.publishers().collect();
-        self.disk.changed = self.senders.keys().cloned().collect();
+        self.disk.forgotten = self.eras.forgotten.publishers().collect_set();
+        self.disk.changed = self.senders.keys().cloned().collect_set();
     }
 
     /// Keeps the numbers of a publisher that is no longer compared.

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 
 use super::forgotten::Forgotten;
 use super::{EntryKind, GapReason, KnownMessages, Log, PublisherState};
@@ -270,7 +271,7 @@ impl Log {
             self.shared()
                 .filter(|(_, it)| !it.is_drained())
                 .map(|(sender, _)| sender.clone())
-                .collect()
+                .collect_set()
         };
         // A new member cannot deliver a message without knowing the publishers that it depends on.
         let batches = retained
@@ -285,12 +286,12 @@ impl Log {
             .keys()
             .filter(|sender| sender.is_group())
             .chain(&self.eras.local);
-        let needed: BTreeSet<_> = dependencies
+        let needed = dependencies
             .flatten()
             .chain(running)
             .chain(&retained)
             .cloned()
-            .collect();
+            .collect_set();
         self.prepare_era_change();
         self.eras.current = era;
         self.eras.began = now;
@@ -319,7 +320,7 @@ impl Log {
             .iter()
             .filter(|entry| !entry.is_history)
             .filter_map(|entry| Some(entry.batch()?.id.sender.clone()));
-        let mut unseen: BTreeSet<_> = live.collect();
+        let mut unseen = live.collect_set();
         for (sender, first) in &self.eras.unshared {
             if let Some(publisher) = self
                 .senders
@@ -355,11 +356,7 @@ impl Log {
             .filter(|(_, publisher)| publisher.is_drained());
         // One process of each live member may still be running.
         let members = drained.clone().map(|(sender, _)| &*sender.member);
-        let ended = drained.count()
-            - members
-                .filter(|member| is_live(member))
-                .collect::<BTreeSet<_>>()
-                .len();
+        let ended = drained.count() - members.filter(|member| is_live(member)).collect_set().len();
         let length = match ended {
             SENDERS_MAX.. => ERA_CROWDED,
             ENDED_PUBLISHERS_MIN.. if all_peers_forget => ERA,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use thane_wire::CollectExt;
 
 use super::{Entry, EntryKind, Log, PublisherState, WITHOUT_HISTORY};
 use crate::layers::topics::authority;
@@ -414,7 +415,7 @@ impl Log {
                 .senders
                 .iter()
                 .map(|(sender, it)| (version_vector::hash(sender), is_idle(sender, it)));
-            let idle: BTreeMap<_, _> = idle.collect();
+            let idle = idle.collect_map();
             // An unknown publisher has yet to arrive here, unless the vector is old enough for it
             // to be forgotten.
             let is_obsolete = |hash| {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use thane_core::{Member, Status};
 use thane_wire::gossip::digest;
-use thane_wire::wire;
+use thane_wire::{SortExt, wire};
 
 use super::{Index, Node, NodeKey, Touched};
 use crate::kv::Update;
@@ -186,7 +186,7 @@ impl Index {
             ..Check::default()
         });
         let mut checks: Vec<_> = present.chain(missing).collect();
-        checks.sort_by(|one, other| one.id.cmp(&other.id));
+        checks.sort_indirect_by(|one, other| one.id.cmp(&other.id));
         checks
     }
 
