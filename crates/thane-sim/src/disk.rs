@@ -17,7 +17,7 @@ use thane_wire::keyring_file;
 
 use crate::rng::SimRng;
 use crate::rows::Rows;
-use crate::world::{Crash, Ending, Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Crash, Ending, Engine, Happening, HostId, Observer, ProcessId, World};
 
 /// How long a line may wait before it is written.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -265,7 +265,7 @@ impl<O: Observer> World<O> {
         if on_disk.is_some_and(|disk| !disk.snapshot.is_empty() || disk.keyring.is_some()) {
             self.tally.restores += 1;
         }
-        self.start_process(host)
+        self.engine().start_process(host)
     }
 
     /// Injects a disk fault for `span`. A later call replaces an earlier call. Has no effect on a
@@ -289,7 +289,9 @@ impl<O: Observer> World<O> {
             .as_ref()
             .map(|disk| disk.snapshot.as_slice())
     }
+}
 
+impl Engine<'_> {
     pub(crate) fn disk_repaired(&mut self, host: HostId, number: u64) {
         if let Some(disk) = self.hosts[host]
             .disk

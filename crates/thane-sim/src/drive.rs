@@ -10,7 +10,7 @@ use thane_core::{Output, StreamFailure, StreamId, Time, kv, operator, services, 
 use crate::disk::WriteError;
 use crate::network::Fate;
 use crate::streams::{ConnId, open_stream};
-use crate::world::{Carried, Ending, Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Carried, Ending, Engine, Happening, HostId, ProcessId};
 
 /// Maximum lateness of a wake-up, as with a real timer.
 const TIMER_SLACK: Duration = Duration::from_millis(1);
@@ -62,7 +62,7 @@ pub(crate) enum Input {
     },
 }
 
-impl<O: Observer> World<O> {
+impl Engine<'_> {
     pub(crate) fn happen(&mut self, what: Happening) {
         match what {
             Happening::Wake { process, deadline } => self.wake(process, deadline),
@@ -126,10 +126,6 @@ impl<O: Observer> World<O> {
                 self.end_fault(fault);
             }
         }
-    }
-
-    pub(crate) fn is_current(&self, process: ProcessId) -> bool {
-        self.process(process.host) == Some(process)
     }
 
     fn wake(&mut self, process: ProcessId, deadline: Time) {

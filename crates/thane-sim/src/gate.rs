@@ -30,7 +30,7 @@ use thane_core::{Output, StreamId, Time};
 
 use crate::drive::Input;
 use crate::streams::ConnId;
-use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, Happening, Host, HostId, Observer, ProcessId, World};
 
 /// The size of the socket's receive buffer, as measured by [`buffered`]. memberlist requests a
 /// larger buffer, but this is the maximum that Linux grants by default.
@@ -172,7 +172,9 @@ impl<O: Observer> World<O> {
             .as_ref()
             .is_some_and(|gate| gate.closed_until.is_some())
     }
+}
 
+impl Engine<'_> {
     pub(crate) fn unblock(&mut self, process: ProcessId, until: Time) {
         if !self.is_current(process) {
             return;

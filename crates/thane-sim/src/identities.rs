@@ -15,7 +15,7 @@ use thane_wire::secure::{self, DATAGRAM, DatagramHeader, TLS_FIRST_BYTE};
 
 use crate::drive::Input;
 use crate::streams::{ConnId, Side};
-use crate::world::{HostId, Observer, World};
+use crate::world::{Engine, HostId, Observer, World};
 
 /// Number of recent datagram counters that a receiver remembers in order to detect replays.
 const REPLAY_WINDOW: usize = 1024;
@@ -182,13 +182,15 @@ impl<O: Observer> World<O> {
             let (keys, _) = driver.keys.iter().rfind(|(_, keys)| keys.peer == to)?;
             driver.seal(*keys, packet)
         });
-        self.send(
+        self.engine().send(
             host,
             self.addr(to),
             sealed.unwrap_or_else(|| packet.to_vec()),
         );
     }
+}
 
+impl Engine<'_> {
     /// Sends the initial commands to a new process that has an identity.
     ///
     /// # Panics
@@ -467,7 +469,7 @@ impl<O: Observer> World<O> {
 
     fn peer_has_no_tls(&mut self, host: HostId, stream: StreamId) {
         self.close(host, stream);
-        self.command(host, |node, now| {
+        self.apply(host, |node, now| {
             node.handle_identity(now, IdentityInput::NotTls { stream })
         });
     }

@@ -8,7 +8,7 @@ use thane_core::layer::Layer;
 use thane_core::{Config, Node, Time};
 
 use crate::shared_layer::SharedLayer;
-use crate::world::{HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, ProcessId, World};
 
 /// The wall-clock time at which the world starts, in milliseconds since 1970.
 const WORLD_BEGAN: u64 = 1 << 40;
@@ -53,39 +53,9 @@ impl<O: Observer> World<O> {
         self.hosts[host].wall_ahead = ahead;
     }
 
-    /// The host's wall-clock time, in milliseconds since 1970.
-    pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
-        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host].wall_ahead)
-    }
-
     /// Plants a bug: every process on this host uses the same writer ID.
     pub fn reuse_store_writer(&mut self, host: HostId, writer: u64) {
         self.hosts[host].store_writer = Some(writer);
-    }
-
-    /// Creates the store for a new process, unless `layers` already contains one.
-    pub(crate) fn make_store(
-        &mut self,
-        host: HostId,
-        config: &Config,
-        layers: &mut Vec<Box<dyn Layer>>,
-    ) {
-        if config.cell.is_some() {
-            let mut store = Kv::shared();
-            if let Some(memory) = &self.shared_at_start {
-                store.start_from(memory);
-            }
-            self.hosts[host].shared = Some(store.view());
-            layers.push(Box::new(store));
-        }
-        if config.kv && layers.iter().all(|layer| layer.number() != NUMBER) {
-            let it = &mut self.hosts[host];
-            let store = it.store_writer.map_or_else(Kv::default, Kv::writing_as);
-            it.store = Some(store.view());
-            let shared = SharedLayer::new(store);
-            it.kv = Some(shared.clone());
-            layers.push(Box::new(shared));
-        }
     }
 
     /// Copies the in-memory state of the store on this host.
@@ -126,6 +96,33 @@ impl<O: Observer> World<O> {
         store
             .unwrap_or_else(|| panic!("{host:?} has no store"))
             .lock()
+    }
+}
+
+impl Engine<'_> {
+    /// Creates the store for a new process, unless `layers` already contains one.
+    pub(crate) fn make_store(
+        &mut self,
+        host: HostId,
+        config: &Config,
+        layers: &mut Vec<Box<dyn Layer>>,
+    ) {
+        if config.cell.is_some() {
+            let mut store = Kv::shared();
+            if let Some(memory) = &self.shared_at_start {
+                store.start_from(memory);
+            }
+            self.hosts[host].shared = Some(store.view());
+            layers.push(Box::new(store));
+        }
+        if config.kv && layers.iter().all(|layer| layer.number() != NUMBER) {
+            let it = &mut self.hosts[host];
+            let store = it.store_writer.map_or_else(Kv::default, Kv::writing_as);
+            it.store = Some(store.view());
+            let shared = SharedLayer::new(store);
+            it.kv = Some(shared.clone());
+            layers.push(Box::new(shared));
+        }
     }
 
     /// Sends the initial commands to a new process's store.

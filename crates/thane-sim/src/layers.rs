@@ -8,7 +8,7 @@ use bytes::Bytes;
 use thane_core::Output;
 use thane_core::layer::Layer;
 
-use crate::world::{Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, Happening, HostId, Observer, ProcessId, World};
 
 /// How long a record takes to reach the disk.
 const WRITING: Duration = Duration::from_millis(2);
@@ -63,7 +63,9 @@ impl<O: Observer> World<O> {
             .map(|layers| std::mem::take(&mut layers.notifications))
             .unwrap_or_default()
     }
+}
 
+impl Engine<'_> {
     pub(crate) fn make_layers(&self, host: HostId) -> Vec<Box<dyn Layer>> {
         let layers = self.hosts[host].layers.as_ref();
         layers

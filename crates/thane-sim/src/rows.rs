@@ -10,7 +10,7 @@ use thane_core::layer::rows::{Change, changes};
 use thane_core::relocation::Plan;
 
 use crate::drive::Input;
-use crate::world::{Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, Happening, HostId, Observer, ProcessId, World};
 
 /// The range of write latencies, from a fast disk to a busy disk.
 const WRITING: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(20));
@@ -89,7 +89,9 @@ impl<O: Observer> World<O> {
         let disk = self.hosts[host].disk.as_mut();
         &mut disk.unwrap_or_else(|| panic!("{host:?} has no disk")).rows
     }
+}
 
+impl Engine<'_> {
     /// Starts writing a layer's record.
     pub(crate) fn keep_rows(&mut self, process: ProcessId, layer: u8, record: u64, bytes: Bytes) {
         let took = self.rng.span(WRITING.0, WRITING.1);

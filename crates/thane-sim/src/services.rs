@@ -9,7 +9,7 @@ use thane_core::{Config, Node, Time};
 
 use crate::kv::milliseconds;
 use crate::shared_layer::SharedLayer;
-use crate::world::{HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
     /// The service catalog of the host's current or last process.
@@ -38,7 +38,9 @@ impl<O: Observer> World<O> {
     pub fn set_services(&mut self, host: HostId, has_services: bool) {
         self.hosts[host].config.services = has_services;
     }
+}
 
+impl Engine<'_> {
     /// Creates the service catalog for a new process, unless `layers` already contains one.
     pub(crate) fn make_services(
         &mut self,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::drive::Input;
-use crate::world::{Happening, Host, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, Happening, Host, HostId, ProcessId};
 
 impl Host {
     /// Whether inputs must queue because the machine is slow.
@@ -12,7 +12,7 @@ impl Host {
     }
 }
 
-impl<O: Observer> World<O> {
+impl Engine<'_> {
     /// Queues an input for a slow process.
     pub(crate) fn queue_for_slow(&mut self, host: HostId, input: Input) {
         let it = &mut self.hosts[host];

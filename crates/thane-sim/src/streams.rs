@@ -10,7 +10,7 @@ use thane_core::{StreamFailure, StreamId, Time};
 
 use crate::drive::Input;
 use crate::network::HEADER_BYTES;
-use crate::world::{Carried, Crash, Ending, Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Carried, Crash, Ending, Engine, Happening, HostId, ProcessId};
 
 /// The initial retransmission delay for a segment. It doubles with each attempt, up to
 /// [`RETRY_MAX`].
@@ -119,9 +119,7 @@ fn reset_by_peer() -> StreamFailure {
     StreamFailure::Other("connection reset by peer".into())
 }
 
-impl<O: Observer> World<O> {
-    // ---- requests from nodes ----
-
+impl Engine<'_> {
     pub(crate) fn dial(
         &mut self,
         process: ProcessId,
@@ -213,8 +211,6 @@ impl<O: Observer> World<O> {
     fn end_of(&mut self, conn: ConnId, side: Side) -> Option<&mut End> {
         self.conns.get_mut(&conn)?.ends[side.index()].as_mut()
     }
-
-    // ---- network events ----
 
     pub(crate) fn syn_arrives(&mut self, conn: ConnId, attempt: u32) {
         let Some(it) = self.conns.get(&conn) else {
@@ -490,8 +486,6 @@ impl<O: Observer> World<O> {
             self.forget_if_over(conn);
         }
     }
-
-    // ---- pipes ----
 
     fn push(&mut self, conn: ConnId, from: Side, segment: Segment) {
         self.push_after(conn, from, segment, Duration::ZERO);

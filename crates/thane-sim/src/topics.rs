@@ -7,7 +7,7 @@ use thane_core::{Node, Time};
 
 use crate::kv::milliseconds;
 use crate::rng::SimRng;
-use crate::world::{HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, ProcessId, World};
 
 /// An application that reads a topic.
 #[derive(Debug)]
@@ -35,7 +35,9 @@ impl<O: Observer> World<O> {
             from: StartAt::Oldest,
         });
     }
+}
 
+impl Engine<'_> {
     /// Reads any new messages after a notification.
     pub(crate) fn topic_news(&mut self, process: ProcessId) {
         let it = &mut self.hosts[process.host];

@@ -7,7 +7,7 @@ use thane_wire::packet::{Codec, CodecConfig};
 use thane_wire::serf::{PushPullState, SerfMessage};
 use thane_wire::stream::{PushPull, Role};
 
-use crate::world::{HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, ProcessId, World};
 
 impl<O: Observer> World<O> {
     /// Starts processes on these hosts as an already formed cluster. Joining through a seed would
@@ -38,7 +38,7 @@ impl<O: Observer> World<O> {
         let members: Vec<_> = self.nodes_on(hosts).map(announced).collect();
         let state = Bytes::from(state_of(&members));
         for host in hosts {
-            self.tell_state(*host, &state);
+            self.engine().tell_state(*host, &state);
             let known = self.node(*host).map_or(0, |node| node.stats().live);
             assert!(
                 known >= members.len(),
@@ -47,7 +47,9 @@ impl<O: Observer> World<O> {
             );
         }
     }
+}
 
+impl Engine<'_> {
     /// Opens a state exchange with the process on a host, from an address outside this world. The
     /// node's reply is dropped.
     fn tell_state(&mut self, host: HostId, state: &Bytes) {

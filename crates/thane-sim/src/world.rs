@@ -310,7 +310,7 @@ impl IndexMut<HostId> for Vec<Host> {
 
 /// Virtual hosts on a virtual network, running in virtual time. See the crate documentation.
 #[derive(Debug)]
-pub struct World<O = Unobserved> {
+pub struct World<O: ?Sized = Unobserved> {
     pub(crate) seed: u64,
     pub(crate) now: Time,
     pub(crate) schedule: Schedule<Happening>,
@@ -331,8 +331,13 @@ pub struct World<O = Unobserved> {
     interner: Option<Interner>,
     /// The initial contents of shared stores.
     pub(crate) shared_at_start: Option<Memory>,
+    /// Must be the last field, so that a world coerces to an [`Engine`].
     pub(crate) observer: O,
 }
+
+/// A world with any observer. The event loop is implemented on this type, so that it is compiled
+/// once instead of once for each observer.
+pub(crate) type Engine<'a> = World<dyn Observer + 'a>;
 
 impl World {
     /// Creates an empty world without an observer.
@@ -446,8 +451,8 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a process is already running on the host, or the configuration is invalid.
     pub fn start(&mut self, host: HostId) -> ProcessId {
-        self.empty_disk(host);
-        self.start_process(host)
+        self.engine().empty_disk(host);
+        self.engine().start_process(host)
     }
 
     /// Like [`World::start`], but the process advertises a private address that is unreachable. Its
@@ -459,65 +464,12 @@ impl<O: Observer> World<O> {
         process
     }
 
-    pub(crate) fn start_process(&mut self, host: HostId) -> ProcessId {
-        let now = self.now;
-        let keys = self.keys_on_disk(host);
-        let interner = self
-            .interner
-            .clone()
-            .filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
-        let it = &mut self.hosts[host];
-        assert!(
-            it.node.is_none(),
-            "a process is already running on {host:?}"
-        );
-        it.life += 1;
-        it.machine_down = false;
-        it.heard.clear();
-        let seed = node_seed(self.seed, host.0, it.life);
-        let mut config = Config::clone(&it.config);
-        config.interner = config.interner.or(interner);
-        if it.identity.is_some() {
-            config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
-        }
-        if let Some(keys) = keys {
-            config.keyring = keys;
-        }
-        if let Some(disk) = &mut it.disk {
-            disk.rows.claim_for_cell(&config);
-        }
-        let shown = it.clock.shows(now);
-        let mut layers = self.make_layers(host);
-        self.make_store(host, &config, &mut layers);
-        self.make_services(host, &config, &mut layers);
-        let it = &mut self.hosts[host];
-        let mut node = match Node::with_layers(config, seed, shown, layers) {
-            Ok(node) => node,
-            Err(wrong) => panic!(
-                "the configuration of {} is invalid: {wrong:?}",
-                it.config.name
-            ),
-        };
-        let process = it.process(host);
-        self.tally.starts += 1;
-        self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
-        self.observer.started(now, process, &node);
-        self.begin_identity(host, &mut node, shown);
-        self.read_disk(host, &mut node, shown);
-        self.begin_topics(process, &mut node, shown);
-        self.begin_store(process, &mut node, shown);
-        self.begin_services(process, &mut node, shown);
-        self.hosts[host].node = Some(Box::new(node));
-        self.drain(host);
-        process
-    }
-
     /// Kills the process without notifying its peers. A machine crash takes the host down even if
     /// no process is running.
     pub fn crash(&mut self, host: HostId, crash: Crash) {
         if self.hosts[host].node.is_some() {
             self.tally.crashes += 1;
-            self.end(host, Ending::Crashed(crash));
+            self.engine().end(host, Ending::Crashed(crash));
         }
         self.hosts[host].machine_down |= crash == Crash::Machine;
     }
@@ -619,14 +571,7 @@ impl<O: Observer> World<O> {
         host: HostId,
         command: impl FnOnce(&mut Node, Time) -> R,
     ) -> Option<R> {
-        let now = self.now;
-        let it = &mut self.hosts[host];
-        if it.paused_until.is_some() {
-            return None;
-        }
-        let result = command(it.node.as_mut()?, it.clock.shows(now));
-        self.drain(host);
-        Some(result)
+        self.engine().apply(host, command)
     }
 
     /// Starts a graceful leave, and terminates the process when the leave completes.
@@ -643,9 +588,9 @@ impl<O: Observer> World<O> {
         let result = it.node.as_mut()?.leave(it.clock.shows(now));
         if let Ok(op) = &result {
             it.last_leave = Some(*op);
-            self.leave_on_disk(host);
+            self.engine().leave_on_disk(host);
         }
-        self.drain(host);
+        self.engine().drain(host);
         Some(result)
     }
 
@@ -685,23 +630,6 @@ impl<O: Observer> World<O> {
         id
     }
 
-    /// Ends a fault. Returns false if it had already ended.
-    pub fn end_fault(&mut self, fault: FaultId) -> bool {
-        self.network.remove(fault)
-    }
-
-    pub(crate) fn flap(&mut self, fault: FaultId) {
-        let Some((on, span)) = self.network.flap(fault) else {
-            return;
-        };
-        self.tally.flaps += u64::from(on);
-        // A phase of zero length would keep time from advancing.
-        self.schedule(
-            self.now + span.max(Duration::from_millis(1)),
-            Happening::Flap { fault },
-        );
-    }
-
     /// The network.
     pub fn network(&self) -> &Network {
         &self.network
@@ -720,23 +648,12 @@ impl<O: Observer> World<O> {
         if self.observer.halted() {
             return false;
         }
-        self.step_until(Time::NEVER)
-    }
-
-    /// Runs the next event, unless it is later than `until`.
-    pub(crate) fn step_until(&mut self, until: Time) -> bool {
-        let Some((at, what)) = self.schedule.take(until) else {
-            return false;
-        };
-        debug_assert!(at >= self.now, "time went back from {} to {at}", self.now);
-        self.now = at;
-        self.happen(what);
-        true
+        self.engine().step_until(Time::NEVER)
     }
 
     /// Runs all events up to and including `until`, and advances the clock to that time.
     pub fn run_to(&mut self, until: Time) {
-        while !self.observer.halted() && self.step_until(until) {}
+        while !self.observer.halted() && self.engine().step_until(until) {}
         if self.observer.halted() {
             return;
         }
@@ -793,39 +710,9 @@ impl<O: Observer> World<O> {
         (0..self.hosts.len() as u32).map(HostId)
     }
 
-    /// The node running on a host.
-    pub fn node(&self, host: HostId) -> Option<&Node> {
-        self.hosts[host].node.as_deref()
-    }
-
-    /// The process running on a host.
-    pub fn process(&self, host: HostId) -> Option<ProcessId> {
-        let it = &self.hosts[host];
-        it.node.is_some().then_some(it.process(host))
-    }
-
-    pub(crate) fn is_running(&self, host: HostId) -> bool {
-        self.node(host).is_some()
-    }
-
-    /// The nodes that are running on these hosts.
-    pub(crate) fn nodes_on(
-        &self,
-        hosts: impl IntoIterator<Item: Borrow<HostId>>,
-    ) -> impl Iterator<Item = &Node> {
-        hosts
-            .into_iter()
-            .filter_map(|host| self.node(*host.borrow()))
-    }
-
     /// Whether the process on a host is paused.
     pub fn is_paused(&self, host: HostId) -> bool {
         self.hosts[host].paused_until.is_some()
-    }
-
-    /// A host's address.
-    pub fn addr(&self, host: HostId) -> SocketAddr {
-        self.hosts[host].config.advertise
     }
 
     /// Whether the core of the host's last process requested a stop.
@@ -864,7 +751,61 @@ impl<O: Observer> World<O> {
         &mut self.observer
     }
 
-    // ---- internals ----
+    /// Makes the process on a host join through these addresses, skipping earlier user events.
+    pub(crate) fn join_through(&mut self, host: HostId, addrs: &[SocketAddr]) {
+        self.command(host, |node, now| node.join(now, addrs, Replay::Ignore));
+    }
+
+    /// Erases the observer's type. See [`Engine`].
+    pub(crate) fn engine(&mut self) -> &mut Engine<'_> {
+        self
+    }
+}
+
+impl<O: ?Sized> World<O> {
+    /// The host's wall-clock time, in milliseconds since 1970.
+    pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
+        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host].wall_ahead)
+    }
+
+    pub(crate) fn is_current(&self, process: ProcessId) -> bool {
+        self.process(process.host) == Some(process)
+    }
+
+    /// Ends a fault. Returns false if it had already ended.
+    pub fn end_fault(&mut self, fault: FaultId) -> bool {
+        self.network.remove(fault)
+    }
+
+    /// The node running on a host.
+    pub fn node(&self, host: HostId) -> Option<&Node> {
+        self.hosts[host].node.as_deref()
+    }
+
+    /// The process running on a host.
+    pub fn process(&self, host: HostId) -> Option<ProcessId> {
+        let it = &self.hosts[host];
+        it.node.is_some().then_some(it.process(host))
+    }
+
+    pub(crate) fn is_running(&self, host: HostId) -> bool {
+        self.node(host).is_some()
+    }
+
+    /// The nodes that are running on these hosts.
+    pub(crate) fn nodes_on(
+        &self,
+        hosts: impl IntoIterator<Item: Borrow<HostId>>,
+    ) -> impl Iterator<Item = &Node> {
+        hosts
+            .into_iter()
+            .filter_map(|host| self.node(*host.borrow()))
+    }
+
+    /// A host's address.
+    pub fn addr(&self, host: HostId) -> SocketAddr {
+        self.hosts[host].config.advertise
+    }
 
     pub(crate) fn schedule(&mut self, at: Time, what: Happening) {
         self.schedule.add(at.max(self.now), what);
@@ -873,10 +814,99 @@ impl<O: Observer> World<O> {
     pub(crate) fn schedule_in(&mut self, delay: Duration, what: Happening) {
         self.schedule(self.now + delay, what);
     }
+}
 
-    /// Makes the process on a host join through these addresses, skipping earlier user events.
-    pub(crate) fn join_through(&mut self, host: HostId, addrs: &[SocketAddr]) {
-        self.command(host, |node, now| node.join(now, addrs, Replay::Ignore));
+impl Engine<'_> {
+    /// See [`World::command`].
+    pub(crate) fn apply<R>(
+        &mut self,
+        host: HostId,
+        command: impl FnOnce(&mut Node, Time) -> R,
+    ) -> Option<R> {
+        let now = self.now;
+        let it = &mut self.hosts[host];
+        if it.paused_until.is_some() {
+            return None;
+        }
+        let result = command(it.node.as_mut()?, it.clock.shows(now));
+        self.drain(host);
+        Some(result)
+    }
+
+    pub(crate) fn start_process(&mut self, host: HostId) -> ProcessId {
+        let now = self.now;
+        let keys = self.keys_on_disk(host);
+        let interner = self
+            .interner
+            .clone()
+            .filter(|_| self.hosts.len() >= SHARING_HOSTS_MIN);
+        let it = &mut self.hosts[host];
+        assert!(
+            it.node.is_none(),
+            "a process is already running on {host:?}"
+        );
+        it.life += 1;
+        it.machine_down = false;
+        it.heard.clear();
+        let seed = node_seed(self.seed, host.0, it.life);
+        let mut config = Config::clone(&it.config);
+        config.interner = config.interner.or(interner);
+        if it.identity.is_some() {
+            config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
+        }
+        if let Some(keys) = keys {
+            config.keyring = keys;
+        }
+        if let Some(disk) = &mut it.disk {
+            disk.rows.claim_for_cell(&config);
+        }
+        let shown = it.clock.shows(now);
+        let mut layers = self.make_layers(host);
+        self.make_store(host, &config, &mut layers);
+        self.make_services(host, &config, &mut layers);
+        let it = &mut self.hosts[host];
+        let mut node = match Node::with_layers(config, seed, shown, layers) {
+            Ok(node) => node,
+            Err(wrong) => panic!(
+                "the configuration of {} is invalid: {wrong:?}",
+                it.config.name
+            ),
+        };
+        let process = it.process(host);
+        self.tally.starts += 1;
+        self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
+        self.observer.started(now, process, &node);
+        self.begin_identity(host, &mut node, shown);
+        self.read_disk(host, &mut node, shown);
+        self.begin_topics(process, &mut node, shown);
+        self.begin_store(process, &mut node, shown);
+        self.begin_services(process, &mut node, shown);
+        self.hosts[host].node = Some(Box::new(node));
+        self.drain(host);
+        process
+    }
+
+    pub(crate) fn flap(&mut self, fault: FaultId) {
+        let Some((on, span)) = self.network.flap(fault) else {
+            return;
+        };
+        self.tally.flaps += u64::from(on);
+        // A phase of zero length would keep time from advancing.
+        self.schedule(
+            self.now + span.max(Duration::from_millis(1)),
+            Happening::Flap { fault },
+        );
+    }
+
+    /// Runs the next event, unless it is later than `until`.
+    pub(crate) fn step_until(&mut self, until: Time) -> bool {
+        let Some((at, what)) = self.schedule.take(until) else {
+            return false;
+        };
+        debug_assert!(at >= self.now, "time went back from {} to {at}", self.now);
+        self.now = at;
+        self.happen(what);
+        true
     }
 
     /// Terminates the process on a host. Its node is dropped, and its streams close or go silent.

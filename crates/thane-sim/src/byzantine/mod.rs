@@ -18,7 +18,7 @@ use self::forger::Forger;
 use crate::network::Fate;
 use crate::rng::SimRng;
 use crate::span;
-use crate::world::{Happening, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, Happening, HostId, Observer, ProcessId, World};
 
 /// A byzantine peer captures one in this many packets.
 const OVERHEARS_ONE_IN: usize = 8;
@@ -143,7 +143,9 @@ impl<O: Observer> World<O> {
             self.hosts[host].machine_down = true;
         }
     }
+}
 
+impl Engine<'_> {
     /// Offers a packet to the byzantine peers, each of which may capture it.
     pub(crate) fn overhear(&mut self, packet: &[u8]) {
         for peer in self.byzantine.iter_mut().filter(|peer| peer.is_active) {
