@@ -133,17 +133,14 @@ impl Client {
         let stream = dial::dial(address, CONNECT_TIMEOUT).map_err(ConnectError::Dial)?;
         let prepared = stream.set_write_timeout(Some(WRITE_TIMEOUT));
         prepared.map_err(|error| ConnectError::Lost(RpcError::io(&error)))?;
-        let decoder = ResponseDecoder::new();
-        let pending = VecDeque::new();
-        let login_offer = LoginOffer::default();
         let mut client = Self {
             stream,
-            decoder,
+            decoder: ResponseDecoder::new(),
             seq: 0,
-            pending,
+            pending: VecDeque::new(),
             answer_timeout,
             cell: None,
-            login_offer,
+            login_offer: LoginOffer::default(),
         };
         client.greet(token).map_err(|error| match error {
             RpcError::Agent(error) => ConnectError::Refused(error),

@@ -117,18 +117,23 @@ impl Places {
         let here = coordinates.get(own);
         for (group, number) in groups.iter().zip(&numbers) {
             for name in &group.members {
-                let place = Some(*number);
-                self.spots
-                    .insert(Arc::clone(name), Spot { place, ms: None });
+                self.spots.insert(
+                    Arc::clone(name),
+                    Spot {
+                        place: Some(*number),
+                        ms: None,
+                    },
+                );
             }
         }
         for member in members {
             let name = &member.name;
-            let estimate = || round_trip_ms(here?, coordinates.get(name)?);
             let ms = if **name == *own {
                 Some(0.0)
             } else {
-                measured.answer_ms(name).or_else(estimate)
+                measured
+                    .answer_ms(name)
+                    .or_else(|| round_trip_ms(here?, coordinates.get(name)?))
             };
             self.spots.entry(Arc::clone(name)).or_default().ms = ms.map(rounded);
         }
@@ -154,8 +159,10 @@ impl Places {
     /// Assigns each group the index of the location with its name. A new group gets the first
     /// unused index.
     fn number(&self, groups: &[Group]) -> Vec<usize> {
-        let known = |group: &Group| self.list.iter().position(|place| place.name == group.name);
-        let mut numbers: Vec<_> = groups.iter().map(known).collect();
+        let mut numbers: Vec<_> = groups
+            .iter()
+            .map(|group| self.list.iter().position(|place| place.name == group.name))
+            .collect();
         let mut free = (0..).filter({
             let taken = numbers.clone();
             move |number| !taken.contains(&Some(*number))

@@ -51,10 +51,9 @@ pub fn parse(shown: &str, text: &str) -> Result<PolicyFile, Vec<String>> {
     };
     if reader.errors.is_empty() {
         let rules = reader.effective_rules();
-        let has_tenancies = reader.has_tenancies;
         Ok(PolicyFile {
             rules,
-            has_tenancies,
+            has_tenancies: reader.has_tenancies,
             warnings: located(reader.warnings),
         })
     } else {
@@ -252,13 +251,12 @@ impl Reader {
             Scope::Prefix => rule.name.starts_with(&closer.name),
             Scope::Exact => rule.scope == Scope::Exact && rule.name == closer.name,
         };
-        let applies = |(distance, rule): &(usize, &Rule)| {
-            *distance == 0
-                || rule.grant == Grant::Deny
-                || !all().any(|(closer, other)| closer < *distance && covers(other, rule))
-        };
         all()
-            .filter(applies)
+            .filter(|(distance, rule)| {
+                *distance == 0
+                    || rule.grant == Grant::Deny
+                    || !all().any(|(closer, other)| closer < *distance && covers(other, rule))
+            })
             .map(|(_, rule)| rule.clone())
             .collect()
     }

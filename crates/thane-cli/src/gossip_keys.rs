@@ -371,10 +371,11 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Comman
         }
         Ok((report, Some(rejection))) => {
             if !report.messages.is_empty() {
-                let row = |(name, message): (&String, &String)| {
-                    ["failed: ".to_owned(), name.clone(), message.clone()]
-                };
-                let rows: Vec<[String; 3]> = report.messages.iter().map(row).collect();
+                let rows: Vec<[String; 3]> = report
+                    .messages
+                    .iter()
+                    .map(|(name, message)| ["failed: ".to_owned(), name.clone(), message.clone()])
+                    .collect();
                 output.table(&rows, 2, |column, _cell| {
                     (column == 0).then_some(Style::Bad)
                 })?;

@@ -198,11 +198,10 @@ fn table<'a, const COLUMNS: usize>(
     head: [&'a str; COLUMNS],
     rows: impl Iterator<Item = [&'a str; COLUMNS]>,
 ) -> CommandResult {
-    let cell = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
     let rows: Vec<_> = [head]
         .into_iter()
         .chain(rows)
-        .map(|row| row.map(cell))
+        .map(|row| row.map(|text| if text.is_empty() { "-" } else { text }.to_owned()))
         .collect();
     // The last column wraps, so that an ID in the first can always be copied.
     Ok(output.plain_table(&rows, COLUMNS - 1)?)

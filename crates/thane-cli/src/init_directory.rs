@@ -100,12 +100,10 @@ impl InitDirectory {
     /// Gives the hosts' files the administrator's token, and the current version of the tokens that
     /// they already have. Later records take precedence.
     pub(crate) fn update_tokens(&self, records: &[Record]) {
-        let is_token =
-            |record: &&Record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind());
         let current = |id: &[u8]| {
             records
                 .iter()
-                .filter(is_token)
+                .filter(|record| [kind::TOKEN, kind::REVOKED_TOKEN].contains(&record.kind()))
                 .rfind(|record| record.id()[..] == *id)
         };
         let admin = self

@@ -158,15 +158,14 @@ fn get(parsed: &Parsed, output: &mut Output) -> CommandResult {
         return output.json(&KeyDocument::of(entry));
     }
     let field = &parsed[FIELD];
-    let text = |value: &KeyValue| match value {
-        KeyValue::Map(fields) if !field.is_empty() => fields.get(field).cloned(),
-        _ if !field.is_empty() => None,
-        value => Some(shown(value)),
-    };
     let others: &[KeyValue] = if parsed[ALL] { &entry.others } else { &[] };
     let mut values = std::iter::once(&entry.value)
         .chain(others)
-        .filter_map(text)
+        .filter_map(|value| match value {
+            KeyValue::Map(fields) if !field.is_empty() => fields.get(field).cloned(),
+            _ if !field.is_empty() => None,
+            value => Some(shown(value)),
+        })
         .peekable();
     if values.peek().is_none() {
         return Err(Failure::Aside(format!("'{key}' has no field '{field}'.")));

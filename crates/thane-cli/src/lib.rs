@@ -415,11 +415,13 @@ pub fn listed(commands: &[Command], width: Width) -> String {
         .map(|command| command.name().len())
         .max()
         .unwrap_or(0);
-    let entry = |command: &Command| {
-        width.entry(
-            &format!("    {:<name_columns$}    ", command.name()),
-            command.synopsis(),
-        )
-    };
-    commands.iter().map(entry).collect()
+    commands
+        .iter()
+        .map(|command| {
+            width.entry(
+                &format!("    {:<name_columns$}    ", command.name()),
+                command.synopsis(),
+            )
+        })
+        .collect()
 }

@@ -168,14 +168,16 @@ fn columns(member: &Member) -> [String; 4] {
 }
 
 fn detailed_rows(members: &[Member]) -> Vec<[String; 6]> {
-    let row = |member: &Member| {
-        let [name, address, status, tags] = columns(member);
-        let Protocol { max, min, version } = protocol(member);
-        let version = format!("Protocol Version: {version}");
-        let range = format!("Available Protocol Range: [{min}, {max}]");
-        [name, address, status, tags, version, range]
-    };
-    members.iter().map(row).collect()
+    members
+        .iter()
+        .map(|member| {
+            let [name, address, status, tags] = columns(member);
+            let Protocol { max, min, version } = protocol(member);
+            let version = format!("Protocol Version: {version}");
+            let range = format!("Available Protocol Range: [{min}, {max}]");
+            [name, address, status, tags, version, range]
+        })
+        .collect()
 }
 
 fn colour(column: usize, cell: &str) -> Option<Style> {

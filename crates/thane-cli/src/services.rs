@@ -74,15 +74,17 @@ pub fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     if format == Format::Json {
         return output.json(&services);
     }
-    let row = |summary: &Summary<'_>| {
-        let tags: Vec<_> = summary.tags.iter().copied().collect();
-        [
-            summary.name.to_owned(),
-            format!("{} of {} passing", summary.passing, summary.instances),
-            tags.join(","),
-        ]
-    };
-    let rows: Vec<_> = services.iter().map(row).collect();
+    let rows: Vec<_> = services
+        .iter()
+        .map(|summary| {
+            let tags: Vec<_> = summary.tags.iter().copied().collect();
+            [
+                summary.name.to_owned(),
+                format!("{} of {} passing", summary.passing, summary.instances),
+                tags.join(","),
+            ]
+        })
+        .collect();
     Ok(output.plain_table(&rows, 2)?)
 }
 
@@ -145,21 +147,23 @@ pub fn show(parsed: &Parsed, output: &mut Output) -> CommandResult {
         let entries: Vec<_> = entries.iter().map(Entry::of).collect();
         return output.json(&entries);
     }
-    let row = |instance: &ServiceEntry| {
-        let address = if instance.port == 0 {
-            instance.address.clone()
-        } else {
-            hostport::join(&instance.address, instance.port)
-        };
-        [
-            instance.node.clone(),
-            instance.id.clone(),
-            address,
-            instance.health.clone(),
-            instance.tags.join(","),
-        ]
-    };
-    let rows: Vec<_> = entries.iter().map(row).collect();
+    let rows: Vec<_> = entries
+        .iter()
+        .map(|instance| {
+            let address = if instance.port == 0 {
+                instance.address.clone()
+            } else {
+                hostport::join(&instance.address, instance.port)
+            };
+            [
+                instance.node.clone(),
+                instance.id.clone(),
+                address,
+                instance.health.clone(),
+                instance.tags.join(","),
+            ]
+        })
+        .collect();
     Ok(output.table(&rows, TAGS, |column, cell| {
         if column == HEALTH {
             Style::of_health(cell)

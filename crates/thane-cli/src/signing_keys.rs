@@ -113,15 +113,17 @@ fn show(parsed: &Parsed, output: &mut Output, keys: &[MemberKey]) -> CommandResu
         let entries: Vec<_> = keys.iter().map(MemberKeyEntry::of).collect();
         return output.json(&entries);
     }
-    let row = |member_key: &MemberKey| {
-        let made = key_made_at(member_key).map_or_else(String::new, |at| format!("made {at}"));
-        [
-            member_key.member.clone(),
-            member_key.key.clone(),
-            member_key.trust.clone(),
-            made,
-        ]
-    };
-    let rows: Vec<_> = keys.iter().map(row).collect();
+    let rows: Vec<_> = keys
+        .iter()
+        .map(|member_key| {
+            let made = key_made_at(member_key).map_or_else(String::new, |at| format!("made {at}"));
+            [
+                member_key.member.clone(),
+                member_key.key.clone(),
+                member_key.trust.clone(),
+                made,
+            ]
+        })
+        .collect();
     Ok(output.plain_table(&rows, 2)?)
 }

@@ -182,18 +182,20 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
         return output.json(&entries);
     }
     let setting = |topic: &Topic, name: &str| topic.settings.get(name).cloned().unwrap_or_default();
-    let row = |topic: &Topic| {
-        let order = setting(topic, "order");
-        let token = setting(topic, "token");
-        let messages = format!("{} messages", topic.messages);
-        [
-            topic.name.clone(),
-            format!("order={order}"),
-            format!("token={token}"),
-            messages,
-        ]
-    };
-    let rows: Vec<_> = topics.iter().map(row).collect();
+    let rows: Vec<_> = topics
+        .iter()
+        .map(|topic| {
+            let order = setting(topic, "order");
+            let token = setting(topic, "token");
+            let messages = format!("{} messages", topic.messages);
+            [
+                topic.name.clone(),
+                format!("order={order}"),
+                format!("token={token}"),
+                messages,
+            ]
+        })
+        .collect();
     Ok(output.plain_table(&rows, 2)?)
 }
 

@@ -164,17 +164,20 @@ fn locks(session: &SessionEntry) -> Vec<[String; 3]> {
         },
         session.member
     );
-    let row = |lock: &LockEntry| {
-        [
-            lock.key.clone(),
-            holder.clone(),
-            format!("fence {}", lock.fence),
-        ]
-    };
     if session.locks.is_empty() {
         return vec![["no lock".to_owned(), holder, String::new()]];
     }
-    session.locks.iter().map(row).collect()
+    session
+        .locks
+        .iter()
+        .map(|lock| {
+            [
+                lock.key.clone(),
+                holder.clone(),
+                format!("fence {}", lock.fence),
+            ]
+        })
+        .collect()
 }
 
 pub(super) fn change(

@@ -139,12 +139,17 @@ impl Plan {
     /// A new Raft log cannot be created while members remember an old one, so a cell without the
     /// voters must forget the voters' log.
     fn dividing(own: &str, configured: &[String], rows: &[(Bytes, Bytes)]) -> Self {
-        let stays = |voter: &String| voter == own || configured.contains(voter);
         match topics::persisted_voters(rows) {
-            Some(voters) if !voters.iter().any(stays) => Self {
-                set_aside: Some(Origin::FormerVoters),
-                changes: vec![decoded((topics::NUMBER, topics::remove_authority(rows)))],
-            },
+            Some(voters)
+                if !voters
+                    .iter()
+                    .any(|voter| voter == own || configured.contains(voter)) =>
+            {
+                Self {
+                    set_aside: Some(Origin::FormerVoters),
+                    changes: vec![decoded((topics::NUMBER, topics::remove_authority(rows)))],
+                }
+            }
             _ => Self::default(),
         }
     }

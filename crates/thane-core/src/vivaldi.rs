@@ -222,9 +222,10 @@ impl VivaldiClient {
     /// Checks that a coordinate could belong to a working member of the cluster.
     fn check(&self, coordinate: &Coordinate) -> Result<(), CoordinateError> {
         if !is_compatible(coordinate, &self.origin) {
-            let theirs = coordinate.vec.len();
-            let ours = self.origin.vec.len();
-            return Err(CoordinateError::Dimensions { theirs, ours });
+            return Err(CoordinateError::Dimensions {
+                theirs: coordinate.vec.len(),
+                ours: self.origin.vec.len(),
+            });
         }
         if !is_valid(coordinate) {
             return Err(CoordinateError::NotFinite);

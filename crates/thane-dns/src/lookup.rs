@@ -458,13 +458,12 @@ impl Lookup<'_> {
             .index
             .node(name)
             .or_else(|| self.index.node(&name.to_lowercase()));
-        let in_any_case = || {
+        let node = exactly.or_else(|| {
             self.index
                 .nodes()
                 .inspect(|_| self.visit())
                 .find(|node| node.name.eq_ignore_ascii_case(name))
-        };
-        let node = exactly.or_else(in_any_case)?;
+        })?;
         self.principal
             .require(Need::read(Kind::Node, &*node.name))
             .is_ok()

@@ -575,8 +575,10 @@ impl Builder {
             return Ok(Duration::ZERO);
         };
         if !self.keyring.is_empty() {
-            let problem = "Encryption key not allowed while using a keyring".to_owned();
-            return Err(StartError::KeyringFile { path, problem });
+            return Err(StartError::KeyringFile {
+                path,
+                problem: "Encryption key not allowed while using a keyring".to_owned(),
+            });
         }
         let (keyring, age) = self
             .host

@@ -415,14 +415,13 @@ impl Node {
         let waits: Waits<'_> = if member == self.name() {
             let by: String = member.to_owned();
             let role = self.enforced_role();
-            let back = Some(Back::Own(reply));
             calls.ask_service(
                 service,
                 Call {
                     by,
                     body,
                     role,
-                    back,
+                    back: Some(Back::Own(reply)),
                 },
             );
             Waits { calls, id: 0 }

@@ -29,10 +29,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::addr::{self, JoinTarget};
 use crate::addresses::PeerAddresses;
 pub(crate) use crate::driver::Inner;
-use crate::driver::SeedSource;
 use crate::driver::events::Events;
 use crate::driver::query::{Query, QueryReplies};
-use crate::driver::{Command, IoCounters, Response, Search, Stopped};
+use crate::driver::{Command, IoCounters, Response, Search, SeedSource, Stopped};
 use crate::error::{ForceLeaveError, JoinError, LeaveError, QueryError, SetTagsError};
 
 /// A handle to a running cluster member. Clones are cheap. When the last clone is dropped, the node
@@ -625,9 +624,11 @@ impl Node {
     #[doc(hidden)]
     pub async fn last_answers(&self) -> BTreeMap<Arc<str>, LastAnswer> {
         let all = self.read(|core| {
-            let of =
-                |member: Member| Some((Arc::clone(&member.name), core.last_answer(&member.name)?));
-            core.members().filter_map(of).collect_map()
+            core.members()
+                .filter_map(|member| {
+                    Some((Arc::clone(&member.name), core.last_answer(&member.name)?))
+                })
+                .collect_map()
         });
         all.await.unwrap_or_default()
     }
@@ -636,9 +637,9 @@ impl Node {
     #[doc(hidden)]
     pub async fn indirectly_reached(&self) -> Vec<Member> {
         let members = self.read(|core| {
-            let is_indirect =
-                |it: &Member| it.state == State::Alive && core.is_reached_only_indirectly(&it.name);
-            core.members().filter(is_indirect).collect()
+            core.members()
+                .filter(|it| it.state == State::Alive && core.is_reached_only_indirectly(&it.name))
+                .collect()
         });
         members.await.unwrap_or_default()
     }
@@ -701,13 +702,14 @@ impl Node {
     /// The coordinates of all members that have one, this node included.
     pub async fn coordinates(&self) -> BTreeMap<Arc<str>, Coordinate> {
         let all = self.read(|core| {
-            let of = |member: Member| {
-                Some((
-                    Arc::clone(&member.name),
-                    core.cached_coordinate(&member.name)?,
-                ))
-            };
-            core.members().filter_map(of).collect_map()
+            core.members()
+                .filter_map(|member| {
+                    Some((
+                        Arc::clone(&member.name),
+                        core.cached_coordinate(&member.name)?,
+                    ))
+                })
+                .collect_map()
         });
         all.await.unwrap_or_default()
     }
@@ -720,18 +722,20 @@ impl Node {
             let Some(origin) = core.cached_coordinate(&from) else {
                 return BTreeMap::new();
             };
-            let to = |member: Member| {
-                let distance = vivaldi::distance(&origin, &core.cached_coordinate(&member.name)?)?;
-                Some((
-                    Arc::clone(&member.name),
-                    if *member.name == *from {
-                        Duration::ZERO
-                    } else {
-                        distance
-                    },
-                ))
-            };
-            core.members().filter_map(to).collect_map()
+            core.members()
+                .filter_map(|member| {
+                    let distance =
+                        vivaldi::distance(&origin, &core.cached_coordinate(&member.name)?)?;
+                    Some((
+                        Arc::clone(&member.name),
+                        if *member.name == *from {
+                            Duration::ZERO
+                        } else {
+                            distance
+                        },
+                    ))
+                })
+                .collect_map()
         });
         all.await.unwrap_or_default()
     }

@@ -249,7 +249,7 @@ impl Services {
     /// Returns this member's records, as written by [`Services::write`]. After a restart, these are
     /// the records of the previous run.
     pub fn own(&self) -> Vec<Write> {
-        let read = |own: OwnRecord| {
+        let stored = self.directory().view.own().into_iter().filter_map(|own| {
             let id = RecordId::decode(&own.id)?;
             let record = Record::decode(&own.record?).ok()?;
             Some(Write {
@@ -257,8 +257,7 @@ impl Services {
                 record: Some(record),
                 private: own.private,
             })
-        };
-        let stored = self.directory().view.own().into_iter().filter_map(read);
+        });
         let (outputs, mut own): (Vec<_>, Vec<_>) = stored.partition(|it| !it.id.check.is_empty());
         let mut records = own
             .iter_mut()

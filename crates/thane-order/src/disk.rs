@@ -242,8 +242,8 @@ fn merge_journal(
     records: &[&[u8]],
     gone: &BTreeMap<u32, u64>,
 ) -> Result<(), redb::Error> {
-    let unreadable = |error| redb::Error::Corrupted(format!("a record of the journal: {error}"));
-    let net = NetChanges::of(records).map_err(unreadable)?;
+    let net = NetChanges::of(records)
+        .map_err(|error| redb::Error::Corrupted(format!("a record of the journal: {error}")))?;
     let mut log = transaction.open_table(LOG)?;
     for (group, entries) in net.removed {
         log.retain_in((group, entries.start)..(group, entries.end), |_, _| false)?;

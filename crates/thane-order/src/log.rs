@@ -224,14 +224,13 @@ impl Log {
     /// The first [`LOG_VERSION`](crate::types::LOG_VERSION) that can read all entries that are
     /// still in the log.
     pub(crate) fn version(&self) -> u32 {
-        let version = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(command) => command.version(),
-            _ => 0,
-        };
         self.cached()
             .entries
             .values()
-            .map(version)
+            .map(|entry| match &entry.payload {
+                EntryPayload::Normal(command) => command.version(),
+                _ => 0,
+            })
             .max()
             .unwrap_or_default()
     }

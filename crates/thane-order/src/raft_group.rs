@@ -284,8 +284,10 @@ impl<M: Member> RaftGroup<M> {
             .voter_ids()
             .filter(|id| *id != self.own)
             .collect_set();
-        let name = |id| Some((id, members.get_node(&id)?.addr.clone()));
-        others.into_iter().filter_map(name).collect()
+        others
+            .into_iter()
+            .filter_map(|id| Some((id, members.get_node(&id)?.addr.clone())))
+            .collect()
     }
 
     fn is_voter(&self, metrics: &Metrics) -> bool {

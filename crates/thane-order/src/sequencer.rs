@@ -168,15 +168,13 @@ impl Sequencer {
         let first = (*next).max(above.min(REVISION_JUMP_MAX) + 1);
         *next = first + own.len() as u64;
         *last_entry = entry;
-        let time = self.time;
-        let payloads = own.to_vec();
         Batch {
             group,
             topic: KEYS_TOPIC,
             first,
-            time,
+            time: self.time,
             origins: Vec::new(),
-            payloads,
+            payloads: own.to_vec(),
         }
     }
 

@@ -241,15 +241,13 @@ impl<M: Member> StateMachine<M> {
             *shared.applied.get_mut() = meta.clone().into();
             snapshot = Some(meta);
         }
-        let shared = Arc::new(shared);
-        let snapshot = Arc::new(Mutex::new(snapshot));
         Ok(Self {
             group,
             member,
             disk,
-            shared,
+            shared: Arc::new(shared),
             log,
-            snapshot,
+            snapshot: Arc::new(Mutex::new(snapshot)),
             saving: Arc::default(),
         })
     }

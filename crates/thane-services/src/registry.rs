@@ -277,17 +277,19 @@ impl Registry {
     /// members receive with the next status change.
     pub fn checks(&self) -> Vec<OwnCheck> {
         let state = self.0.shared.state();
-        let own = |(_, entry): (_, &Arc<Entry>)| {
-            let service = entry.service().cloned();
-            let checks = entry.checks().iter().cloned();
-            checks
-                .map(move |check| OwnCheck {
-                    check,
-                    service: service.clone(),
-                })
-                .collect::<Vec<_>>()
-        };
-        let mut checks: Vec<_> = state.own_entries().flat_map(own).collect();
+        let mut checks: Vec<_> = state
+            .own_entries()
+            .flat_map(|(_, entry)| {
+                let service = entry.service().cloned();
+                let checks = entry.checks().iter().cloned();
+                checks
+                    .map(move |check| OwnCheck {
+                        check,
+                        service: service.clone(),
+                    })
+                    .collect::<Vec<_>>()
+            })
+            .collect();
         drop(state);
         checks.sort_indirect_by(|a, b| a.check.id.cmp(&b.check.id));
         checks
@@ -447,8 +449,9 @@ impl Registry {
         self.0
             .shared
             .change_soon(|draft| {
-                let unknown = || RegistryError::UnknownCheck(id.to_owned());
-                let definition = draft.definition(id).ok_or_else(unknown)?;
+                let definition = draft
+                    .definition(id)
+                    .ok_or_else(|| RegistryError::UnknownCheck(id.to_owned()))?;
                 if !matches!(definition.probe, Probe::Ttl(_)) {
                     return Err(RegistryError::NotReported(id.to_owned()));
                 }

@@ -343,12 +343,11 @@ impl Engine<'_> {
                 let took = self
                     .rng
                     .span(Duration::from_micros(100), Duration::from_millis(20));
-                let token = *token;
                 self.schedule_in(
                     took,
                     Happening::KeyringWritten {
                         process,
-                        token,
+                        token: *token,
                         result,
                     },
                 );

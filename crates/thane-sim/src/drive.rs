@@ -466,13 +466,12 @@ impl Engine<'_> {
                 let number = self.schedule.next_number();
                 self.tally.packets_duplicated += u64::from(again.is_some());
                 for delay in again.into_iter().chain([after]) {
-                    let bytes = bytes.clone();
                     self.schedule_in(
                         delay,
                         Happening::Packet {
                             to: target,
                             from: host,
-                            bytes,
+                            bytes: bytes.clone(),
                             number,
                         },
                     );

@@ -274,12 +274,15 @@ impl Division {
         // Retry joins that failed because of packet loss, as `retry-join` does.
         for _ in 0..20 {
             world.run_for(Duration::from_secs(15));
-            let alone = |host: &&HostId| {
-                world
-                    .node(**host)
-                    .is_some_and(|node| node.stats().members < 2)
-            };
-            let alone: Vec<_> = hosts.iter().filter(alone).copied().collect();
+            let alone: Vec<_> = hosts
+                .iter()
+                .filter(|host| {
+                    world
+                        .node(**host)
+                        .is_some_and(|node| node.stats().members < 2)
+                })
+                .copied()
+                .collect();
             for host in alone.iter().filter(|host| **host != hosts[0]) {
                 world.join_through(*host, &[seed]);
             }

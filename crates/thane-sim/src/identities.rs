@@ -367,11 +367,10 @@ impl Engine<'_> {
                     }
                     Stage::Dialing { .. } | Stage::Greeting { .. } => {
                         self.hang_up(conn, Side::Dialer);
-                        let failure = StreamFailure::Other("the handshake broke off".to_owned());
                         return Some(Input::Failed {
                             stream,
                             conn,
-                            failure,
+                            failure: StreamFailure::Other("the handshake broke off".to_owned()),
                         });
                     }
                     Stage::Peeking { .. } | Stage::Accepting { .. } => {

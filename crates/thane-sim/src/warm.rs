@@ -34,8 +34,10 @@ impl<O: Observer> World<O> {
     /// # Panics
     /// If a node rejects the exchange (see [`World::start_as_cluster`]).
     pub fn introduce(&mut self, hosts: &[HostId]) {
-        let announced = |node: &Node| (node.local(), node.config().abilities);
-        let members: Vec<_> = self.nodes_on(hosts).map(announced).collect();
+        let members: Vec<_> = self
+            .nodes_on(hosts)
+            .map(|node| (node.local(), node.config().abilities))
+            .collect();
         let state = Bytes::from(state_of(&members));
         for host in hosts {
             self.engine().tell_state(*host, &state);

@@ -183,9 +183,9 @@ fn again(error: &io::Error) -> io::Error {
 pub(crate) fn contain<R, E: From<redb::Error>>(
     work: impl FnOnce() -> Result<R, E>,
 ) -> Result<R, E> {
-    let corrupted =
-        |_panic| Err(redb::Error::Corrupted("its pages are inconsistent".to_owned()).into());
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(corrupted)
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_panic| {
+        Err(redb::Error::Corrupted("its pages are inconsistent".to_owned()).into())
+    })
 }
 
 /// The offset of each half.
@@ -215,10 +215,8 @@ impl Shared {
         self.file
             .read(part.start as u64, &mut head)
             .map_err(failed)?;
-        let is_expected =
-            |head: &Head| head.number == number && head.length <= part.len().saturating_sub(HEAD);
         let head = Head::read(&head, self.id)
-            .filter(is_expected)
+            .filter(|head| head.number == number && head.length <= part.len().saturating_sub(HEAD))
             .ok_or_else(differs)?;
         let mut record = vec![0; head.length];
         self.file

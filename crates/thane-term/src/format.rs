@@ -187,8 +187,10 @@ fn escape_html(mut json: String) -> String {
 /// Quotes a path for a shell, if necessary.
 pub fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@,".contains(c);
-    if text.chars().all(is_plain) {
+    if text
+        .chars()
+        .all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c))
+    {
         text
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))

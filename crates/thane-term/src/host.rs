@@ -10,10 +10,9 @@ pub fn name() -> String {
         .into_owned();
     let environment = std::env::var("HOSTNAME").unwrap_or_default();
     // The kernel reports "(none)" if no host name is set.
-    let known = |name: &&str| !name.is_empty() && *name != "(none)";
     [system.trim(), environment.trim()]
         .into_iter()
-        .find(known)
+        .find(|name| !name.is_empty() && *name != "(none)")
         .unwrap_or("localhost")
         .to_owned()
 }

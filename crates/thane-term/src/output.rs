@@ -153,20 +153,22 @@ impl Output {
         if self.colours == Colours::None {
             return self.line(text);
         }
-        let styled = |line: &str| {
-            let line = for_terminal(line);
-            match style(&line) {
-                Some((bytes, style)) => {
-                    format!(
-                        "{}{}",
-                        self.colours.paint(style, &line[..bytes]),
-                        &line[bytes..]
-                    )
+        let lines: Vec<String> = text
+            .split('\n')
+            .map(|line| {
+                let line = for_terminal(line);
+                match style(&line) {
+                    Some((bytes, style)) => {
+                        format!(
+                            "{}{}",
+                            self.colours.paint(style, &line[..bytes]),
+                            &line[bytes..]
+                        )
+                    }
+                    None => line.into_owned(),
                 }
-                None => line.into_owned(),
-            }
-        };
-        let lines: Vec<String> = text.split('\n').map(styled).collect();
+            })
+            .collect();
         self.write(lines.join("\n").as_bytes())
     }
 

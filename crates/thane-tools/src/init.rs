@@ -218,11 +218,12 @@ fn wanted_hosts(parsed: &Parsed) -> Result<Vec<Host>, Failure> {
 
 fn seeds(parsed: &Parsed) -> Result<Vec<String>, Failure> {
     let is_address = |seed: &str| {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
         let seed = seed.strip_prefix("dnssrv+").unwrap_or(seed);
         hostport::split(seed).is_ok_and(|(host, port)| {
             !host.is_empty()
-                && host.chars().all(is_plain)
+                && host
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c))
                 && port.is_none_or(|port| hostport::port(port).is_ok())
         })
     };

@@ -81,15 +81,14 @@ fn quoted(text: &str) -> String {
 
 /// Returns a shell pattern that matches every `GROUP:COMMAND`.
 fn subcommand_pattern() -> String {
-    let of_group = |group: &'static Command| {
-        group
-            .subcommands()
-            .iter()
-            .map(move |sub| format!("{}:{}", group.name(), sub.name()))
-    };
     COMMANDS
         .iter()
-        .flat_map(of_group)
+        .flat_map(|group| {
+            group
+                .subcommands()
+                .iter()
+                .map(move |sub| format!("{}:{}", group.name(), sub.name()))
+        })
         .collect::<Vec<_>>()
         .join("|")
 }

@@ -290,37 +290,43 @@ fn alone(own: &View) -> Option<Finding> {
 }
 
 fn tcp_only(own: &View) -> Vec<Finding> {
-    let finding = |(name, addr): (&String, &String)| {
-        let port = addr.rsplit(':').next().unwrap_or_default();
-        Finding::warning(
-            "udp-blocked",
-            format!("{name} ({addr})"),
-            format!("responds to {} over TCP but not over UDP", own.name()),
-            format!(
-                "Open UDP port {port} between the two hosts, in both directions. Until then, \
+    own.diagnosis
+        .tcp_only
+        .iter()
+        .map(|(name, addr)| {
+            let port = addr.rsplit(':').next().unwrap_or_default();
+            Finding::warning(
+                "udp-blocked",
+                format!("{name} ({addr})"),
+                format!("responds to {} over TCP but not over UDP", own.name()),
+                format!(
+                    "Open UDP port {port} between the two hosts, in both directions. Until then, \
                  gossip uses TCP, which costs more. Serf members and Thane 0.1.1 cannot do that, \
                  and learn of changes late."
-            ),
-        )
-    };
-    own.diagnosis.tcp_only.iter().map(finding).collect()
+                ),
+            )
+        })
+        .collect()
 }
 
 fn relayed_only(own: &View) -> Vec<Finding> {
-    let finding = |(name, addr): (&String, &String)| {
-        Finding::warning(
-            "link-broken",
-            format!("{name} ({addr})"),
-            format!(
-                "responds to probes from {} only through other members, or too late",
-                own.name()
-            ),
-            "Packets between these two hosts are lost in at least one direction. Check their \
+    own.diagnosis
+        .relayed_only
+        .iter()
+        .map(|(name, addr)| {
+            Finding::warning(
+                "link-broken",
+                format!("{name} ({addr})"),
+                format!(
+                    "responds to probes from {} only through other members, or too late",
+                    own.name()
+                ),
+                "Packets between these two hosts are lost in at least one direction. Check their \
              firewalls and routes for the gossip port, over both UDP and TCP. If the hosts are far \
              apart, use -profile=wan instead.",
-        )
-    };
-    own.diagnosis.relayed_only.iter().map(finding).collect()
+            )
+        })
+        .collect()
 }
 
 /// Reports members with different versions. They are all compatible, or they would not be in the

@@ -159,21 +159,22 @@ pub(super) fn of_cluster(view: &View) -> Vec<Finding> {
     let listed = LISTINGS
         .iter()
         .filter(|listing| !(listing.names)(&view.diagnosis).is_empty());
-    let finding = |listing: &Listing| {
-        let what = format!(
-            "{}: {}",
-            listing.what,
-            some_of(&(listing.names)(&view.diagnosis))
-        );
-        Finding::new(
-            listing.severity[usize::from(is_required(view))],
-            listing.kind,
-            "cluster",
-            what,
-            listing.remedy,
-        )
-    };
-    let mut findings: Vec<_> = listed.map(finding).collect();
+    let mut findings: Vec<_> = listed
+        .map(|listing| {
+            let what = format!(
+                "{}: {}",
+                listing.what,
+                some_of(&(listing.names)(&view.diagnosis))
+            );
+            Finding::new(
+                listing.severity[usize::from(is_required(view))],
+                listing.kind,
+                "cluster",
+                what,
+                listing.remedy,
+            )
+        })
+        .collect();
     findings.extend(of_refused_hosts(view));
     let mut optional: Vec<_> = view
         .diagnosis

@@ -83,9 +83,11 @@ impl<'a> Members<'a> {
     }
 
     pub fn of(list: &'a MemberList) -> Self {
-        let entry =
-            |member: &'a Member| MemberEntry::of(member, list.unreachable.contains(&member.name));
-        let entries: Vec<_> = list.members.iter().map(entry).collect();
+        let entries: Vec<_> = list
+            .members
+            .iter()
+            .map(|member| MemberEntry::of(member, list.unreachable.contains(&member.name)))
+            .collect();
         Self {
             members: Some(entries).filter(|entries| !entries.is_empty()),
         }

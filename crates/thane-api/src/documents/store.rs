@@ -373,14 +373,11 @@ pub fn shown(value: &KeyValue) -> Vec<u8> {
         KeyValue::Value(value) => value.clone(),
         KeyValue::Counter(sum) => sum.to_string().into_bytes(),
         KeyValue::Set(elements) => elements.join("\n").into_bytes(),
-        KeyValue::Map(fields) => {
-            let line = |(name, value): (&String, &Vec<u8>)| [name.as_bytes(), b"=", value].concat();
-            fields
-                .iter()
-                .map(line)
-                .collect::<Vec<Vec<u8>>>()
-                .join(&b'\n')
-        }
+        KeyValue::Map(fields) => fields
+            .iter()
+            .map(|(name, value)| [name.as_bytes(), b"=", value].concat())
+            .collect::<Vec<Vec<u8>>>()
+            .join(&b'\n'),
     }
 }
 

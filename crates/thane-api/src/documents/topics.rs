@@ -32,18 +32,14 @@ impl<'a> TopicEntry<'a> {
             waiting,
             differs,
         } = topic;
-        let messages = *messages;
-        let bytes = *bytes;
-        let waiting = *waiting;
-        let differs = *differs;
         Self {
             name,
             by,
             settings,
-            messages,
-            bytes,
-            waiting,
-            differs,
+            messages: *messages,
+            bytes: *bytes,
+            waiting: *waiting,
+            differs: *differs,
         }
     }
 }

@@ -45,9 +45,11 @@ pub(super) fn groups(
     coordinates: &Coordinates,
     centres: &mut Vec<Arc<str>>,
 ) -> Vec<Group> {
-    let alone = |member: &Member| (member.name.to_string(), vec![Arc::clone(&member.name)]);
     let groups: BTreeMap<String, Vec<Arc<str>>> = if members.len() <= ALONE_MAX {
-        members.iter().map(alone).collect_map()
+        members
+            .iter()
+            .map(|member| (member.name.to_string(), vec![Arc::clone(&member.name)]))
+            .collect_map()
     } else {
         by_tag(members).unwrap_or_else(|| match coordinates.len() * 2 {
             // With fewer than half of the members measured, the rest would appear to be somewhere

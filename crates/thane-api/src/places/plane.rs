@@ -15,12 +15,13 @@ fn distance(a: Point, b: Point) -> f64 {
 /// Computes a point for each location. Unmeasured distances are ignored.
 pub(super) fn flatten(trips: &[Vec<Option<f64>>]) -> Vec<Point> {
     // Any deterministic spiral works as a starting layout.
-    let begin = |at: usize| {
-        let angle = 2.4 * at as f64;
-        let radius = at as f64 + 1.0;
-        (radius * angle.cos(), radius * angle.sin())
-    };
-    let mut points: Vec<_> = (0..trips.len()).map(begin).collect();
+    let mut points: Vec<_> = (0..trips.len())
+        .map(|at| {
+            let angle = 2.4 * at as f64;
+            let radius = at as f64 + 1.0;
+            (radius * angle.cos(), radius * angle.sin())
+        })
+        .collect();
     for _ in 0..ROUNDS {
         points = (0..points.len())
             .map(|at| improved(at, &points, &trips[at]))

@@ -312,13 +312,12 @@ fn find(change: &mut SignedChange, wanted: &str) -> Result<Found, Failure> {
              member's cell.",
         ));
     }
-    let unlisted = || Some((parse_key(wanted)?, MemberIdentity::default()));
     let locate = |(key, member): (_, MemberIdentity)| Found {
         key,
         other_cell: cells.remove(&member.key),
         member,
     };
-    found.pop_first().or_else(unlisted).map(locate).ok_or_else(|| {
+    found.pop_first().or_else(|| Some((parse_key(wanted)?, MemberIdentity::default()))).map(locate).ok_or_else(|| {
         let (problem, remedy) = if !members.is_empty() {
             ("has no verified identity", "Only a member that runs with -identity can be revoked.")
         } else if is_revoked {

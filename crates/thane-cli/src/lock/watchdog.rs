@@ -151,17 +151,16 @@ pub(super) fn run_if_requested() -> bool {
 fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>, Option<Instant>) {
     let (sender, deadlines) = mpsc::channel();
     thread::spawn(move || {
-        let parse = |line: String| {
-            let (time_ms, command) = line.split_once(' ')?;
-            Some((
-                lease_time() + Duration::from_millis(time_ms.parse().ok()?),
-                command.parse::<RawPid>().ok(),
-            ))
-        };
         io::stdin()
             .lines()
             .map_while(Result::ok)
-            .map_while(parse)
+            .map_while(|line| {
+                let (time_ms, command) = line.split_once(' ')?;
+                Some((
+                    lease_time() + Duration::from_millis(time_ms.parse().ok()?),
+                    command.parse::<RawPid>().ok(),
+                ))
+            })
             .try_for_each(|limit| sender.send(limit))
     });
     let path = format!("/proc/{parent}/task/{parent}/children");
@@ -209,10 +208,9 @@ fn parse(value: &str) -> Option<Settings> {
 
 fn has_variables(pid: RawPid, variables: &[String]) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let has = |variable: &String| {
+    variables.iter().all(|variable| {
         environment
             .split(|byte| *byte == 0)
             .any(|entry| entry == variable.as_bytes())
-    };
-    variables.iter().all(has)
+    })
 }

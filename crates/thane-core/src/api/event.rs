@@ -7,8 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::packet::PacketError;
 
-use crate::api::member::Member;
-use crate::api::member::State;
+use crate::api::member::{Member, State};
 use crate::api::query::QueryEvent;
 use crate::util::time::Time;
 

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::Keyring;
 use thane_wire::secure::Refusal;
-use thane_wire::{ErrorCode, ErrorKind};
+use thane_wire::{ErrorCode, ErrorKind, Keyring};
 use thiserror::Error;
 
 use crate::api::delegate::Veto;

@@ -11,12 +11,10 @@ use thane_wire::secure::DATAGRAM_OVERHEAD;
 
 use super::Context;
 use crate::api::measure::Measure;
-use crate::api::notice::Level;
-use crate::api::notice::Subsystem;
+use crate::api::notice::{Level, Subsystem};
 use crate::api::output::OpId;
 use crate::context::packets::Receiver;
-use crate::gossip::broadcast_queue::BroadcastQueue;
-use crate::gossip::broadcast_queue::{Message, PART_BYTES};
+use crate::gossip::broadcast_queue::{BroadcastQueue, Message, PART_BYTES};
 use crate::util::formulas::retransmit_limit;
 use crate::util::member_id::{MEMBERS_MAX, MemberId};
 

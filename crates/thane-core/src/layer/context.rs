@@ -278,10 +278,9 @@ impl LayerContext<'_> {
 
     /// Like [`Self::tell`], but does not copy the message.
     pub(crate) fn tell_owned(&mut self, what: Vec<u8>) {
-        let what = what.into();
         self.cx.outputs.push_back(Output::Told {
             layer: self.number,
-            what,
+            what: what.into(),
         });
     }
 

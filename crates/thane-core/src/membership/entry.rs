@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use thane_wire::coordinate::Coordinate;
 
-use crate::api::event::Evidence;
-use crate::api::event::{AnswerWay, Cause, Path};
+use crate::api::event::{AnswerWay, Cause, Evidence, Path};
 use crate::api::member::{Member, State, Status, Versions};
 use crate::membership::identity::Identity;
 use crate::membership::suspicion::Suspicion;

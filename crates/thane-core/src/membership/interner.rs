@@ -3,8 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::gossip::broadcast_queue::Message;
-use crate::membership::identity::Announced;
-use crate::membership::identity::Identity;
+use crate::membership::identity::{Announced, Identity};
 use crate::membership::shared_state::SharedStates;
 use crate::util::member_id::{MEMBERS_MAX, MemberId};
 use crate::util::name_index::NameIndex;
@@ -37,12 +36,10 @@ impl Interner {
     /// collide.
     pub fn new(seed: Seed) -> Self {
         let by_name = NameIndex::new(seed);
-        let identities = Vec::new();
-        let messages = Vec::new();
         Self(Arc::new(Mutex::new(Shared {
             by_name,
-            identities,
-            messages,
+            identities: Vec::new(),
+            messages: Vec::new(),
             states: SharedStates::default(),
         })))
     }

@@ -25,9 +25,8 @@ impl Node {
     /// Reports that the socket is full, so the last input's packets cannot be sent yet. The driver
     /// may drop or buffer them. Repeated calls have no effect.
     pub fn handle_sends_held(&mut self, now: Time) {
-        let since = self.cx.now;
         self.cx.held.get_or_insert(Held {
-            since,
+            since: self.cx.now,
             extension: Duration::ZERO,
             gossip: false,
             push_pull: false,

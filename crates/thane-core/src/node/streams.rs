@@ -177,13 +177,11 @@ impl Node {
     /// Closes an inbound stream that starts like an HTTP request, which would otherwise look like a
     /// peer without the key.
     fn rejects_http(&mut self, id: StreamId, bytes: &[u8]) -> bool {
-        let is_new =
-            |stream: &&Stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0;
         let Some(peer) = self
             .cx
             .streams
             .get(&id)
-            .filter(is_new)
+            .filter(|stream| stream.purpose == Purpose::Inbound && stream.bytes_received == 0)
             .map(|stream| stream.peer)
         else {
             return false;

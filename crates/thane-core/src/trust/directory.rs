@@ -229,8 +229,10 @@ impl Directory {
         self.voters = voters
             .map(|grant| grant.names().to_ascii_lowercase())
             .collect_set();
-        let short = |record: &Record| u128::from_be_bytes(record.fingerprint()) as u64;
-        self.digest = self.records().map(short).fold(0, u64::wrapping_add);
+        self.digest = self
+            .records()
+            .map(|record| u128::from_be_bytes(record.fingerprint()) as u64)
+            .fold(0, u64::wrapping_add);
     }
 
     /// The records that other members would accept, with the checkpoints and revocations first.

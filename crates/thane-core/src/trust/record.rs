@@ -190,11 +190,13 @@ impl Record {
 /// Returns how many records, counted from the start, fit in one page.
 pub(crate) fn page_len<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
     let mut bytes = 0;
-    let fits = |record: &&Record| {
-        bytes += record.as_bytes().len();
-        bytes <= PAGE_BYTES_MAX
-    };
-    records.take(PAGE_RECORDS_MAX).take_while(fits).count()
+    records
+        .take(PAGE_RECORDS_MAX)
+        .take_while(|record| {
+            bytes += record.as_bytes().len();
+            bytes <= PAGE_BYTES_MAX
+        })
+        .count()
 }
 
 impl Wire for Record {

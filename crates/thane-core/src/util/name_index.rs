@@ -77,15 +77,16 @@ impl NameIndex {
     ///
     /// The lookups are independent of each other, so their memory accesses can overlap.
     pub(crate) fn likely<'a>(&self, names: impl Iterator<Item = &'a str>) -> Vec<MemberId> {
-        let first = |name: &str| {
-            let hash = self.hash(name.as_bytes());
-            let slot = self.slots[self.home(hash)];
-            (slot != 0 && slot & !ID_MASK == tag(hash)).then(|| member(slot))
-        };
         if self.len == 0 {
             Vec::new()
         } else {
-            names.filter_map(first).collect()
+            names
+                .filter_map(|name| {
+                    let hash = self.hash(name.as_bytes());
+                    let slot = self.slots[self.home(hash)];
+                    (slot != 0 && slot & !ID_MASK == tag(hash)).then(|| member(slot))
+                })
+                .collect()
         }
     }
 

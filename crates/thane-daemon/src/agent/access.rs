@@ -41,15 +41,14 @@ impl AccessSettings {
     /// If `acl` is set without the settings that it requires.
     pub(super) fn read(config: &Layer) -> anyhow::Result<Self> {
         let is_enforced = config.bool(ACL);
-        let decode = |text: &String| {
-            Record::decode(&base64_key::decode(text).ok()?)
-                .ok()
-                .filter(Record::has_valid_signature)
-        };
         let Some(records) = config
             .list(OPERATOR_RECORDS)
             .iter()
-            .map(decode)
+            .map(|text| {
+                Record::decode(&base64_key::decode(text).ok()?)
+                    .ok()
+                    .filter(Record::has_valid_signature)
+            })
             .collect::<Option<Vec<_>>>()
         else {
             bail!(

@@ -109,13 +109,12 @@ impl HttpAddress {
     /// # Errors
     /// A message for the user.
     pub(super) async fn bind(&self, reach: Reach) -> anyhow::Result<HttpListener> {
-        let failed = |reason| {
+        self.listen(reach).await.map_err(|reason| {
             anyhow!(
                 "Error starting the -http-addr listener on {}: {reason}",
                 self.address
             )
-        };
-        self.listen(reach).await.map_err(failed)
+        })
     }
 
     async fn listen(&self, reach: Reach) -> anyhow::Result<HttpListener> {

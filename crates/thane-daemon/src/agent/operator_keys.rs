@@ -88,13 +88,14 @@ pub(super) fn missing_signers(directory: &Path, keys: &[OperatorPublicKey]) -> V
         .lines()
         .filter_map(|line| line.parse().ok());
     let missing = signers.filter(|key| !keys.is_empty() && !keys.contains(key));
-    let explain = |key: OperatorPublicKey| {
-        format!(
-            "Error: revocations depend on the operator key {key}, which is not in \
+    missing
+        .map(|key| {
+            format!(
+                "Error: revocations depend on the operator key {key}, which is not in \
              operator_public_keys. {RESIGN_FIRST}"
-        )
-    };
-    missing.map(explain).collect()
+            )
+        })
+        .collect()
 }
 
 /// Keeps a list of the trusted keys that have signed revocations in the data directory, until the

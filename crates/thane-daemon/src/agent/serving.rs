@@ -413,14 +413,16 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
 
 /// Returns the scheme and the address at which clients reach each TCP listener.
 fn urls(listeners: &[HttpListener], agent: &Agent) -> Vec<(&'static str, SocketAddr)> {
-    let url = |http: &HttpListener| {
-        let mut addr = http.listener.tcp_addr()?;
-        if addr.ip().is_unspecified() {
-            addr.set_ip(agent.node.advertise_addr().ip());
-        }
-        Some((if http.uses_tls { "https" } else { "http" }, addr))
-    };
-    listeners.iter().filter_map(url).collect()
+    listeners
+        .iter()
+        .filter_map(|http| {
+            let mut addr = http.listener.tcp_addr()?;
+            if addr.ip().is_unspecified() {
+                addr.set_ip(agent.node.advertise_addr().ip());
+            }
+            Some((if http.uses_tls { "https" } else { "http" }, addr))
+        })
+        .collect()
 }
 
 async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<Option<DnsThread>> {

@@ -348,11 +348,9 @@ impl Settings {
     /// The message for the first one that is invalid.
     pub(super) fn key_and_profile(&self) -> anyhow::Result<(Option<Vec<u8>>, Profile)> {
         // Key files end with a newline, and on Windows they may start with a byte order mark.
-        let is_padding = |c: char| c.is_whitespace() || c == '\u{feff}';
-        let key = self
-            .encrypt_key
-            .as_deref()
-            .map(|text| base64_key::decode(text.trim_matches(is_padding)));
+        let key = self.encrypt_key.as_deref().map(|text| {
+            base64_key::decode(text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'))
+        });
         let key = key.transpose().map_err(|reason| {
             anyhow!(
                 "Invalid encryption key: {reason}; -encrypt and encrypt_key take 16, 24 or 32 \

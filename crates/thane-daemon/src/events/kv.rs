@@ -52,11 +52,9 @@ pub(crate) fn split(filter: &str) -> Option<(&'static str, &str)> {
 
 /// Converts a consistent key to the form of a key in the store.
 pub(crate) fn pair_entry(pair: &Pair) -> KeyEntry {
-    let key = pair.key.to_string();
-    let value = KeyValue::Value(pair.value.to_vec());
     KeyEntry {
-        key,
-        value,
+        key: pair.key.to_string(),
+        value: KeyValue::Value(pair.value.to_vec()),
         version: pair.modified,
         ..KeyEntry::default()
     }

@@ -120,19 +120,18 @@ fn raft_status(voters: &[OrderVoter]) -> RaftStatus {
     let outlook = Outlook::of(voters);
     let is_unwell =
         |voter: &OrderVoter| voter.state != VoterState::Leads && voter.state != VoterState::Follows;
-    let server = |voter: &OrderVoter| RaftServer {
-        name: voter.member.clone(),
-        is_leader: voter.state == VoterState::Leads,
-        is_voter: voter.state != VoterState::Learns,
-        is_healthy: !voters
-            .iter()
-            .any(|row| row.member == voter.member && is_unwell(row)),
-        last_index: voter.decided,
-    };
     let servers = voters
         .iter()
         .filter(|voter| voter.group == 0)
-        .map(server)
+        .map(|voter| RaftServer {
+            name: voter.member.clone(),
+            is_leader: voter.state == VoterState::Leads,
+            is_voter: voter.state != VoterState::Learns,
+            is_healthy: !voters
+                .iter()
+                .any(|row| row.member == voter.member && is_unwell(row)),
+            last_index: voter.decided,
+        })
         .collect();
     RaftStatus {
         has_quorum: outlook.works,

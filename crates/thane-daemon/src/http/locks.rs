@@ -326,13 +326,12 @@ async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Reque
         session: &session.to_string(),
         fence: lock.fence(),
     });
-    let silence = request.silence.clone().unwrap_or_default();
     context.stream(Holding {
         lock: Some(lock),
         acquired: Some(acquired),
         lease,
         principal,
-        silence,
+        silence: request.silence.clone().unwrap_or_default(),
         backend,
     })
 }

@@ -109,13 +109,15 @@ impl Request {
 
     /// Parses the parameters of the form `tag=KEY=VALUE`.
     pub(super) fn tags(&self) -> Result<Tags, Error> {
-        let pair = |tag: &str| match tag.split_once('=') {
-            Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(Error::invalid(format!(
-                "Invalid tag '{tag}': expected tag=KEY=VALUE."
-            ))),
-        };
-        self.params.all("tag").map(pair).collect()
+        self.params
+            .all("tag")
+            .map(|tag| match tag.split_once('=') {
+                Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
+                None => Err(Error::invalid(format!(
+                    "Invalid tag '{tag}': expected tag=KEY=VALUE."
+                ))),
+            })
+            .collect()
     }
 
     /// Builds a filter from the `name`, `status` and `tag` parameters.

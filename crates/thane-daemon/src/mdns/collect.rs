@@ -126,15 +126,11 @@ impl Collector {
             Some(at) => at,
             None if self.places.len() >= LOOSE_ENDS_MAX => return,
             None => {
-                let instance = instance.clone();
-                let port_and_host = None;
-                let asked_where = false;
-                let asked_address = false;
                 self.places.push(Place {
-                    instance,
-                    port_and_host,
-                    asked_where,
-                    asked_address,
+                    instance: instance.clone(),
+                    port_and_host: None,
+                    asked_where: false,
+                    asked_address: false,
                 });
                 self.places.len() - 1
             }

@@ -173,23 +173,21 @@ impl Asker {
             .filter(|interface| v6 && interface.v6)
             .filter_map(|interface| interface.index)
             .collect();
-        let open_v4 = || {
+        let v4 = (!v4_interfaces.is_empty()).then(|| {
             let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
             socket.set_multicast_ttl_v4(HOPS)?;
             socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)).into())?;
             socket.set_nonblocking(true)?;
             UdpSocket::from_std(socket.into())
-        };
-        let open_v6 = || {
+        });
+        let v6 = (!v6_interfaces.is_empty()).then(|| {
             let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
             socket.set_only_v6(true)?;
             socket.set_multicast_hops_v6(HOPS)?;
             socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
             socket.set_nonblocking(true)?;
             UdpSocket::from_std(socket.into())
-        };
-        let v4 = (!v4_interfaces.is_empty()).then(open_v4);
-        let v6 = (!v6_interfaces.is_empty()).then(open_v6);
+        });
         let (v4, v6) = match (v4, v6) {
             (None, None) => return Err(io::Error::other("no interface has a usable address")),
             (Some(Err(error)), None | Some(Err(_))) | (None, Some(Err(error))) => {

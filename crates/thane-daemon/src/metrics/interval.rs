@@ -86,19 +86,18 @@ impl Intervals {
             return;
         };
         let each = value / count.max(1) as f64;
-        let fresh = || Aggregate {
-            count: 0,
-            sum: 0.0,
-            sum_of_squares: 0.0,
-            min: each,
-            max: each,
-            last: value,
-            updated,
-        };
         let aggregate = running
             .metrics
             .entry((kind, name.clone()))
-            .or_insert_with(fresh);
+            .or_insert_with(|| Aggregate {
+                count: 0,
+                sum: 0.0,
+                sum_of_squares: 0.0,
+                min: each,
+                max: each,
+                last: value,
+                updated,
+            });
         aggregate.count += count;
         aggregate.sum += value;
         aggregate.sum_of_squares += each * each * count as f64;

@@ -180,11 +180,13 @@ impl HttpRequests {
 }
 
 fn route(path: &str) -> &'static str {
-    let contains = |route: &&str| {
-        path.strip_prefix(route)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    ROUTES.into_iter().find(contains).unwrap_or(OTHER)
+    ROUTES
+        .into_iter()
+        .find(|route| {
+            path.strip_prefix(route)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        })
+        .unwrap_or(OTHER)
 }
 
 /// Returns whether the client asked to wait for a change or for a lock. Such a duration says

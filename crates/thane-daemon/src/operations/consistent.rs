@@ -51,17 +51,16 @@ impl Operation for ReadConsistentKeys {
         let after = Some(self.after.as_str()).filter(|after| !after.is_empty());
         let mut room = PAGE_BYTES;
         Ok(kv.read(|store| {
-            let fits = |pair: &&Pair| {
-                let has_room = room > 0;
-                room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
-                has_room
-            };
             let visible = store
                 .list(&self.prefix, after)
                 .filter(|pair| cx.principal.sees(Kind::Key, &pair.key));
             visible
                 .take(PAGE_KEYS_MAX)
-                .take_while(fits)
+                .take_while(|pair| {
+                    let has_room = room > 0;
+                    room = room.saturating_sub(pair.key.len() + pair.value.len() + 1);
+                    has_room
+                })
                 .map(key)
                 .collect()
         }))

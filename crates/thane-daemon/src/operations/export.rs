@@ -50,17 +50,16 @@ impl StoreOperation for ReadAtOneMoment {
 
 impl ReadAtOneMoment {
     pub(super) async fn read(self, kv: &Kv) -> Result<BTreeMap<Arc<str>, Entry>, Error> {
-        let follow = |prefix: String| {
-            Ok(Follower {
-                watch: kv.watch(&prefix)?,
-                prefix,
-                is_complete: false,
-            })
-        };
         let mut followers = self
             .0
             .into_iter()
-            .map(follow)
+            .map(|prefix| {
+                Ok(Follower {
+                    watch: kv.watch(&prefix)?,
+                    prefix,
+                    is_complete: false,
+                })
+            })
             .collect::<Result<Vec<_>, Error>>()?;
         let mut entries = BTreeMap::new();
         let catch_up = async {
@@ -287,19 +286,18 @@ impl Operation for ImportConsistentKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let step = |ImportedKey { key, value, flags }| {
-            check_size(&key, &value)?;
-            Ok(Step::Put {
-                key: key.into(),
-                value: value.into(),
-                flags,
-                expects: None,
-            })
-        };
         let steps = self
             .keys
             .into_iter()
-            .map(step)
+            .map(|ImportedKey { key, value, flags }| {
+                check_size(&key, &value)?;
+                Ok(Step::Put {
+                    key: key.into(),
+                    value: value.into(),
+                    flags,
+                    expects: None,
+                })
+            })
             .collect::<Result<_, Error>>()?;
         consistent::transact(cx.node(), steps).await.map(drop)
     }

@@ -209,18 +209,17 @@ fn sessions(store: &ConsistentStore, principal: &Principal) -> Vec<SessionEntry>
             time: holder.since,
         })
     };
-    let entry = |(id, session): (SessionId, &Session)| SessionEntry {
-        id: id.to_string(),
-        name: session.name.clone(),
-        member: session.member.clone(),
-        lease_ms: session.lease_ms,
-        time: session.since,
-        locks: store.locks_of(id).filter_map(lock).collect(),
-    };
     store
         .sessions()
         .filter(|(_, session)| principal.sees(Kind::Session, &session.member))
-        .map(entry)
+        .map(|(id, session)| SessionEntry {
+            id: id.to_string(),
+            name: session.name.clone(),
+            member: session.member.clone(),
+            lease_ms: session.lease_ms,
+            time: session.since,
+            locks: store.locks_of(id).filter_map(lock).collect(),
+        })
         .collect()
 }
 

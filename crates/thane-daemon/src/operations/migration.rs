@@ -102,19 +102,20 @@ impl NodeContents {
         let wanted = self.checks_by_service();
         let found = present.checks_by_service();
         let parents = [None].into_iter().chain(self.services.iter().map(Some));
-        let registration = |service: Option<&Service>| {
-            let id = service.map_or("", |service| &service.id);
-            let is_same = service.map_or(self.node == present.node, |service| {
-                present.service(id) == Some(service)
-            });
-            (!is_same || wanted.get(id) != found.get(id)).then(|| {
-                let mut registration = Registration::new(self.node.clone());
-                registration.service = service.cloned();
-                registration.checks = wanted.get(id).cloned().unwrap_or_default();
-                registration
+        parents
+            .filter_map(|service| {
+                let id = service.map_or("", |service| &service.id);
+                let is_same = service.map_or(self.node == present.node, |service| {
+                    present.service(id) == Some(service)
+                });
+                (!is_same || wanted.get(id) != found.get(id)).then(|| {
+                    let mut registration = Registration::new(self.node.clone());
+                    registration.service = service.cloned();
+                    registration.checks = wanted.get(id).cloned().unwrap_or_default();
+                    registration
+                })
             })
-        };
-        parents.filter_map(registration).collect()
+            .collect()
     }
 
     /// Returns the parts of `present` that `self` does not have.
@@ -254,18 +255,16 @@ impl Operation for ReadMigrated {
 
 fn page(rest: impl Iterator<Item = (String, Vec<u8>)>) -> Vec<MigratedEntry> {
     let mut bytes = 0;
-    let fits = |(_, value): &(String, Vec<u8>)| {
-        let has_room = bytes < PAGE_BYTES;
-        bytes += value.len();
-        has_room
-    };
-    let entry = |(name, value)| MigratedEntry {
-        name,
-        value: Some(value),
-    };
     rest.take(PAGE_ENTRIES_MAX)
-        .take_while(fits)
-        .map(entry)
+        .take_while(|(_, value)| {
+            let has_room = bytes < PAGE_BYTES;
+            bytes += value.len();
+            has_room
+        })
+        .map(|(name, value)| MigratedEntry {
+            name,
+            value: Some(value),
+        })
         .collect()
 }
 

@@ -174,12 +174,14 @@ impl StoreOperation for ReadKeys {
 
 fn first_that_fit(entries: Vec<KeyEntry>) -> Vec<KeyEntry> {
     let mut bytes = 0;
-    let fits = |entry: &KeyEntry| {
-        let is_first = bytes == 0;
-        bytes += size(entry);
-        is_first || bytes <= ANSWER_BYTES
-    };
-    entries.into_iter().take_while(fits).collect()
+    entries
+        .into_iter()
+        .take_while(|entry| {
+            let is_first = bytes == 0;
+            bytes += size(entry);
+            is_first || bytes <= ANSWER_BYTES
+        })
+        .collect()
 }
 
 impl StoreOperation for WriteKeys {
@@ -238,16 +240,17 @@ impl StoreOperation for WriteKeys {
 
 /// Deletes the keys with a prefix and their flags, in as many writes as it takes.
 async fn delete_tree(kv: &Kv, prefix: &str) -> Result<(), Error> {
-    let delete = |entry: Entry| Edit {
-        key: entry.key.to_string(),
-        action: Action::Delete,
-        expects: None,
-        lasts: None,
-    };
     let keys = kv
         .list(prefix)
         .chain(kv.list(&format!("{FLAGS_PREFIX}{prefix}")));
-    let mut deletions = keys.map(delete).peekable();
+    let mut deletions = keys
+        .map(|entry| Edit {
+            key: entry.key.to_string(),
+            action: Action::Delete,
+            expects: None,
+            lasts: None,
+        })
+        .peekable();
     while deletions.peek().is_some() {
         let edits = deletions.by_ref().take(limits::EDITS_MAX).collect();
         kv.write(edits).await.map_err(doubtful_if_stopped)?;
@@ -349,8 +352,6 @@ pub(super) fn numbers(status: &Status) -> StoreNumbers {
         differs,
         ..
     } = *status;
-    let complete = status.is_complete.into();
-    let kept = status.is_kept.into();
     StoreNumbers {
         keys,
         bytes,
@@ -360,8 +361,8 @@ pub(super) fn numbers(status: &Status) -> StoreNumbers {
         spreading,
         to_come,
         differs,
-        complete,
-        kept,
+        complete: status.is_complete.into(),
+        kept: status.is_kept.into(),
     }
 }
 

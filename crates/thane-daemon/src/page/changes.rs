@@ -274,8 +274,11 @@ impl ChangeLog {
     /// history is complete.
     pub(super) fn history(&self, most: usize) -> (Vec<Change>, u64) {
         let log = lock(&self.log);
-        let is_story = |change: &&Change| change.kind != Kind::Located;
-        let mut changes = merged(log.changes.iter().filter(is_story));
+        let mut changes = merged(
+            log.changes
+                .iter()
+                .filter(|change| change.kind != Kind::Located),
+        );
         let forgotten = changes.len().saturating_sub(most);
         let known_since = changes
             .drain(..forgotten)

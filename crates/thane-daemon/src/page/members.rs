@@ -102,16 +102,18 @@ const ARRIVAL: Duration = Duration::from_secs(5);
 impl Follower {
     /// Records the current members as already known.
     pub(crate) fn catch_up(&mut self, members: &[Member], unreachable: &[Arc<str>]) {
-        let known = |member: &Member| {
-            (
-                Arc::clone(&member.name),
-                Known {
-                    state: state(member, unreachable),
-                    changed: None,
-                },
-            )
-        };
-        self.known = members.iter().map(known).collect_map();
+        self.known = members
+            .iter()
+            .map(|member| {
+                (
+                    Arc::clone(&member.name),
+                    Known {
+                        state: state(member, unreachable),
+                        changed: None,
+                    },
+                )
+            })
+            .collect_map();
     }
 
     /// Whether a member has just arrived or is gone, in which case its services appear or disappear

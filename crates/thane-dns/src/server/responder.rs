@@ -126,22 +126,18 @@ impl Responder {
             // between the two calls.
             let is_loaded = cells.ensure_loaded().is_ok();
             if cells.get(&cell).is_some() {
-                let question = question.to_vec();
-                let cells = cells.clone();
                 return Next::Ask(Box::new(Unfinished::Cell {
                     query,
-                    question,
-                    cells,
+                    question: question.to_vec(),
+                    cells: cells.clone(),
                     cell,
                 }));
             }
             if !is_loaded {
-                let question = question.to_vec();
-                let client = client.clone();
                 return Next::Ask(Box::new(Unfinished::Loading {
                     query,
-                    question,
-                    client,
+                    question: question.to_vec(),
+                    client: client.clone(),
                 }));
             }
         }
@@ -170,12 +166,10 @@ impl Responder {
                 )
             }
             _ => {
-                let question = question.to_vec();
-                let client = client.clone();
                 return Next::Ask(Box::new(Unfinished::Loading {
                     query,
-                    question,
-                    client,
+                    question: question.to_vec(),
+                    client: client.clone(),
                 }));
             }
         };
@@ -204,8 +198,10 @@ impl Responder {
                 matches!(queried, QueryName::Elsewhere | QueryName::Reverse(_))
             };
             if reply.rcode == Rcode::REFUSED && is_foreign() {
-                let question = question.to_vec();
-                return Next::Ask(Box::new(Unfinished::Whole { query, question }));
+                return Next::Ask(Box::new(Unfinished::Whole {
+                    query,
+                    question: question.to_vec(),
+                }));
             }
             if reply
                 .answers

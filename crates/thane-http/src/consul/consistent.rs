@@ -68,11 +68,12 @@ enum Mode {
 impl Mode {
     fn read(params: &Params) -> Result<Self, ApiError> {
         let age_max = params.nonempty("max_stale").map(|text| {
-            let invalid = || ApiError::bad_request(format!("Invalid max_stale value {text:?}"));
             if text == "0" {
                 Ok(Duration::ZERO)
             } else {
-                blocking::parse_duration(text).ok_or_else(invalid)
+                blocking::parse_duration(text).ok_or_else(|| {
+                    ApiError::bad_request(format!("Invalid max_stale value {text:?}"))
+                })
             }
         });
         Ok(match age_max.transpose()?.filter(|age| !age.is_zero()) {

@@ -116,21 +116,23 @@ fn with_digests<'a>(
     let about = of_service.fold(Fingerprint::new().text(&node.name), |hash, text| {
         hash.text(text)
     });
-    let digest = move |check: &thane::services::Check| {
-        let texts = [
-            &*check.id,
-            &check.name,
-            &check.notes,
-            &check.kind,
-            check.health.as_str(),
-        ];
-        texts
-            .into_iter()
-            .chain(index.check_definition(node, &check.id))
-            .fold(about, Fingerprint::text)
-            .finish()
-    };
-    checks.iter().map(digest).zip(entries)
+    checks
+        .iter()
+        .map(move |check| {
+            let texts = [
+                &*check.id,
+                &check.name,
+                &check.notes,
+                &check.kind,
+                check.health.as_str(),
+            ];
+            texts
+                .into_iter()
+                .chain(index.check_definition(node, &check.id))
+                .fold(about, Fingerprint::text)
+                .finish()
+        })
+        .zip(entries)
 }
 
 fn of_node<'a>(

@@ -32,16 +32,16 @@ pub type DeclaredRoute = (&'static str, &'static str, Declaration);
 
 /// Returns the first declaration that matches a request.
 pub(crate) fn find(routes: &[DeclaredRoute], method: &Method, path: &str) -> Option<Declaration> {
-    let matches = |(declared_method, pattern, _): &&DeclaredRoute| {
-        let has_path = pattern
-            .strip_suffix('*')
-            .map_or_else(|| path == *pattern, |prefix| path.starts_with(prefix));
-        has_path
-            && (*declared_method == "*" || declared_method.eq_ignore_ascii_case(method.as_str()))
-    };
     routes
         .iter()
-        .find(matches)
+        .find(|(declared_method, pattern, _)| {
+            let has_path = pattern
+                .strip_suffix('*')
+                .map_or_else(|| path == *pattern, |prefix| path.starts_with(prefix));
+            has_path
+                && (*declared_method == "*"
+                    || declared_method.eq_ignore_ascii_case(method.as_str()))
+        })
         .map(|(.., declaration)| *declaration)
 }
 

@@ -80,8 +80,11 @@ fn names_nothing(response: &Response) -> bool {
 /// Turns a blocking query into a plain read. Returns `None` for any other request.
 pub(super) fn without_blocking(request: &Parts) -> Option<Parts> {
     let blocks = |pair: &&str| pair.starts_with("index=") || pair.starts_with("hash=");
-    let may_block = |query: &&str| query.contains("index=") || query.contains("hash=");
-    let pairs = request.uri.query().filter(may_block)?.split('&');
+    let pairs = request
+        .uri
+        .query()
+        .filter(|query| query.contains("index=") || query.contains("hash="))?
+        .split('&');
     if request.method != Method::GET || !pairs.clone().any(|pair| blocks(&pair)) {
         return None;
     }

@@ -51,8 +51,10 @@ impl Tls {
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret));
         let mut config = config.map_err(|error| cannot(certificate, &error))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let acceptor = TlsAcceptor::from(Arc::new(config));
-        Ok(Self(Arc::new(RwLock::new(Loaded { acceptor, validity }))))
+        Ok(Self(Arc::new(RwLock::new(Loaded {
+            acceptor: TlsAcceptor::from(Arc::new(config)),
+            validity,
+        }))))
     }
 
     /// Uses another certificate and key for all new connections. Open connections are not affected.

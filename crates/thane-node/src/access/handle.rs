@@ -206,13 +206,9 @@ impl Access {
     /// node has stopped.
     pub async fn loaded(&self) -> Result<(), Error> {
         let ensure_loaded = || {
-            let loading = || {
+            self.freshness().is_loaded().then_some(()).ok_or_else(|| {
                 Error::unavailable("this member is still loading the operator records; try again")
-            };
-            self.freshness()
-                .is_loaded()
-                .then_some(())
-                .ok_or_else(loading)
+            })
         };
         loading::wait(LOADING_WAIT_MAX, ensure_loaded, |until| {
             self.node.pause_until(until)

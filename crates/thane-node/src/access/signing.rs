@@ -251,10 +251,11 @@ impl OperatorKey {
         token: &NewToken,
         now: SystemTime,
     ) -> Result<Vec<Record>, Error> {
-        let is_replaced =
-            |it: &Record| it.kind() == kind::TOKEN && Snapshot::name_in(it) == token.name;
-        let (replaced, others): (Vec<_>, _) =
-            known.records().iter().cloned().partition(is_replaced);
+        let (replaced, others): (Vec<_>, _) = known
+            .records()
+            .iter()
+            .cloned()
+            .partition(|it| it.kind() == kind::TOKEN && Snapshot::name_in(it) == token.name);
         let created = self.create_token(&Snapshot::new(known.keys().to_vec(), others), token, now);
         [created]
             .into_iter()

@@ -47,12 +47,14 @@ impl Cells {
             reachable.extend(pong.is_ok().then_some(cell));
         }
         let distances = self.links().await.distances;
-        let measured = |cell: String| {
-            distances
-                .get(&cell)
-                .map(|distance| (cell, distance.round_trip))
-        };
-        let mut nearest: Vec<_> = reachable.into_iter().filter_map(measured).collect();
+        let mut nearest: Vec<_> = reachable
+            .into_iter()
+            .filter_map(|cell| {
+                distances
+                    .get(&cell)
+                    .map(|distance| (cell, distance.round_trip))
+            })
+            .collect();
         nearest.sort_indirect_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
         nearest
     }

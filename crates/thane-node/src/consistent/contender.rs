@@ -299,12 +299,10 @@ impl Contender {
     }
 
     fn write_entry(&self, value: Bytes) -> Step {
-        let key = Arc::clone(&self.entry);
-        let flags = self.ticket.unwrap_or_default();
         Step::Acquire {
-            key,
+            key: Arc::clone(&self.entry),
             value,
-            flags,
+            flags: self.ticket.unwrap_or_default(),
             session: self.session,
         }
     }
@@ -323,11 +321,9 @@ impl Contender {
         let mut steps: Vec<Step> = obsolete
             .map(|key| Step::Delete { key, expects: None })
             .collect();
-        let key = Arc::clone(&self.lock);
-        let value = self.value.clone();
         steps.push(Step::Acquire {
-            key,
-            value,
+            key: Arc::clone(&self.lock),
+            value: self.value.clone(),
             flags: 0,
             session: self.session,
         });

@@ -5,8 +5,7 @@ use std::sync::{Arc, OnceLock, RwLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{Capabilities, Status, calls};
-use thane_core::{CommandError, Error, ErrorKind, Freshness};
+use thane_core::{Capabilities, CommandError, Error, ErrorKind, Freshness, Status, calls};
 use thane_wire::CollectExt;
 use tokio::sync::watch;
 

@@ -60,17 +60,19 @@ pub fn locks(store: &ConsistentStore) -> Vec<LockStatus> {
             None => _ = queues.entry(&pair.key).or_default(),
         }
     }
-    let status = |(key, mut queue): (&str, Vec<Entry<'_>>)| {
-        queue.sort_unstable_by_key(Entry::rank);
-        let held = store.get(key).filter(|pair| pair.holder.is_some());
-        LockStatus {
-            key: key.into(),
-            holder: held.and_then(|pair| pair.holder),
-            value: held.map(|pair| pair.value.clone()).unwrap_or_default(),
-            waiters: queue.iter().map(Entry::waiter).collect(),
-        }
-    };
-    queues.into_iter().map(status).collect()
+    queues
+        .into_iter()
+        .map(|(key, mut queue)| {
+            queue.sort_unstable_by_key(Entry::rank);
+            let held = store.get(key).filter(|pair| pair.holder.is_some());
+            LockStatus {
+                key: key.into(),
+                holder: held.and_then(|pair| pair.holder),
+                value: held.map(|pair| pair.value.clone()).unwrap_or_default(),
+                waiters: queue.iter().map(Entry::waiter).collect(),
+            }
+        })
+        .collect()
 }
 
 /// Lists the waiters for the lock with this key, in order.

@@ -174,10 +174,10 @@ impl Driver {
 
     pub(super) fn dial_overflowed(&mut self, stream: StreamId, to: SocketAddr) {
         self.overflowed(to);
-        let failure = StreamFailure::Other("too many streams are open".to_owned());
-        self.failures
-            .others
-            .push_back(Input::StreamFailed { stream, failure });
+        self.failures.others.push_back(Input::StreamFailed {
+            stream,
+            failure: StreamFailure::Other("too many streams are open".to_owned()),
+        });
     }
 
     pub(super) fn forget_abandoned_queries(&mut self) {

@@ -44,11 +44,10 @@ impl OperatorKey {
     ) -> Result<Record, Error> {
         // Checkpoints rely on a revocation being later than the member's join token, whatever the
         // clocks were.
-        let admits = |token: &&Record| Grant::of(token).is_some_and(|grant| grant.covers(name));
         let tokens = known
             .records()
             .iter()
-            .filter(admits)
+            .filter(|token| Grant::of(token).is_some_and(|grant| grant.covers(name)))
             .filter(|token| known.trusts(token));
         let serial = self.next_serial(known, kind::REVOKED_MEMBER, key, now)?;
         identity::revoke_member(

@@ -387,12 +387,14 @@ async fn ask_all(
 
 /// The index of the response to accept, among those received so far.
 fn believed(responses: &[Option<Result<Answer, Problem>>], kind: Kind) -> Option<usize> {
-    let has = |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Ok(answer)) if answer.has(kind));
     let failed = |response: &Option<Result<Answer, Problem>>| matches!(response, Some(Err(problem)) if problem.is_the_servers());
-    responses.iter().position(has).or_else(|| {
-        let first = responses.iter().position(|response| !failed(response))?;
-        responses[first].is_some().then_some(first)
-    })
+    responses
+        .iter()
+        .position(|response| matches!(response, Some(Ok(answer)) if answer.has(kind)))
+        .or_else(|| {
+            let first = responses.iter().position(|response| !failed(response))?;
+            responses[first].is_some().then_some(first)
+        })
 }
 
 /// Queries one server.

@@ -342,11 +342,10 @@ impl PreparedQueries {
             .into_iter()
             .filter(|(_, session)| has_ended(*session))
         {
-            let is_unchanged = |query: &PreparedQuery| query.definition.session == Some(session);
             self.write(&id, |table| {
                 table
                     .get(&id)
-                    .filter(is_unchanged)
+                    .filter(|query| query.definition.session == Some(session))
                     .map(|_| Action::Delete)
                     .ok_or_else(|| cannot_modify(&id))
             })

@@ -14,9 +14,8 @@ pub use thane_core::topics::authority::{
 };
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
-use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
-use thane_wire::{Error, ErrorKind, legacy_errors};
+use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 
 #[doc(hidden)]
 pub use self::trailers::{Assurance, Hints, relay, relayed};

@@ -82,13 +82,12 @@ fn meant<'a>(voter: &str, members: &[(&'a str, SocketAddr)]) -> Option<&'a str> 
         .or_else(|| voter.parse::<IpAddr>().ok());
     let host = voter.rsplit_once(':').map_or(voter, |(host, _port)| host);
     let label = host.split('.').next().unwrap_or(host);
-    let fits = |(name, at): &&(&str, SocketAddr)| match ip {
+    let mut fitting = members.iter().filter(|(name, at)| match ip {
         Some(ip) => at.ip() == ip && addr.is_none_or(|addr| addr == *at),
         None => [host, label]
             .iter()
             .any(|candidate| candidate.eq_ignore_ascii_case(name)),
-    };
-    let mut fitting = members.iter().filter(fits);
+    });
     let first = fitting.next()?;
     fitting.next().is_none().then_some(first.0)
 }

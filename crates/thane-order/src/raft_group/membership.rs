@@ -92,8 +92,10 @@ impl<M: Member> RaftGroup<M> {
     /// Removes a member's disks that have no vote. Returns whether it had any.
     async fn remove_learners(&self, name: &str) -> Result<bool, Error> {
         let members = self.metrics().membership_config.membership().clone();
-        let is_named = |id: &DiskId| members.get_node(id).is_some_and(|node| node.addr == name);
-        let learners = members.non_write_voter_ids().filter(is_named).collect_set();
+        let learners = members
+            .non_write_voter_ids()
+            .filter(|id| members.get_node(id).is_some_and(|node| node.addr == name))
+            .collect_set();
         if learners.is_empty() {
             return Ok(false);
         }

@@ -108,12 +108,11 @@ impl SimDisk {
     }
 
     pub(super) fn has_message(&self, text: &str) -> bool {
-        let contains = |entry: &bytes::Bytes| {
+        self.state().content.log.values().any(|entry| {
             entry
                 .windows(text.len())
                 .any(|part| part == text.as_bytes())
-        };
-        self.state().content.log.values().any(contains)
+        })
     }
 
     /// Purges the log without writing the snapshot, as a crash of an earlier version could.

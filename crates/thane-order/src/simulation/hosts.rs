@@ -120,19 +120,21 @@ pub(super) struct Host {
 impl World {
     pub(super) fn new(seed: u64, bug: Bug, first_voters: Names, members: Names) -> Arc<Self> {
         let mut rng = SimRng::new(seed, "network", 0);
-        let host = |name: &&str| {
-            let state = HostState {
-                disk: SimDisk::new(Content::default(), bug),
-                life: 0,
-                is_up: false,
-                services: BTreeMap::new(),
-                running: None,
-                delivered: BTreeMap::new(),
-                clock: rng.between(0, 5000) as u64,
-            };
-            ((*name).to_owned(), state)
-        };
-        let hosts = members.iter().map(host).collect();
+        let hosts = members
+            .iter()
+            .map(|name| {
+                let state = HostState {
+                    disk: SimDisk::new(Content::default(), bug),
+                    life: 0,
+                    is_up: false,
+                    services: BTreeMap::new(),
+                    running: None,
+                    delivered: BTreeMap::new(),
+                    clock: rng.between(0, 5000) as u64,
+                };
+                ((*name).to_owned(), state)
+            })
+            .collect();
         let state = Mutex::new(State {
             rng,
             hosts,
@@ -615,11 +617,10 @@ impl Member for Host {
                     .filter_map(|host| Some(*host.delivered.last_key_value()?.0))
                     .max();
                 let has_begun = highest.is_some() && self.world.bug != Bug::ForgetsThePast;
-                let highest = highest.unwrap_or_default();
                 Reply::Past(Past {
                     is_certain: true,
                     has_begun,
-                    highest,
+                    highest: highest.unwrap_or_default(),
                     is_doubted: false,
                 })
             }

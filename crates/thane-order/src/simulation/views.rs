@@ -138,14 +138,19 @@ impl Views {
             .acknowledged
             .last()
             .map_or(0, |(_, revision)| *revision);
-        let problem = |(name, (view, _)): (&String, &(View, _))| {
-            if view.freshness() != Freshness::Current || view.replica().revision() < acknowledged {
-                return Some(format!("{name} has not caught up: {}", view.problem()));
-            }
-            (state.watched.get(name) != Some(&register(view)))
-                .then(|| format!("the watcher at {name} missed a change"))
-        };
-        state.running.iter().filter_map(problem).collect()
+        state
+            .running
+            .iter()
+            .filter_map(|(name, (view, _))| {
+                if view.freshness() != Freshness::Current
+                    || view.replica().revision() < acknowledged
+                {
+                    return Some(format!("{name} has not caught up: {}", view.problem()));
+                }
+                (state.watched.get(name) != Some(&register(view)))
+                    .then(|| format!("the watcher at {name} missed a change"))
+            })
+            .collect()
     }
 }
 

@@ -56,10 +56,9 @@ impl<'a> Draft<'a> {
 
     /// Returns a mutable copy of the entry.
     pub(super) fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
-        let before = || self.state.entries.get(id).map(|entry| Entry::clone(entry));
         self.entries
             .entry(id.clone())
-            .or_insert_with(before)
+            .or_insert_with(|| self.state.entries.get(id).map(|entry| Entry::clone(entry)))
             .as_mut()
     }
 
@@ -267,12 +266,10 @@ impl<'a> Draft<'a> {
             ),
             None => (definition.initial, String::new(), false, None),
         };
-        let name = definition.name.clone();
-        let notes = definition.notes.clone();
         entry.set_check(Check {
             id: id.clone(),
-            name,
-            notes,
+            name: definition.name.clone(),
+            notes: definition.notes.clone(),
             kind: kind.to_owned(),
             health,
             output,

@@ -54,9 +54,10 @@ impl From<External> for Registration {
             None => registration.keeps_node = true,
         }
         registration.service = service;
-        let convert =
-            |ExternalCheck { service, check }| external::ExternalCheck::new(service, check);
-        registration.checks = checks.into_iter().map(convert).collect();
+        registration.checks = checks
+            .into_iter()
+            .map(|ExternalCheck { service, check }| external::ExternalCheck::new(service, check))
+            .collect();
         registration
     }
 }

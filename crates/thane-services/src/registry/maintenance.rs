@@ -91,14 +91,11 @@ impl Draft<'_> {
         } else {
             "Service Maintenance Mode"
         };
-        let id = id.to_owned();
-        let name = name.to_owned();
-        let kind = KIND.to_owned();
         let check = Check {
-            id,
-            name,
+            id: id.to_owned(),
+            name: name.to_owned(),
             notes,
-            kind,
+            kind: KIND.to_owned(),
             health: Health::Critical,
             output: String::new(),
         };

@@ -191,14 +191,13 @@ impl Aging {
         };
         let name = self.world.name(host);
         let theirs = records(host)?;
-        let never_expires = |record: &&Record| {
-            record.kind() == kind::TOKEN
-                && wire::decode(record.body())
-                    .is_ok_and(|TokenBody { expires, .. }| expires.is_none())
-        };
         let lasting = theirs
             .iter()
-            .filter(never_expires)
+            .filter(|record| {
+                record.kind() == kind::TOKEN
+                    && wire::decode(record.body())
+                        .is_ok_and(|TokenBody { expires, .. }| expires.is_none())
+            })
             .map(|record| &record.id()[..]);
         if !lasting.eq(self.tokens.lasting.iter().map(|id| &id[..])) {
             return Some(format!(

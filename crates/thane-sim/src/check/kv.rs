@@ -30,14 +30,13 @@ struct Done {
 
 /// All values under a key: the one that wins, and its concurrent siblings.
 pub fn values(entry: &Entry) -> BTreeSet<String> {
-    let text = |value: &Value| {
-        value
-            .bytes()
-            .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
-    };
     std::iter::once(&entry.value)
         .chain(&entry.others)
-        .filter_map(text)
+        .filter_map(|value| {
+            value
+                .bytes()
+                .map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+        })
         .collect_set()
 }
 

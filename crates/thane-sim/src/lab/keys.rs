@@ -352,11 +352,12 @@ pub const KEYS: &[Key] = &[
         "Number of zones, over which the members are spread evenly.",
         |setup, text| {
             let count = whole(text, 2, 1000_usize)?;
-            let zone = |number: usize| Zone {
-                name: format!("zone-{number}"),
-                hosts: 1,
-            };
-            let zones = (1..=count).map(zone).collect();
+            let zones = (1..=count)
+                .map(|number| Zone {
+                    name: format!("zone-{number}"),
+                    hosts: 1,
+                })
+                .collect();
             let apart = Latency::Constant(Duration::from_millis(20));
             setup.topology = Topology::Zones(Zones {
                 zones,

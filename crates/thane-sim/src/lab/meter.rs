@@ -272,13 +272,12 @@ impl Meter {
             self.seats[member as usize].crash = Some(self.crashes.len());
             let suspected = None;
             let unaware = None;
-            let delays = Vec::new();
             self.crashes.push(CrashRecord {
                 member,
                 at,
                 silent,
                 suspected,
-                delays,
+                delays: Vec::new(),
                 avoiding: BTreeSet::new(),
                 avoided: None,
                 unaware,

@@ -318,7 +318,7 @@ impl Setup {
         // A matrix replaces the scenario's zones.
         let is_replaced =
             matches!(name, "zones" | "zone_latency") && self.given.contains_key("matrix");
-        let of_base = || {
+        self.given.get(name).map(String::as_str).or_else(|| {
             let sets = self
                 .scenario
                 .and_then(gallery::find)
@@ -328,8 +328,7 @@ impl Setup {
                 .rev()
                 .find(|(key, _)| *key == name)
                 .map(|(_, value)| *value)
-        };
-        self.given.get(name).map(String::as_str).or_else(of_base)
+        })
     }
 
     fn is_set(&self, name: &str) -> bool {

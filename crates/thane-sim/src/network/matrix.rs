@@ -255,15 +255,14 @@ impl Matrix {
     }
 
     fn to_csv(&self) -> String {
-        let row = |row: &[f32]| {
-            row.iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(",")
-        };
         self.rtts
             .chunks(self.places)
-            .map(row)
+            .map(|row| {
+                row.iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(",")
+            })
             .collect::<Vec<_>>()
             .join("\n")
     }

@@ -208,11 +208,12 @@ impl PaperTable {
 /// Formats a column. If all values are integers, they are printed without decimals.
 fn figures(values: impl Iterator<Item = Option<f64>> + Clone) -> Vec<String> {
     let are_counts = values.clone().flatten().all(|value| value.fract() == 0.0);
-    let shown = |value: Option<f64>| match value {
-        Some(count) if are_counts => format!("{count:.0}"),
-        _ => figure(value),
-    };
-    values.map(shown).collect()
+    values
+        .map(|value| match value {
+            Some(count) if are_counts => format!("{count:.0}"),
+            _ => figure(value),
+        })
+        .collect()
 }
 
 /// Formats a value with three or four significant digits, or as a dash if it is missing.

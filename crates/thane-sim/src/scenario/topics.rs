@@ -156,11 +156,13 @@ impl Run<'_> {
 }
 
 fn ids(items: &[Delivery]) -> Vec<MessageId> {
-    let id = |item: &Delivery| match item {
-        Delivery::Message { sender, number, .. } => Some((sender.clone(), *number)),
-        Delivery::Gap { .. } => None,
-    };
-    items.iter().filter_map(id).collect()
+    items
+        .iter()
+        .filter_map(|item| match item {
+            Delivery::Message { sender, number, .. } => Some((sender.clone(), *number)),
+            Delivery::Gap { .. } => None,
+        })
+        .collect()
 }
 
 /// Finds messages that one member has, but that another member is missing without having reported a

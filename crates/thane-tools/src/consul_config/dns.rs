@@ -28,9 +28,9 @@ impl Translation<'_> {
     fn recursors(&mut self) -> Result<(), InvalidInput> {
         let mut recursors = self.source.texts("recursors")?;
         recursors.extend(self.source.text("recursor")?);
-        let is_address =
-            |text: &&str| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok();
-        let (addresses, names): (Vec<_>, Vec<_>) = recursors.into_iter().partition(is_address);
+        let (addresses, names): (Vec<_>, Vec<_>) = recursors
+            .into_iter()
+            .partition(|text| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok());
         if !names.is_empty() {
             let consequence = format!(
                 "A recursor must be an IP address, so DNS would not forward to {}.",

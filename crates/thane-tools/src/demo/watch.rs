@@ -93,12 +93,10 @@ fn follow_client(client: &mut Client, send: impl Fn(Word) -> bool) -> Result<(),
             match record {
                 Record::Members(record) => {
                     for member in record.members {
-                        let event = record.event.clone();
-                        let by = record.by.clone();
                         send(Word::Member {
-                            event,
+                            event: record.event.clone(),
                             member: member.name,
-                            by,
+                            by: record.by.clone(),
                         });
                     }
                 }

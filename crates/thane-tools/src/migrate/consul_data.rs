@@ -123,13 +123,19 @@ impl Part {
                 .filter(|part| has_key || *part != Self::Acl)
                 .collect());
         }
-        let named = |name: &str| match Self::ALL.into_iter().find(|part| part.name() == name) {
-            Some(Self::Acl) if !has_key => Err(Failure::Usage("-only=acl requires -operator-key.")),
-            part => part.ok_or(Failure::Usage(
-                "-only must be keys, services, queries or acl.",
-            )),
-        };
-        parsed.comma_separated(ONLY).map(named).collect()
+        parsed
+            .comma_separated(ONLY)
+            .map(
+                |name| match Self::ALL.into_iter().find(|part| part.name() == name) {
+                    Some(Self::Acl) if !has_key => {
+                        Err(Failure::Usage("-only=acl requires -operator-key."))
+                    }
+                    part => part.ok_or(Failure::Usage(
+                        "-only must be keys, services, queries or acl.",
+                    )),
+                },
+            )
+            .collect()
     }
 }
 

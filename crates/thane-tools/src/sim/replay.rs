@@ -184,8 +184,10 @@ fn check_member(selection: &Selection, timeline: &Timeline<'_>, view: &dyn View)
     if names.contains(name) {
         return Ok(());
     }
-    let like = |known: &&String| known.to_lowercase() == name.to_lowercase();
-    let near = names.iter().find(like).map(String::as_str);
+    let near = names
+        .iter()
+        .find(|known| known.to_lowercase() == name.to_lowercase())
+        .map(String::as_str);
     let near = near.or_else(|| nearest(name, names.iter().map(String::as_str)));
     let meant = near
         .map(|near| format!("; did you mean '{near}'?"))

@@ -56,16 +56,15 @@ pub struct Explanation {
 impl Explanation {
     /// Returns when the member was marked as unreachable, if it still has the mark.
     pub fn unreachable_since_ns(&self) -> Option<i64> {
-        let keeps_mark = |record: &&EvidenceRecord| {
-            matches!(record.state.as_str(), "alive" | "suspect")
-                && record.incarnation == self.incarnation
-                && record.kind != "mark-expired"
-        };
         let mark = self
             .evidence
             .iter()
             .rev()
-            .take_while(keeps_mark)
+            .take_while(|record| {
+                matches!(record.state.as_str(), "alive" | "suspect")
+                    && record.incarnation == self.incarnation
+                    && record.kind != "mark-expired"
+            })
             .find(|record| record.kind == "silent");
         mark.map(|record| record.at_ns)
     }

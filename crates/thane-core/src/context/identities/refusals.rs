@@ -63,11 +63,13 @@ pub(crate) fn is_ban(reason: Refusal) -> bool {
 impl Refusals {
     /// A bare refusal counts only while it is recent and the node has no live peer.
     pub(crate) fn exclusion(&self, now: Time, live_peers: usize) -> Option<Exclusion> {
-        let counts = |it: &LastRefusal| live_peers == 0 && now.since(it.at) < MEMORY;
-        let by_peer = self.unresolved.filter(counts).map(|it| Exclusion {
-            reason: it.reason,
-            by: Some(it.by),
-        });
+        let by_peer = self
+            .unresolved
+            .filter(|it| live_peers == 0 && now.since(it.at) < MEMORY)
+            .map(|it| Exclusion {
+                reason: it.reason,
+                by: Some(it.by),
+            });
         self.own_ban
             .map(|reason| Exclusion { reason, by: None })
             .or(by_peer)

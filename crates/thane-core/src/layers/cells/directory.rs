@@ -186,19 +186,18 @@ impl Directory {
 
     /// The cells that are roots. The summaries of the others are not parsed.
     pub(super) fn roots(&self, now: Time) -> impl Iterator<Item = Listing> {
-        let may_be_root = |entry: &Entry| {
-            let head = entry
-                .value
-                .bytes()
-                .and_then(|text| text.split(|byte| *byte == b'\n').next());
-            head.is_some_and(|head| {
-                head.split(|byte| *byte == b' ')
-                    .any(|word| word == ROOT.as_bytes())
-            })
-        };
         self.0
             .all(DIRECTORY_PREFIX)
-            .filter(may_be_root)
+            .filter(|entry| {
+                let head = entry
+                    .value
+                    .bytes()
+                    .and_then(|text| text.split(|byte| *byte == b'\n').next());
+                head.is_some_and(|head| {
+                    head.split(|byte| *byte == b' ')
+                        .any(|word| word == ROOT.as_bytes())
+                })
+            })
             .filter_map(move |entry| self.listing(&entry, now))
     }
 

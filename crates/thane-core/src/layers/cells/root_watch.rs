@@ -38,17 +38,16 @@ impl Cells {
     pub(super) fn find_roots(&mut self, cx: &mut LayerContext<'_>) {
         let watch = &mut self.root_watch;
         let now = cx.now();
-        let contacts = |root: Listing| {
-            root.summary
-                .contacts
-                .iter()
-                .map(|contact| contact.addr)
-                .collect()
-        };
         let mut roots: Vec<_> = directory(cx)
             .roots(now)
             .filter(|root| root.name != self.own.name)
-            .map(contacts)
+            .map(|root| {
+                root.summary
+                    .contacts
+                    .iter()
+                    .map(|contact| contact.addr)
+                    .collect()
+            })
             .collect();
         if roots.is_empty() {
             return;

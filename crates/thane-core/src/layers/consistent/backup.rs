@@ -50,11 +50,10 @@ impl ConsistentStore {
     /// process, so it is meaningless by the time a backup is restored. The values share their
     /// memory with the store.
     pub fn backup(&self) -> KeysBackup {
-        let outlives_its_holder = |pair: &&Pair| {
+        let pairs = self.pairs.iter().filter(|pair| {
             let session = pair.holder.and_then(|holder| self.session(holder.session));
             session.is_none_or(|session| session.on_end == OnEnd::Release)
-        };
-        let pairs = self.pairs.iter().filter(outlives_its_holder);
+        });
         let pairs = pairs
             .map(|pair| Pair {
                 holder: None,

@@ -162,17 +162,19 @@ pub struct SavedPart {
 /// Returns the parts in these saved writes. `now` is the wall-clock time, in milliseconds since 1970.
 pub fn parts(writes: &Bytes, now: u64) -> Vec<SavedPart> {
     let writes = wire::decode(writes).map_or(Vec::new(), |SavedWrites { writes }| writes);
-    let part = |SavedWrite { write, expires, .. }| {
-        // The backup may come from a clock that was ahead.
-        let lease = write.until.saturating_sub(write.time / 1000);
-        let left = Duration::from_millis(expires.saturating_sub(now).min(lease));
-        SavedPart {
-            name: write.payload.name().to_owned(),
-            amount: write.payload.count(),
-            left: (write.until > 0).then_some(left),
-        }
-    };
-    writes.into_iter().map(part).collect()
+    writes
+        .into_iter()
+        .map(|SavedWrite { write, expires, .. }| {
+            // The backup may come from a clock that was ahead.
+            let lease = write.until.saturating_sub(write.time / 1000);
+            let left = Duration::from_millis(expires.saturating_sub(now).min(lease));
+            SavedPart {
+                name: write.payload.name().to_owned(),
+                amount: write.payload.count(),
+                left: (write.until > 0).then_some(left),
+            }
+        })
+        .collect()
 }
 
 fn save_writes(contents: &Contents, key: Key<'_>, value: Option<&Bytes>) -> Bytes {

@@ -178,12 +178,11 @@ impl Command for OperatorCommand {
                 }
                 Self::Serve { request } => {
                     let response = replica.respond(cx, &request);
-                    let invalid = |error| {
-                        Error::invalid(format!("invalid request for operator records: {error}"))
-                    };
                     return response
                         .map(|response| OperatorAnswer::Response(response.into()))
-                        .map_err(invalid);
+                        .map_err(|error| {
+                            Error::invalid(format!("invalid request for operator records: {error}"))
+                        });
                 }
                 Self::Reconciled => replica.reconciled(),
                 Self::MetOlderPeer => replica.met_older_peer(cx),

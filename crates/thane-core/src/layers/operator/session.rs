@@ -250,12 +250,14 @@ pub(super) fn offer(contents: &Contents, first: u8, sums: &[Fingerprint]) -> Res
 
 /// Responds to [`Request::Trade`].
 pub(super) fn trade(contents: &Contents, wanted: &[Fingerprint], rejected: u32) -> Response {
-    let find = |fingerprint| {
-        contents
-            .shared(fingerprint)
-            .or_else(|| contents.with_history().shared(fingerprint))
-    };
-    let found: Vec<_> = wanted.iter().map(find).collect();
+    let found: Vec<_> = wanted
+        .iter()
+        .map(|fingerprint| {
+            contents
+                .shared(fingerprint)
+                .or_else(|| contents.with_history().shared(fingerprint))
+        })
+        .collect();
     let fitting = page_len(found.iter().flatten().copied());
     let mut positions = found
         .iter()

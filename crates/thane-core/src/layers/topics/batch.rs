@@ -241,11 +241,13 @@ impl MessageBatch {
             })
             .collect();
         w.bytes(&names).array(payloads.len());
-        let write_payload = |payload: &Bytes| {
-            Writer::rpc(&mut bytes).bytes(payload);
-            bytes.len()
-        };
-        let payload_ends = payloads.iter().map(write_payload).collect();
+        let payload_ends = payloads
+            .iter()
+            .map(|payload| {
+                Writer::rpc(&mut bytes).bytes(payload);
+                bytes.len()
+            })
+            .collect();
         let mut w = Writer::rpc(&mut bytes);
         w.bytes(previous_digest);
         if !origins.is_empty() {

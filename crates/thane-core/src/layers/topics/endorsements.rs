@@ -46,13 +46,12 @@ impl Endorsement {
         let credential = identity.credential();
         let signature = identity.sign(Label::TopicKey, &statement(publisher, &key, made));
         let by = credential.name().into();
-        let admission = credential.admission;
         Self {
             publisher: publisher.clone(),
             key,
             made,
             by,
-            admission,
+            admission: credential.admission,
             signature,
         }
     }
@@ -109,12 +108,15 @@ impl Topics {
             .filter(|member| !is_authority(member));
         let endorsements = members.flat_map(|member| self.members.endorsements(member));
         let valid = endorsements.filter(|it| directory.accepts_messages_of(&it.by, &it.admission));
-        let identity = |Endorsement { by, admission, .. }: &Endorsement| Admitted {
-            name: by.to_string(),
-            key: admission.key,
-            token: admission.token,
-        };
-        valid.map(identity).collect_set().into_iter().collect()
+        valid
+            .map(|Endorsement { by, admission, .. }| Admitted {
+                name: by.to_string(),
+                key: admission.key,
+                token: admission.token,
+            })
+            .collect_set()
+            .into_iter()
+            .collect()
     }
 
     /// Checks a signature against the publisher's endorsed keys. An endorsement may still be on its

@@ -272,12 +272,10 @@ impl Topics {
     }
 
     fn list(&self, now: Time) -> Vec<Summary> {
-        let is_topic =
-            |definition: &&Definition| !definition.is_deleted && definition.name != authority::NAME;
         let mut all: Vec<_> = self
             .registry
             .all()
-            .filter(is_topic)
+            .filter(|definition| !definition.is_deleted && definition.name != authority::NAME)
             .chain(self.archive.all())
             .map(|definition| self.summary(definition, now))
             .collect();

@@ -160,11 +160,10 @@ impl Generations {
 
     /// Returns the ordinal of the generation that was running at this time.
     pub(super) fn at(&self, at: u64) -> u32 {
-        let began = |generation: &&Generation| generation.began <= at;
         self.all
             .iter()
             .rev()
-            .find(began)
+            .find(|generation| generation.began <= at)
             .map_or(0, |generation| generation.ordinal)
     }
 

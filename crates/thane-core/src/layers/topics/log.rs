@@ -588,12 +588,11 @@ impl Log {
         };
         let is_history = self.is_loading_history && is_old;
         let arrived = at.cast_signed();
-        let generation = self.generation;
         let entry = Entry {
             position: self.next,
             at,
             arrived,
-            generation,
+            generation: self.generation,
             is_history,
             kind,
         };

@@ -201,14 +201,13 @@ impl Wire for VersionVector {
                 limit,
             });
         }
-        let publisher = |_| {
-            Ok((
-                r.u64("publisher")?,
-                bounded(IntervalSet::read(r, "numbers")?),
-            ))
-        };
         let publishers = (0..count)
-            .map(publisher)
+            .map(|_| {
+                Ok((
+                    r.u64("publisher")?,
+                    bounded(IntervalSet::read(r, "numbers")?),
+                ))
+            })
             .collect::<Result<_, DecodeError>>()?;
         Ok(Self {
             publishers,

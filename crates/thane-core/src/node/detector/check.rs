@@ -431,9 +431,6 @@ impl FailureDetector {
         let Some(suspicion) = cx.table[id].suspicion() else {
             return;
         };
-        let alive = |other: &MemberId| {
-            *other != own && *other != id && cx.table[*other].state == State::Alive
-        };
         let observers = observers_of(cx, id);
         let accusers = suspicion
             .accusers()
@@ -444,7 +441,7 @@ impl FailureDetector {
             .iter()
             .copied()
             .chain(accusers)
-            .filter(alive)
+            .filter(|other| *other != own && *other != id && cx.table[*other].state == State::Alive)
             .collect();
         notified.truncate(WITNESSES);
         let more = cx.choose_with_keys(WITNESSES - notified.len(), |other, entry| {
@@ -594,10 +591,14 @@ impl FailureDetector {
 
     /// The number of members that could confirm a refusal, up to `most`.
     fn possible_witnesses(cx: &Context, id: MemberId, limit: usize) -> usize {
-        let able = |other: &&MemberId| {
-            **other != cx.own && **other != id && cx.table[**other].state == State::Alive
-        };
-        cx.table.ring().iter().filter(able).take(limit).count()
+        cx.table
+            .ring()
+            .iter()
+            .filter(|other| {
+                **other != cx.own && **other != id && cx.table[**other].state == State::Alive
+            })
+            .take(limit)
+            .count()
     }
 
     /// Returns the number of refused connections needed for a verdict. Fewer accusers mean more

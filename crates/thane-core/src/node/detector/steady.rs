@@ -724,13 +724,12 @@ impl FailureDetector {
         let complaints = self
             .watched(cx, name)
             .map(|watched| watched.complaints.as_slice());
-        let counts = move |complaint: &&Complaint| {
-            now.since(complaint.at) < window && self.is_trusted_hash(cx, complaint.hash)
-        };
         complaints
             .unwrap_or_default()
             .iter()
-            .filter(counts)
+            .filter(move |complaint| {
+                now.since(complaint.at) < window && self.is_trusted_hash(cx, complaint.hash)
+            })
             .map(|it| &it.by)
     }
 

@@ -166,12 +166,10 @@ impl Node {
     /// Returns whether the member needed a handshake.
     fn greet(&mut self, name: &Arc<str>) -> bool {
         let cx = &mut self.cx;
-        let is_peer =
-            |id: &_| *id != cx.own && cx.table[*id].is_live() && cx.uses_datagram_keys(*id);
         let Some(id) = cx
             .table
             .find(name)
-            .filter(is_peer)
+            .filter(|id| *id != cx.own && cx.table[*id].is_live() && cx.uses_datagram_keys(*id))
             .filter(|_| cx.life == LifeState::Alive)
         else {
             return false;

@@ -102,13 +102,12 @@ fn bracket_char(cursor: &mut Cursor<'_>, open: &str) -> Result<u32, PatternError
     if cursor.rest.starts_with('\\') {
         return escape::character(cursor);
     }
-    let unclosed = || {
+    cursor.peek().ok_or_else(|| {
         cursor.error_at(
             open,
             "unclosed character class; add a ], or write \\[ for a literal bracket",
         )
-    };
-    cursor.peek().ok_or_else(unclosed)?;
+    })?;
     Ok(cursor.next().map_or(0, u32::from))
 }
 

@@ -33,21 +33,23 @@ pub(super) fn ignored_protections(shown: &str, text: &str, tree: &Tree) -> Vec<I
             "clients have full access without a token",
         ),
     ];
-    let find = |(wanted, consequence)| {
-        let entry = entries(tree)
-            .iter()
-            .find(|entry| protection(entry) == Some(wanted))?;
-        let place = place(shown, text, entry.at);
-        let what = format!(
-            "{place}: Thane ignores the Consul setting {}, so {consequence}",
-            entry.name
-        );
-        Some(Ignored {
-            protection: wanted,
-            what,
+    consequences
+        .into_iter()
+        .filter_map(|(wanted, consequence)| {
+            let entry = entries(tree)
+                .iter()
+                .find(|entry| protection(entry) == Some(wanted))?;
+            let place = place(shown, text, entry.at);
+            let what = format!(
+                "{place}: Thane ignores the Consul setting {}, so {consequence}",
+                entry.name
+            );
+            Some(Ignored {
+                protection: wanted,
+                what,
+            })
         })
-    };
-    consequences.into_iter().filter_map(find).collect()
+        .collect()
 }
 
 fn protection(entry: &Entry) -> Option<Protection> {

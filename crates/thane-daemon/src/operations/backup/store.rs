@@ -209,12 +209,12 @@ fn counter_actions(
         .iter()
         .filter(|part| part.left == Some(Duration::ZERO));
     let wanted = expired.fold(sum, |sum, part| sum.saturating_sub(part.amount));
-    let is_plain =
-        |entry: &&Entry| entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty();
-    let difference = entry.filter(is_plain).and_then(|entry| match entry.value {
-        Value::Counter(present) => wanted.checked_sub(present),
-        _ => None,
-    });
+    let difference = entry
+        .filter(|entry| entry.ends.is_none() && saved.expires.is_none() && entry.others.is_empty())
+        .and_then(|entry| match entry.value {
+            Value::Counter(present) => wanted.checked_sub(present),
+            _ => None,
+        });
     match difference {
         Some(0) => Vec::new(),
         // Unlike a deletion, this cannot collide with a concurrent increment, even on an earlier

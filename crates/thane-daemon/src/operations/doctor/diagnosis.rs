@@ -73,12 +73,16 @@ impl Backend {
         operator::add(node, &survey, &mut diagnosis);
         diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
-        let exposed = |Exposure { kind, what, remedy }| Exposed {
-            kind: kind.to_owned(),
-            what,
-            remedy,
-        };
-        diagnosis.exposure = agent.exposures().await.into_iter().map(exposed).collect();
+        diagnosis.exposure = agent
+            .exposures()
+            .await
+            .into_iter()
+            .map(|Exposure { kind, what, remedy }| Exposed {
+                kind: kind.to_owned(),
+                what,
+                remedy,
+            })
+            .collect();
         add_services(agent, &mut diagnosis);
         add_cells(node, &mut diagnosis).await;
         let members = node.members().await;
@@ -306,10 +310,9 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
 /// out.
 fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
     let health = |instance: &Instance| Health::worst(&instance.service.checks);
-    let is_there = |instance: &&&Instance| Health::worst(&instance.node.checks) != Health::Critical;
     let failing: Vec<_> = instances
         .iter()
-        .filter(is_there)
+        .filter(|instance| Health::worst(&instance.node.checks) != Health::Critical)
         .filter(|instance| health(instance) != Health::Passing)
         .collect();
     let worst = failing.iter().max_by_key(|instance| health(instance))?;

@@ -125,13 +125,12 @@ impl Reports {
     /// The leader that can reach a majority. A partitioned leader may not know yet that it has been
     /// replaced.
     fn leader(&self) -> Option<(&str, &VoterStatus)> {
-        let leads = |(name, status): &(&str, &VoterStatus)| {
-            status.leader.as_deref() == Some(name)
-                && status.problem.is_none()
-                && has_majority(status)
-        };
         self.all()
-            .filter(leads)
+            .filter(|(name, status)| {
+                status.leader.as_deref() == Some(name)
+                    && status.problem.is_none()
+                    && has_majority(status)
+            })
             .max_by_key(|(_, status)| status.term)
     }
 

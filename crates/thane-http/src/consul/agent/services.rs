@@ -221,9 +221,10 @@ impl<'a> HealthOfService<'a> {
     fn new(service: &'a Service, checks: &ChecksByService<'a>, node: &'a str) -> (Health, Self) {
         let checks = checks.affecting(&service.id);
         let health = Health::worst(checks.iter().map(|it| &it.check));
-        let entry =
-            |own: &&'a OwnCheck| CheckEntry::new(&own.check, node, own.service.as_deref(), 0, 0);
-        let checks = checks.iter().map(entry).collect();
+        let checks = checks
+            .iter()
+            .map(|own| CheckEntry::new(&own.check, node, own.service.as_deref(), 0, 0))
+            .collect();
         let service = ServiceEntry::own(service);
         (
             health,

@@ -116,13 +116,14 @@ fn denied(principal: &Principal, operations: &[Operation]) -> Vec<Failure> {
         .iter()
         .enumerate()
         .filter(|(_, need)| !principal.meets(need));
-    let failure = |(op_index, _)| Failure {
-        op_index,
-        what: first
-            .take()
-            .unwrap_or_else(|| "Permission denied".to_owned()),
-    };
-    unmet.map(failure).collect()
+    unmet
+        .map(|(op_index, _)| Failure {
+            op_index,
+            what: first
+                .take()
+                .unwrap_or_else(|| "Permission denied".to_owned()),
+        })
+        .collect()
 }
 
 /// Removes the keys of a `get-tree` that the principal may not read.

@@ -67,10 +67,9 @@ impl Flags {
     }
 
     pub(super) fn get(&self, key: &str, value: &[u8]) -> u64 {
-        let of_value = |(_, of): &&(u64, u64)| *of == digest(value);
         self.0
             .get(key)
-            .filter(of_value)
+            .filter(|(_, of)| *of == digest(value))
             .map_or(0, |(flags, _)| *flags)
     }
 }

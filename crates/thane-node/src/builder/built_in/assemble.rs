@@ -65,10 +65,10 @@ pub(in crate::builder) fn start(
 fn write_behind(mut storage: Box<dyn Storage>, pacer: Option<Arc<WritePacer>>) -> Keep {
     Box::new(move |records: &[Record]| {
         let mut write = || {
-            let decode = |record: &Record| {
-                changes(&record.bytes).map(|rows| Changes::new(record.layer, rows))
-            };
-            let changes: Result<Vec<_>, _> = records.iter().map(decode).collect();
+            let changes: Result<Vec<_>, _> = records
+                .iter()
+                .map(|record| changes(&record.bytes).map(|rows| Changes::new(record.layer, rows)))
+                .collect();
             changes
                 .map_err(|error| error.to_string())
                 .and_then(|changes| storage.write(&changes))

@@ -593,10 +593,9 @@ impl Index {
             .entry(name)
             .or_default()
             .insert(instance_key.clone());
-        let service = Arc::new(service);
         let instance = Instance {
             node,
-            service,
+            service: Arc::new(service),
             created,
             changed,
             digest,

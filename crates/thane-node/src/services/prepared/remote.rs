@@ -129,13 +129,11 @@ impl Encoded {
             .map(|bytes| wire::decode(&Bytes::from(bytes)))
             .transpose()
             .ok()?;
-        let name = name.into();
-        let owner = owner.into();
         let digest = 0;
         let health_digest = 0;
         let node = Arc::new(catalog::Node {
-            name,
-            owner,
+            name: name.into(),
+            owner: owner.into(),
             address,
             meta,
             checks,

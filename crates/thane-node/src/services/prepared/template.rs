@@ -72,9 +72,9 @@ impl Variables<'_> {
         while let Some((literal, after)) = rest.split_once('$') {
             expanded.push_str(literal);
             if let Some(inside) = after.strip_prefix('{') {
-                let unclosed =
-                    || invalid(&format!("Bad format '{text}': a closing brace is missing"));
-                let (expression, after) = inside.split_once('}').ok_or_else(unclosed)?;
+                let (expression, after) = inside.split_once('}').ok_or_else(|| {
+                    invalid(&format!("Bad format '{text}': a closing brace is missing"))
+                })?;
                 expanded.push_str(self.value(expression.trim()).ok_or_else(|| {
                     invalid(&format!(
                         "Bad evaluation for '{text}': unknown variable '{expression}'; use \

@@ -202,19 +202,20 @@ impl<T> Proposer<T> {
         } else {
             &[]
         };
-        let merge = |run: &[Proposal<T>]| {
-            let mut payloads = Vec::with_capacity(run.len());
-            payloads.extend(
-                run.iter()
-                    .flat_map(|proposal| &proposal.item.payloads)
-                    .cloned(),
-            );
-            Item {
-                payloads,
-                ..run[0].item
-            }
-        };
-        let items: Vec<Item> = runs(proposals).map(merge).collect();
+        let items: Vec<Item> = runs(proposals)
+            .map(|run| {
+                let mut payloads = Vec::with_capacity(run.len());
+                payloads.extend(
+                    run.iter()
+                        .flat_map(|proposal| &proposal.item.payloads)
+                        .cloned(),
+                );
+                Item {
+                    payloads,
+                    ..run[0].item
+                }
+            })
+            .collect();
         let sender = self.sender.clone();
         let number = self.number;
         let is_again = self.attempts.is_in_doubt;

@@ -117,8 +117,9 @@ struct Request<'a> {
 impl<'a> Request<'a> {
     fn new(call: &Call<'a>, method: &str) -> Result<Self, Problem> {
         let url = Url::parse(call.url)?;
-        let invalid = |_malformed| Problem::service(format!("net/http: invalid method {method:?}"));
-        let method = method.parse().map_err(invalid)?;
+        let method = method.parse().map_err(|_malformed| {
+            Problem::service(format!("net/http: invalid method {method:?}"))
+        })?;
         let mut request = Self {
             url,
             method,
@@ -191,8 +192,9 @@ impl<'a> Request<'a> {
         let Response {
             status, location, ..
         } = response;
-        let missing = || Problem::service(format!("{status} response missing Location header"));
-        let location = location.as_deref().ok_or_else(missing)?;
+        let location = location.as_deref().ok_or_else(|| {
+            Problem::service(format!("{status} response missing Location header"))
+        })?;
         let unparsable = |reason| format!("failed to parse Location header {location:?}: {reason}");
         let next = self
             .url

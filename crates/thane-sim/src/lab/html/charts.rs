@@ -196,11 +196,13 @@ fn spreading(studies: &[(&str, &Study)]) -> Chart {
         let mut band = Vec::new();
         for percent in 1..=100_u32 {
             let share = f64::from(percent) / 100.0;
-            let reached = |event: &&Spread| {
-                let needed = (share * event.members as f64).ceil() as usize;
-                event.delays.get(needed.max(1) - 1).copied()
-            };
-            let mut times: Vec<_> = events.iter().filter_map(reached).collect();
+            let mut times: Vec<_> = events
+                .iter()
+                .filter_map(|event| {
+                    let needed = (share * event.members as f64).ceil() as usize;
+                    event.delays.get(needed.max(1) - 1).copied()
+                })
+                .collect();
             // There is no median if fewer than half of the events reached this many members.
             if times.is_empty() || times.len() * 2 < events.len() {
                 break;
@@ -354,10 +356,10 @@ fn traffic(studies: &[(&str, &Study)]) -> Chart {
                 before = bin.at;
             }
             let curve = |of: fn(&Sample) -> u64| {
-                let rate = |(bin, span): (&Sample, &f64)| {
-                    [bin.at, of(bin) as f64 / span / bin.up.max(1) as f64]
-                };
-                bins.iter().zip(&spans).map(rate).collect()
+                bins.iter()
+                    .zip(&spans)
+                    .map(|(bin, span)| [bin.at, of(bin) as f64 / span / bin.up.max(1) as f64])
+                    .collect()
             };
             vec![
                 ("over UDP", "line", curve(|bin| bin.packet_bytes)),

@@ -72,8 +72,10 @@ impl Play<'_> {
             .watch
             .map_or(HostId(0), |number| HostId(number as u32 - 1));
         let hosts = [wanted].into_iter().chain(self.world.hosts());
-        let is_there = |host: &HostId| self.world.is_running(*host) && !self.world.is_paused(*host);
-        let Some(host) = hosts.into_iter().find(is_there) else {
+        let Some(host) = hosts
+            .into_iter()
+            .find(|host| self.world.is_running(*host) && !self.world.is_paused(*host))
+        else {
             return true;
         };
         let watched = self.world.observer_mut().watched.replace(Watched {

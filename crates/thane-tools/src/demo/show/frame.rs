@@ -175,18 +175,17 @@ pub(super) fn farewell(
 
 /// Renders the sentence that describes the current action.
 fn marked(headline: &str, colours: Colours, size: Size) -> Vec<String> {
-    let line = |(index, line): (usize, &String)| {
-        let mark = if index == 0 {
-            colours.paint(Style::Mark, ">")
-        } else {
-            " ".to_owned()
-        };
-        format!("  {mark} {}", colours.paint(Style::Bold, line))
-    };
     size.fold(headline, 4)
         .iter()
         .enumerate()
-        .map(line)
+        .map(|(index, line)| {
+            let mark = if index == 0 {
+                colours.paint(Style::Mark, ">")
+            } else {
+                " ".to_owned()
+            };
+            format!("  {mark} {}", colours.paint(Style::Bold, line))
+        })
         .collect()
 }
 
@@ -227,17 +226,16 @@ fn summary_lines(ticks: &[Tick], colours: Colours, size: Size) -> Vec<String> {
         };
         let took = colours.paint(Style::Dim, &format!("{:>6}", super::duration(*took)));
         let indent = width + 16;
-        let line = |(index, proof): (usize, &String)| match index {
-            0 => format!(
-                "  {} {name}  {took}  {proof}",
-                colours.paint(Style::Good, "[x]")
-            ),
-            _ => format!("{:indent$}{proof}", ""),
-        };
         size.fold(proof, indent)
             .iter()
             .enumerate()
-            .map(line)
+            .map(|(index, proof)| match index {
+                0 => format!(
+                    "  {} {name}  {took}  {proof}",
+                    colours.paint(Style::Good, "[x]")
+                ),
+                _ => format!("{:indent$}{proof}", ""),
+            })
             .collect()
     };
     ticks.iter().flat_map(lines).collect()

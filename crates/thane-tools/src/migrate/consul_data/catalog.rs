@@ -191,16 +191,15 @@ fn external_node(
         "Node": node["Node"], "ID": node["ID"], "Address": node["Address"], "TaggedAddresses": node["TaggedAddresses"],
         "NodeMeta": node["Meta"], "Locality": node["Locality"], "Checks": checks.iter().filter(is_attached).collect::<Vec<_>>(),
     }))?;
-    let service = |(id, service): (&String, &Value)| {
-        let parsed = parse(json!({ "Node": node["Node"], "Service": service }));
-        Ok(parsed
-            .map_err(|error| anyhow!("its service {id:?} is invalid: {error}"))?
-            .service
-            .unwrap_or_default())
-    };
     let services = services
         .iter()
-        .map(service)
+        .map(|(id, service)| {
+            let parsed = parse(json!({ "Node": node["Node"], "Service": service }));
+            Ok(parsed
+                .map_err(|error| anyhow!("its service {id:?} is invalid: {error}"))?
+                .service
+                .unwrap_or_default())
+        })
         .collect::<anyhow::Result<_>>()?;
     Ok(NodeContents::new(
         registration.node,

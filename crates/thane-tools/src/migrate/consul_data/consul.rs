@@ -226,11 +226,10 @@ impl Consul {
     }
 
     pub(super) fn identity(&mut self) -> Result<SourceId, Failure> {
-        let id = |server: &Member| server.tag("id").map(|id| Digest::of([id.as_bytes()]));
         let servers = self
             .servers(Filtered::IsAllowed)?
             .iter()
-            .filter_map(id)
+            .filter_map(|server| server.tag("id").map(|id| Digest::of([id.as_bytes()])))
             .collect_set();
         Ok(SourceId {
             index: self.key_index()?,
@@ -326,9 +325,9 @@ impl Consul {
             ));
         }
         if response.status == StatusCode::OK {
-            let invalid =
-                |error| Failure::new(failure(&format!("the response is not Consul's: {error}")));
-            return serde_json::from_slice(&response.body).map_err(invalid);
+            return serde_json::from_slice(&response.body).map_err(|error| {
+                Failure::new(failure(&format!("the response is not Consul's: {error}")))
+            });
         }
         let text: String = String::from_utf8_lossy(&response.body)
             .trim()
@@ -360,17 +359,16 @@ pub(super) enum Filtered {
 
 /// Describes the access that `rules` lack.
 fn missing_access(rules: &Rules, parts: &[Part]) -> Vec<String> {
-    let describe = |(kind, level): &(Kind, Level)| {
-        if kind.is_named() {
-            format!("{level} access to every {kind}")
-        } else {
-            format!("{kind} = \"{level}\"")
-        }
-    };
     let needs = parts.iter().flat_map(|part| part.needs());
     let mut missing: Vec<_> = needs
         .filter(|(kind, level)| !rules.allows_prefix(*kind, "", *level))
-        .map(describe)
+        .map(|(kind, level)| {
+            if kind.is_named() {
+                format!("{level} access to every {kind}")
+            } else {
+                format!("{kind} = \"{level}\"")
+            }
+        })
         .collect();
     missing.dedup();
     missing

@@ -352,11 +352,10 @@ impl<'a> Copier<'a> {
             if thane == record.after {
                 refusals.remove(*name);
             } else {
-                let reason = || {
+                refusals.entry((*name).to_owned()).or_insert_with(|| {
                     "it differs from Consul's after the copy; a client may have changed it in Thane"
                         .to_owned()
-                };
-                refusals.entry((*name).to_owned()).or_insert_with(reason);
+                });
             }
             *record = Record::settled(record.copied(thane));
         }

@@ -99,17 +99,16 @@ impl Section {
             outcome.problem().is_some() || is_verbose && *outcome != Outcome::Unchanged
         };
         let mut listed = self.items.iter().filter(|(_, outcome)| is_listed(outcome));
-        let line = |(label, outcome): &(String, Outcome)| {
-            let reason = outcome
-                .problem()
-                .map(|reason| format!(": {reason}"))
-                .unwrap_or_default();
-            format!("{}: {} {label:?}{reason}", outcome.column(), self.nouns.0)
-        };
         let mut lines: Vec<_> = listed
             .by_ref()
             .take(if is_verbose { usize::MAX } else { LISTED_MAX })
-            .map(line)
+            .map(|(label, outcome)| {
+                let reason = outcome
+                    .problem()
+                    .map(|reason| format!(": {reason}"))
+                    .unwrap_or_default();
+                format!("{}: {} {label:?}{reason}", outcome.column(), self.nouns.0)
+            })
             .collect();
         if let more @ 1.. = listed.count() {
             lines.push(format!("not copied: {more} more, which -verbose lists"));

@@ -55,12 +55,10 @@ impl Ledger {
     }
 
     fn change(&mut self, at: Time, Change { member, cause }: Change) {
-        let state = member.state;
-        let incarnation = member.incarnation;
         let piece = Evidence {
             at,
-            state,
-            incarnation,
+            state: member.state,
+            incarnation: member.incarnation,
             cause,
             health: 0,
             rtt: None,

@@ -147,13 +147,14 @@ fn with_zone(text: &str, clocks: &Clocks) -> Option<anyhow::Result<Timestamp>> {
         .into_iter()
         .flatten()
         .find(|zoned| zoned.strftime("%Z").to_string() == name);
-    let utc = || {
-        date_time
-            .to_zoned(TimeZone::UTC)
-            .ok()
-            .filter(|_| name == "UTC")
-    };
-    let found = own.or_else(utc).map(|zoned| zoned.timestamp());
+    let found = own
+        .or_else(|| {
+            date_time
+                .to_zoned(TimeZone::UTC)
+                .ok()
+                .filter(|_| name == "UTC")
+        })
+        .map(|zoned| zoned.timestamp());
     Some(found.ok_or_else(|| {
         anyhow!(
             "{name} is not this machine's time zone on that date; use an offset, as in \

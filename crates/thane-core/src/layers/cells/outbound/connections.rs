@@ -384,12 +384,11 @@ impl Cells {
             // The flag can only follow a role. The highest role has no effect, because the receiver
             // uses the lower one.
             let role = role.or(needs_locks_role.then_some(Role::Voter));
-            let members = call.round.members;
             session.open(
                 caller,
                 Opening {
                     request,
-                    members,
+                    members: call.round.members,
                     is_repeatable,
                     credit: 0,
                     role,

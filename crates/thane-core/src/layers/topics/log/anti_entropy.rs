@@ -66,13 +66,12 @@ impl Log {
                 0
             }
         };
-        let of_sender = |(sender, publisher): (&Sender, &PublisherState)| {
-            let ranges = publisher.known.ranges().iter();
-            let start = sender.digest() ^ era(publisher.era);
-            ranges.fold(start, |sum, range| mix(mix(sum ^ range.start) ^ range.end))
-        };
         self.shared()
-            .map(of_sender)
+            .map(|(sender, publisher)| {
+                let ranges = publisher.known.ranges().iter();
+                let start = sender.digest() ^ era(publisher.era);
+                ranges.fold(start, |sum, range| mix(mix(sum ^ range.start) ^ range.end))
+            })
             .fold(era(self.era()), u64::wrapping_add)
     }
 
@@ -97,15 +96,14 @@ impl Log {
     }
 
     pub(crate) fn known(&self, slice: Slice) -> Vec<KnownMessages> {
-        let known = |(sender, publisher): (&Sender, &PublisherState)| KnownMessages {
-            sender: sender.clone(),
-            numbers: publisher.known.clone(),
-            retained_from: publisher.retained_from(),
-        };
         self.shared()
             .filter(|(sender, _)| slice.has(sender))
             .take(SENDERS_MAX)
-            .map(known)
+            .map(|(sender, publisher)| KnownMessages {
+                sender: sender.clone(),
+                numbers: publisher.known.clone(),
+                retained_from: publisher.retained_from(),
+            })
             .collect()
     }
 

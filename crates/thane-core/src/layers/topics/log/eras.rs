@@ -166,17 +166,19 @@ impl Log {
     /// Returns the stamps for a list of this log's publishers.
     pub(crate) fn stamps(&self, known: &[KnownMessages]) -> Stamps {
         let era = self.era();
-        let age = |known: &KnownMessages| {
-            self.senders
-                .get(&known.sender)
-                .map_or(0, |it| (era - it.era) as u8)
-        };
         Stamps {
             era,
             ages: if era == 0 {
                 Bytes::new()
             } else {
-                known.iter().map(age).collect()
+                known
+                    .iter()
+                    .map(|known| {
+                        self.senders
+                            .get(&known.sender)
+                            .map_or(0, |it| (era - it.era) as u8)
+                    })
+                    .collect()
             },
         }
     }

@@ -166,10 +166,11 @@ impl Queries {
 
     /// Stops delivering replies to the application. The query itself cannot be recalled.
     pub(crate) fn cancel(&mut self, cx: &mut Context, id: QueryId) {
-        let of_it = |(wire, asked): (&WireId, &OpenQuery)| {
-            (asked.asker == Asker::Application(id)).then_some(*wire)
-        };
-        let found = self.asking.asked.iter().find_map(of_it);
+        let found = self
+            .asking
+            .asked
+            .iter()
+            .find_map(|(wire, asked)| (asked.asker == Asker::Application(id)).then_some(*wire));
         if let Some(asked) = found.and_then(|wire| self.asking.asked.remove(&wire)) {
             cx.timers.cancel(asked.deadline);
         }

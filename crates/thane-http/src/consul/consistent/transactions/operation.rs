@@ -18,18 +18,21 @@ use crate::params::parse_like_go;
 pub(super) fn decode(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {
     let requests: Option<Vec<Request>> = parse_like_go(body, &[])
         .map_err(|error| ApiError::bad_request(format!("Failed to parse body: {error}")))?;
-    let on_key = |request| match request {
-        Request {
-            kv: Some(kv),
-            node: None,
-            service: None,
-            check: None,
-        } => Ok(kv),
-        _ => Err(ApiError::bad_request(
-            "A transaction supports only operations on keys (KV)",
-        )),
-    };
-    requests.into_iter().flatten().map(on_key).collect()
+    requests
+        .into_iter()
+        .flatten()
+        .map(|request| match request {
+            Request {
+                kv: Some(kv),
+                node: None,
+                service: None,
+                check: None,
+            } => Ok(kv),
+            _ => Err(ApiError::bad_request(
+                "A transaction supports only operations on keys (KV)",
+            )),
+        })
+        .collect()
 }
 
 #[derive(Debug, Deserialize)]

@@ -242,9 +242,11 @@ impl<'a> Translation<'a> {
             names.insert(ADMIN.to_owned());
         } else if !token.rules.trim().is_empty() {
             // In the legacy syntax, every name is a prefix.
-            let as_prefix =
-                |rule: &Rule| Rule::new(rule.kind, Scope::Prefix, &rule.name, rule.grant);
-            let rules = parse(&token.rules)?.rules.iter().map(as_prefix).collect();
+            let rules = parse(&token.rules)?
+                .rules
+                .iter()
+                .map(|rule| Rule::new(rule.kind, Scope::Prefix, &rule.name, rule.grant))
+                .collect();
             names.insert(self.generate(format!("legacy:{}", short_id(token)), rules));
         }
         let rules = self.merge(&names)?;
