@@ -112,7 +112,7 @@ const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these fla
 pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
     // Commands, flags, names and tags are strings, so invalid UTF-8 becomes U+FFFD. Payloads keep
     // their raw bytes.
-    let arguments: Vec<String> = raw_arguments
+    let arguments: Vec<_> = raw_arguments
         .iter()
         .map(|argument| argument.to_string_lossy().into_owned())
         .collect();

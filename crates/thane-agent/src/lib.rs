@@ -7,11 +7,10 @@
 mod cli;
 pub mod decoders;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the command given by the process's arguments.
 pub fn run() -> ExitCode {
-    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     cli::run(&arguments).into()
 }

@@ -25,7 +25,7 @@ mod wire_form;
 use finding::Finding;
 use serde::Serialize;
 use thane::SortExt;
-use thane_term::format::wrap;
+use thane_term::format::{plural, wrap};
 use thane_wire::rpc::{Explanation, Member, MemberStatus, OrderVoter};
 
 pub use self::checks::KEY_CHARS;
@@ -89,11 +89,11 @@ impl<'a> Report<'a> {
 
     /// Returns a summary such as `2 errors, 1 warning, 1 note`.
     pub fn summary(&self) -> String {
-        let counts: Vec<String> = [Severity::Error, Severity::Warning, Severity::Note]
+        let counts: Vec<_> = [Severity::Error, Severity::Warning, Severity::Note]
             .into_iter()
             .map(|severity| (self.count(severity), severity.name()))
             .filter(|(count, _)| *count > 0)
-            .map(|(count, name)| format!("{count} {name}{}", if count == 1 { "" } else { "s" }))
+            .map(|(count, name)| plural(count as u64, name))
             .collect();
         if counts.is_empty() {
             "no problems found".to_owned()
@@ -105,9 +105,9 @@ impl<'a> Report<'a> {
     pub fn as_text(&self, width: usize) -> String {
         let mut lines = vec![wrap(
             &format!(
-                "{} sees {} members, {} of them alive: {}.",
+                "{} sees {}, {} of them alive: {}.",
                 self.own.name(),
-                self.own.members.len(),
+                plural(self.own.members.len() as u64, "member"),
                 self.own
                     .members
                     .iter()

@@ -117,7 +117,7 @@ fn as_text(why: &Explanation, zone: &TimeZone, width: usize) -> String {
     if why.evidence.is_empty() {
         lines.push(format!("{agent} has recorded no state changes for {name}."));
     }
-    let times: Vec<[String; 2]> = why
+    let times: Vec<_> = why
         .evidence
         .iter()
         .map(|record| {

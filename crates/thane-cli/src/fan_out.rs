@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{iter, thread};
 
 use serde_json::Value;
 use thane::CollectExt;
@@ -76,7 +76,7 @@ pub(super) fn each(
     let next = AtomicUsize::new(0);
     let (tell, results) = mpsc::channel();
     thread::scope(|threads| {
-        for tell in std::iter::repeat_n(tell, cells.len().min(PARALLEL_MAX)) {
+        for tell in iter::repeat_n(tell, cells.len().min(PARALLEL_MAX)) {
             let cells = &cells;
             let next = &next;
             threads.spawn(move || {
@@ -101,15 +101,15 @@ pub(super) fn each(
 /// cell.
 fn batches<T>(results: &mpsc::Receiver<(String, T)>) -> impl Iterator<Item = BTreeMap<String, T>> {
     let first_ends = Instant::now() + FIRST_BATCH;
-    std::iter::from_fn(move || {
+    iter::from_fn(move || {
         let more = || {
             results
                 .recv_timeout(first_ends.saturating_duration_since(Instant::now()))
                 .ok()
         };
         Some(
-            std::iter::once(results.recv().ok()?)
-                .chain(std::iter::from_fn(more))
+            iter::once(results.recv().ok()?)
+                .chain(iter::from_fn(more))
                 .collect_map(),
         )
     })

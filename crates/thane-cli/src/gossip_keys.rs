@@ -361,7 +361,7 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Comman
             output.line(words.success)?;
             if let Some(keys) = &report.keys {
                 let total = report.nodes;
-                let rows: Vec<[String; 2]> = keys
+                let rows: Vec<_> = keys
                     .iter()
                     .map(|(key, count)| [key.clone(), format!("[{count}/{total}]")])
                     .collect();
@@ -371,7 +371,7 @@ fn print_result(result: &Reported, words: &Words, output: &mut Output) -> Comman
         }
         Ok((report, Some(rejection))) => {
             if !report.messages.is_empty() {
-                let rows: Vec<[String; 3]> = report
+                let rows: Vec<_> = report
                     .messages
                     .iter()
                     .map(|(name, message)| ["failed: ".to_owned(), name.clone(), message.clone()])

@@ -10,7 +10,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
-use thane::ErrorKind;
+use thane::{ErrorKind, milliseconds};
 use thane_api::client::{Client, RpcError};
 use thane_api::documents::store::{KeyDocument, StoreStatus, shown};
 use thane_api::key_space::KeySpace;
@@ -289,7 +289,7 @@ fn put(parsed: &Parsed, _output: &mut Output) -> CommandResult {
         name: name.to_owned(),
         value,
         expects,
-        lasts_ms: u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX),
+        lasts_ms: milliseconds(lasts),
         ..KeyEdit::new(key, action)
     };
     write(parsed, edit).map(drop)
@@ -451,7 +451,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
                     [entry.key.clone(), value.replace('\n', " ")]
                 })),
                 Format::Text => {
-                    let keys: Vec<&str> = entries.iter().map(|entry| entry.key.as_str()).collect();
+                    let keys: Vec<_> = entries.iter().map(|entry| entry.key.as_str()).collect();
                     output.line(&keys.join("\n"))?;
                 }
             }
@@ -548,7 +548,7 @@ fn line(update: &KeyUpdate, format: Format) -> Result<Option<Vec<u8>>, Failure> 
         (KeyUpdate::Complete, Format::Json) => Ok(Some(br#"{"complete":true}"#.to_vec())),
         (KeyUpdate::Again, Format::Json) => Ok(Some(br#"{"again":true}"#.to_vec())),
         (KeyUpdate::Is(entry), Format::Text) => {
-            let value: Vec<u8> = shown(&entry.value)
+            let value: Vec<_> = shown(&entry.value)
                 .into_iter()
                 .map(|byte| if byte == b'\n' { b' ' } else { byte })
                 .collect();

@@ -17,9 +17,6 @@
     missing_docs,
     missing_debug_implementations,
     unnameable_types,
-    reason = "an internal crate"
-)]
-#![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,
     reason = "an internal crate"
@@ -181,7 +178,7 @@ impl Command {
         if subcommands.is_empty() {
             return None;
         }
-        let flags: Vec<FlagSet> = std::iter::once(self)
+        let flags: Vec<_> = std::iter::once(self)
             .chain(subcommands)
             .map(|command| (command.flags)())
             .collect();

@@ -154,7 +154,7 @@ const STATUS: usize = 2;
 const TAGS: usize = 3;
 
 fn columns(member: &Member) -> [String; 4] {
-    let tags: Vec<String> = member
+    let tags: Vec<_> = member
         .tags
         .iter()
         .map(|(key, value)| format!("{key}={value}"))

@@ -81,7 +81,7 @@ fn event_info(record: &Record) -> String {
     };
     let fields = match record {
         Record::Members(event) => {
-            let members: Vec<String> = event.members.iter().map(go_member).collect();
+            let members: Vec<_> = event.members.iter().map(go_member).collect();
             vec![
                 ("Event", go_quote(event.event.name())),
                 (
@@ -122,7 +122,7 @@ fn go_member(member: &Member) -> String {
         delegate_max,
         delegate_cur,
     ] = member.versions;
-    let tags: Vec<String> = member
+    let tags: Vec<_> = member
         .tags
         .iter()
         .map(|(key, value)| format!("{}:{}", go_quote(key), go_quote(value)))
@@ -149,7 +149,7 @@ fn go_member(member: &Member) -> String {
             format!("map[interface {{}}]interface {{}}{{{}}}", tags.join(", ")),
         ),
     ];
-    let fields: Vec<String> = fields
+    let fields: Vec<_> = fields
         .into_iter()
         .map(|(key, value)| format!("\"{key}\":{value}"))
         .collect();
@@ -165,7 +165,7 @@ fn go_number(number: impl Into<u64>) -> String {
 }
 
 fn go_bytes(element: &str, bytes: &[u8]) -> String {
-    let bytes: Vec<String> = bytes.iter().map(|byte| format!("{byte:#x}")).collect();
+    let bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:#x}")).collect();
     format!("[]{element}{{{}}}", bytes.join(", "))
 }
 

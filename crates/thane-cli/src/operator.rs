@@ -2,7 +2,6 @@
 
 pub(super) mod checkpoint;
 
-use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 
 use thane::access::{OperatorKey, OperatorPublicKey, Snapshot};
@@ -66,10 +65,10 @@ fn keygen(parsed: &Parsed, output: &mut Output) -> CommandResult {
 }
 
 fn create_private(path: &str, text: &str) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.write(true).create_new(true).open(path)?;
+    let mut file = thane::files::private_options()
+        .write(true)
+        .create_new(true)
+        .open(path)?;
     let written = file
         .write_all(text.as_bytes())
         .and_then(|()| file.sync_all());

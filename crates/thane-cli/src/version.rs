@@ -9,7 +9,7 @@ use thane_term::output::{CommandResult, Output};
 use super::encoding::{Format, as_json, with_format};
 
 /// The version of the binary.
-pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The versions of Serf's protocol that an agent speaks.
 const PROTOCOL: Protocol = Protocol { max: 5, min: 2 };

@@ -13,9 +13,7 @@ use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Failure, Output};
-use thane_wire::rpc::{
-    ChangeOrder, Explain, ListSessions, LockEntry, OrderStatus, OrderVoter, SessionEntry,
-};
+use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, OrderVoter, SessionEntry};
 
 use self::directory::Change;
 use super::Command;
@@ -135,7 +133,7 @@ pub(super) fn status_in(layout: &Layout, parsed: &Parsed, output: &mut Output) -
             if let Err(error) = &sessions {
                 output.line(&format!("Cannot list the lock holders: {error}."))?;
             }
-            let sessions: Vec<[String; 3]> = sessions.iter().flatten().flat_map(locks).collect();
+            let sessions: Vec<_> = sessions.iter().flatten().flat_map(locks).collect();
             if !sessions.is_empty() {
                 output.line("")?;
                 output.plain_table(&sessions, 1)?;

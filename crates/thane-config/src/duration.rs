@@ -37,17 +37,22 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         .map_err(|_negative| DurationError::Invalid)
 }
 
+/// Removes an optional sign, and returns whether it was a minus.
+#[doc(hidden)]
+pub fn split_sign(text: &str) -> (bool, &str) {
+    (
+        text.starts_with('-'),
+        text.strip_prefix(['-', '+']).unwrap_or(text),
+    )
+}
+
 /// Parses an optional sign, followed by decimal numbers that each have a unit: `ns`, `us` (or
 /// `µs`), `ms`, `s`, `m` or `h`. A plain `0` needs no unit.
 ///
 /// # Errors
 /// If the string is not a valid duration, or exceeds 292 years.
 pub fn nanoseconds(text: &str) -> Result<i64, DurationError> {
-    let (is_negative, rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (is_negative, rest) = split_sign(text);
     if rest == "0" {
         return Ok(0);
     }

@@ -153,6 +153,11 @@ pub use thane_wire::{Error, ErrorCode, ErrorKind, Key, KeyError, Keyring};
 pub use util::pattern::{Pattern, PatternError};
 pub use util::rng::Seed;
 pub use util::time::Time;
+#[doc(hidden)]
+pub use util::{
+    sync,
+    time::{milliseconds, nanoseconds, signed_nanoseconds},
+};
 
 /// The former name of [`Capabilities`].
 #[deprecated(note = "renamed to `Capabilities`")]

@@ -446,7 +446,7 @@ impl Node {
             .iter()
             .map(|(_, entry)| entry)
             .filter(|entry| entry.status.is_some());
-        let mut known: Vec<&Entry> = known.collect();
+        let mut known: Vec<_> = known.collect();
         known.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         known.into_iter().map(Entry::view)
     }

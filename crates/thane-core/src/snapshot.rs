@@ -230,8 +230,7 @@ impl SnapshotLog {
         _ = log.seen.take_given_up();
         log.written = log.marks;
         (log.marks.event, log.marks.declined) = log.dealt_with();
-        let declined = log.marks.declined;
-        log.seen.forget_up_to(declined);
+        log.seen.forget_up_to(log.marks.declined);
         Found {
             log,
             whole_bytes: replayed.whole_bytes,
@@ -492,7 +491,7 @@ impl SnapshotLog {
             .keys()
             .chain(self.failed.keys())
             .chain(self.lost.keys());
-        let gone: Vec<String> = known
+        let gone: Vec<_> = known
             .filter(|name| !listed.contains(name.as_str()))
             .cloned()
             .collect();

@@ -20,6 +20,7 @@ pub(crate) mod pattern;
 pub(crate) mod rng;
 #[cfg(feature = "layers")]
 pub(crate) mod sorted_list;
+pub mod sync;
 pub(crate) mod time;
 pub(crate) mod varint;
 

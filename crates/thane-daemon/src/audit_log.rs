@@ -3,7 +3,6 @@
 //! Requests only add lines to a bounded queue. A dedicated thread writes them, so a slow disk drops
 //! lines instead of delaying clients.
 
-use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -45,10 +44,10 @@ struct Line<'a> {
 impl AuditLog {
     /// Opens a file for appending, and creates it with mode 0600 if it does not exist. This blocks.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let mut options = OpenOptions::new();
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.append(true).create(true).open(path)?;
+        let file = thane::files::private_options()
+            .append(true)
+            .create(true)
+            .open(path)?;
         Self::writing_to(file)
     }
 

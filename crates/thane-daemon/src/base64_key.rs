@@ -15,7 +15,7 @@ pub fn decode(text: &str) -> anyhow::Result<Vec<u8>> {
         &base64::alphabet::STANDARD,
         GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
     );
-    let unbroken: Vec<u8> = text
+    let unbroken: Vec<_> = text
         .bytes()
         .filter(|byte| !matches!(byte, b'\r' | b'\n'))
         .collect();

@@ -91,7 +91,7 @@ impl HandlerSpec {
         } else {
             Timing::Coalesced
         };
-        let events: Vec<&str> = filters
+        let events: Vec<_> = filters
             .split(',')
             .filter(|part| ![OWN_LANE, RAW_INPUT, IMMEDIATE].contains(part))
             .collect();
@@ -192,7 +192,7 @@ impl Handlers {
         let (immediate, coalesced) = shared
             .into_iter()
             .partition(|spec| spec.timing == Timing::Immediate);
-        let mut marks: Vec<Mark> = self
+        let mut marks: Vec<_> = self
             .marks
             .iter()
             .filter(|mark| mark.is_at_work())

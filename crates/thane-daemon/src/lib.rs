@@ -7,9 +7,6 @@
     missing_docs,
     missing_debug_implementations,
     unnameable_types,
-    reason = "an internal crate"
-)]
-#![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,
     reason = "an internal crate"

@@ -311,7 +311,7 @@ impl Metrics {
     }
 
     /// Formats the completed intervals of the last minute as Serf does, with one line per metric.
-    pub(crate) fn dump(&self) -> String {
+    fn dump(&self) -> String {
         let now = Timestamp::now();
         let mut state = lock(&self.shared.state);
         state.intervals.advance(now);
@@ -328,7 +328,7 @@ impl Metrics {
 
     /// Formats the metrics collected since startup for Prometheus.
     fn prometheus(&self) -> String {
-        let dropped: Vec<(&str, u64)> = self
+        let dropped: Vec<_> = self
             .shared
             .sinks
             .iter()

@@ -12,7 +12,7 @@ use thane::{Freshness, Node};
 use crate::events::kv::Store;
 
 /// The name of the consistent keys in metric labels.
-pub(crate) const CONSISTENT: &str = "consistent";
+const CONSISTENT: &str = "consistent";
 
 /// The replicas of one agent at one moment.
 #[derive(Debug)]

@@ -419,7 +419,7 @@ impl Lookup<'_> {
                 .map(Record::new)
                 .collect();
         }
-        let mut names: Vec<Name> = hosts.iter().filter_map(|host| host_name(host)).collect();
+        let mut names: Vec<_> = hosts.iter().filter_map(|host| host_name(host)).collect();
         if names.is_empty() {
             return Vec::new();
         }

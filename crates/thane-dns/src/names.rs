@@ -41,7 +41,7 @@ impl QueryName {
         if !name.ends_with(&zone.origin) {
             return reverse(name).map_or(Self::Elsewhere, Self::Reverse);
         }
-        let labels: Vec<String> = name.iter().map(text).collect();
+        let labels: Vec<_> = name.iter().map(text).collect();
         let labels = &labels[..labels.len() - zone.origin.label_count()];
         if labels.is_empty() {
             return Self::Origin;
@@ -150,7 +150,7 @@ fn address(digits: &str) -> Option<IpAddr> {
 
 /// Parses the address from a name in a reverse zone.
 fn reverse(name: &Name) -> Option<IpAddr> {
-    let labels: Vec<String> = name.iter().map(text).collect();
+    let labels: Vec<_> = name.iter().map(text).collect();
     let [digits @ .., zone, arpa, _root] = &labels[..] else {
         return None;
     };
@@ -159,7 +159,7 @@ fn reverse(name: &Name) -> Option<IpAddr> {
     }
     let ip: IpAddr = match &*zone.to_ascii_lowercase() {
         "in-addr" if digits.len() == 4 => {
-            let digits: Vec<&str> = digits.iter().rev().map(String::as_str).collect();
+            let digits: Vec<_> = digits.iter().rev().map(String::as_str).collect();
             digits.join(".").parse::<Ipv4Addr>().ok()?.into()
         }
         "ip6" if digits.len() == 32 => {

@@ -83,7 +83,7 @@ pub(crate) async fn resolve_listen(
     let found = resolve::system(&host, port)
         .await
         .map_err(|problem| wrong(problem.to_string()))?;
-    let addrs: Vec<SocketAddr> = found.into_iter().map(sockets::canonical).collect();
+    let addrs: Vec<_> = found.into_iter().map(sockets::canonical).collect();
     let ipv4 = addrs.iter().find(|addr| addr.is_ipv4());
     ipv4.or(addrs.first())
         .copied()
@@ -151,7 +151,7 @@ impl JoinTarget {
     pub(crate) fn blame(targets: &[Self], failures: &[JoinFailure]) -> Vec<(String, String)> {
         // Two strings may resolve to the same address, so each failure consumes the next unused
         // match.
-        let mut left: Vec<&Self> = targets.iter().collect();
+        let mut left: Vec<_> = targets.iter().collect();
         let mut blamed = Vec::with_capacity(failures.len());
         for failure in failures {
             let at = left.iter().position(|target| target.addr == failure.addr);

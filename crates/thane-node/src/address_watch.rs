@@ -193,7 +193,7 @@ impl Watched {
         interfaces: &[Interface],
         default_route: Option<Ipv4Addr>,
     ) -> Option<IpAddr> {
-        let mut candidates: Vec<Interface> = interfaces
+        let mut candidates: Vec<_> = interfaces
             .iter()
             .filter(|it| it.ip().is_ipv4() == self.ip.is_ipv4())
             .cloned()

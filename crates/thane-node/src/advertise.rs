@@ -310,13 +310,13 @@ fn choose_on_interface(
     name: &str,
     bind: SocketAddr,
 ) -> Result<SocketAddr, Error> {
-    let own: Vec<IpAddr> = interfaces
+    let own: Vec<_> = interfaces
         .iter()
         .filter(|interface| is_on(interface, name))
         .map(Interface::ip)
         .collect();
     if own.is_empty() {
-        let mut names: Vec<&str> = interfaces.iter().map(device).collect();
+        let mut names: Vec<_> = interfaces.iter().map(device).collect();
         names.sort_unstable();
         names.dedup();
         let names = names.join(", ");

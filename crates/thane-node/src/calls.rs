@@ -277,8 +277,7 @@ impl LayerHandle for PendingCalls {
     fn notify(&self, what: &Bytes, node: &Weak<Inner>) {
         match Notification::decode_with_role(what) {
             Ok((Notification::Ended { id, status, body }, _)) => {
-                let waiting: Option<oneshot::Sender<(Status, Bytes)>> =
-                    self.state().waiting.remove(&id);
+                let waiting = self.state().waiting.remove(&id);
                 // The send fails if the caller has given up.
                 waiting.map(|reply| reply.send((status, body)));
             }
@@ -292,7 +291,7 @@ impl LayerHandle for PendingCalls {
                 },
                 role,
             )) => {
-                let back: Back = Back::Member {
+                let back = Back::Member {
                     node: Weak::clone(node),
                     stream,
                     id,
@@ -314,7 +313,7 @@ impl LayerHandle for PendingCalls {
     }
 
     fn close(&self) {
-        let mut state: MutexGuard<'_, State> = self.state();
+        let mut state = self.state();
         state.waiting.clear();
         state.services.clear();
         // A handler may hold the node.
@@ -412,8 +411,8 @@ impl Node {
         }
         let calls = self.feature::<PendingCalls>();
         let (reply, answer) = oneshot::channel();
-        let waits: Waits<'_> = if member == self.name() {
-            let by: String = member.to_owned();
+        let waits = if member == self.name() {
+            let by = member.to_owned();
             let role = self.enforced_role();
             calls.ask_service(
                 service,
@@ -426,7 +425,7 @@ impl Node {
             );
             Waits { calls, id: 0 }
         } else {
-            let waits: Waits<'_> = calls.wait(reply);
+            let waits = calls.wait(reply);
             let call = Command::Call {
                 member: member.to_owned(),
                 line,
@@ -447,10 +446,9 @@ impl Node {
                 Err(error) => return Err(CallError::NotSent(error.to_string())),
             }
         };
-        let answered: Option<(Status, Bytes)> =
-            self.within(timeout, answer).await.and_then(Result::ok);
+        let answered = self.within(timeout, answer).await.and_then(Result::ok);
         drop(waits);
-        let member: String = member.to_owned();
+        let member = member.to_owned();
         match answered {
             Some((Status::Answered, body)) => Ok(body),
             Some((Status::Busy, _)) => Err(CallError::Busy(member)),
@@ -499,9 +497,9 @@ impl Drop for Waits<'_> {
 
 impl PendingCalls {
     fn wait(&self, reply: oneshot::Sender<(Status, Bytes)>) -> Waits<'_> {
-        let mut state: MutexGuard<'_, State> = self.state();
+        let mut state = self.state();
         state.next += 1;
-        let id: u64 = state.next;
+        let id = state.next;
         state.waiting.insert(id, reply);
         Waits { calls: self, id }
     }

@@ -156,7 +156,7 @@ impl DiskWriter {
     /// # Errors
     /// If there is no store, or it is not accepting records.
     pub(crate) fn keep(&mut self, layer: u8, record: u64, bytes: Bytes) -> Result<(), Persisted> {
-        let refused: &str = match &self.waiting {
+        let refused = match &self.waiting {
             Some(waiting) => {
                 if self.unanswered < WAITING_MAX
                     && waiting.send((record, Record { layer, bytes })).is_ok()

@@ -264,7 +264,7 @@ impl Driver {
 
     /// Flushes the remaining topic records to disk, within a time limit.
     async fn finish_storage(&mut self) {
-        let until: Instant = Instant::now() + STORAGE_FINISH_MAX;
+        let until = Instant::now() + STORAGE_FINISH_MAX;
         while self.storage.is_busy()
             && let Ok(persisted) = tokio::time::timeout_at(until, self.storage.persisted()).await
         {
@@ -353,7 +353,7 @@ impl Driver {
             return;
         }
         self.published_before_turn = self.published;
-        let end: Instant = Instant::now() + READERS_TURN;
+        let end = Instant::now() + READERS_TURN;
         while self.hub.is_crowded() && Instant::now() < end {
             tokio::time::sleep(READERS_CHECK).await;
         }

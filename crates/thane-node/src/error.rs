@@ -145,7 +145,7 @@ shown_as_sentences!(
 /// ([`MultiError`]).
 fn on_one_line(text: &str) -> String {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let items: Vec<&str> = lines
+    let items: Vec<_> = lines
         .clone()
         .filter_map(|line| line.strip_prefix("* "))
         .collect();

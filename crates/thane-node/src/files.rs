@@ -132,19 +132,23 @@ pub(crate) fn target(path: &Path) -> PathBuf {
 }
 
 /// Appends a suffix to a path.
-pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
+/// Returns the directory that contains a path, which is `.` for a bare file name.
+pub fn parent_of(path: &Path) -> &Path {
+    path.parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
+}
+
 /// Syncs the parent directory. Errors are only logged, because not all file systems support this
 /// and the rename has already happened.
 fn sync_directory(path: &Path) {
-    let directory = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let directory = parent_of(path);
     if let Err(error) = File::open(directory).and_then(|directory| directory.sync_all()) {
         tracing::debug!(target: "thane::driver", kind = "sync_directory", %error, "cannot sync {}", directory.display());
     }
@@ -185,6 +189,13 @@ fn with_owner(file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> 
 #[cfg(not(unix))]
 fn with_owner(_file: &File, model: &fs::Metadata) -> io::Result<fs::Permissions> {
     Ok(model.permissions())
+}
+
+/// Returns options with which a new file is accessible only to its owner.
+pub fn private_options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    set_mode(&mut options, 0o600);
+    options
 }
 
 /// Sets the mode for a new file, before the umask is applied.

@@ -3,6 +3,7 @@
 //! The victim is this same test binary, started with a single test that does nothing unless it runs
 //! as a victim. It prints a line for each completed step.
 
+use std::env;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -38,7 +39,7 @@ impl Victim {
     /// Starts the test with this full name as a victim that works on `path` and numbers its steps
     /// starting at `from`.
     pub(crate) fn start(test: &str, path: &Path, from: u64) -> Self {
-        let mut child = Command::new(std::env::current_exe().unwrap())
+        let mut child = Command::new(env::current_exe().unwrap())
             .args(["--exact", test, "--nocapture"])
             .env(PATH, path)
             .env(FROM, from.to_string())
@@ -94,8 +95,8 @@ impl Drop for Victim {
 /// Returns the victim's path and first step, or `None` if this process is not a victim.
 pub(crate) fn orders() -> Option<(PathBuf, u64)> {
     Some((
-        std::env::var_os(PATH)?.into(),
-        std::env::var(FROM).ok()?.parse().ok()?,
+        env::var_os(PATH)?.into(),
+        env::var(FROM).ok()?.parse().ok()?,
     ))
 }
 
@@ -117,7 +118,7 @@ pub(crate) fn moments(count: usize, longest: Duration) -> Vec<Duration> {
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
         .subsec_nanos();
-    let seed = std::env::var("THANE_TEST_SEED")
+    let seed = env::var("THANE_TEST_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
         .unwrap_or(seed);

@@ -404,7 +404,7 @@ impl Kv {
         edits: Vec<Edit>,
     ) -> Result<(u64, Vec<i64>), WriteError> {
         self.node.ensure_admitted()?;
-        let keys: Vec<String> = edits.iter().map(|edit: &Edit| edit.key.clone()).collect();
+        let keys: Vec<String> = edits.iter().map(|edit| edit.key.clone()).collect();
         match self
             .ask(KvCommand::Write {
                 now: self.node.host().unix_ms(),

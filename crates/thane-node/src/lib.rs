@@ -83,8 +83,6 @@ pub mod storage;
 mod streams;
 #[doc(hidden)]
 pub mod suspension;
-#[doc(hidden)]
-pub mod sync;
 mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -139,6 +137,8 @@ pub use thane_core::{
     MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
     UnknownDetector, announced_tags, shared_network,
 };
+#[doc(hidden)]
+pub use thane_core::{milliseconds, nanoseconds, signed_nanoseconds, sync};
 #[doc(hidden)]
 pub use thane_wire::{CollectExt, SortExt};
 

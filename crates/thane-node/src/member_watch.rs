@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use thane_core::{CommandError, Error, Member, Status};
+use thane_core::{CommandError, Error, Member};
 use tokio::sync::watch;
 
 use crate::driver::events::{Event, Events};
@@ -163,7 +163,7 @@ async fn follow(
 }
 
 fn is_selected(member: &Member, wanted: &[(String, String)]) -> bool {
-    matches!(member.status, Status::Alive | Status::Leaving)
+    member.status.is_live()
         && wanted
             .iter()
             .all(|(key, value)| member.tags().get(key) == Some(value))

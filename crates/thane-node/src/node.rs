@@ -389,7 +389,7 @@ impl Node {
     ) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
         let payload: Bytes = payload.into();
-        let coalesce: bool = coalesce == Coalesce::Yes;
+        let coalesce = coalesce == Coalesce::Yes;
         let send = async || {
             let event = Input::UserEvent {
                 name: name.to_owned(),

@@ -68,7 +68,7 @@ impl RecordedNode {
         if let Some(recorder) = &mut self.recorder {
             recorder.input(now, &input);
         }
-        let answer: Answer = self.core.handle(now, input);
+        let answer = self.core.handle(now, input);
         // Increment before any output is visible, so that a caller reacting to an output sees a new
         // revision.
         self.revision.fetch_add(1, Ordering::Release);

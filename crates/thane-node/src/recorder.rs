@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane_core::recording::{self, End, Header, MAGIC};
-use thane_core::{Config, Input, Output, Seed, Time};
+use thane_core::{Config, Input, Output, Seed, Time, nanoseconds};
 use tokio::sync::oneshot;
 
 use crate::Error;
@@ -156,11 +156,7 @@ impl Opened {
         let unix = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let header = Header::new(
-            config.clone(),
-            seed,
-            u64::try_from(unix.as_nanos()).unwrap_or(u64::MAX),
-        );
+        let header = Header::new(config.clone(), seed, nanoseconds(unix));
         let mut piece = Vec::new();
         let entries = recording::Recorder::new(&header, &mut piece);
         tracing::info!(target: "thane::driver", kind = "recording", "recording to {}; the file contains this node's keys and all its messages, so keep it \

@@ -329,7 +329,7 @@ struct Writer {
 
 impl Writer {
     fn run(mut self, records: &Receiver<Record>) {
-        let mut last_flush: Option<Instant> = None;
+        let mut last_flush = None;
         loop {
             let next = match self.flush_due(last_flush) {
                 None => records

@@ -72,8 +72,8 @@ pub trait Storage: Send + 'static {
 pub fn up_to(rows: impl Iterator<Item = Row>, bytes: usize) -> Vec<Row> {
     let mut left: Option<usize> = Some(bytes);
     let is_in = |(key, value): &Row| {
-        let has_room: bool = left.is_some();
-        left = left.and_then(|left: usize| left.checked_sub(key.len() + value.len()));
+        let has_room = left.is_some();
+        left = left.and_then(|left| left.checked_sub(key.len() + value.len()));
         has_room
     };
     rows.take_while(is_in).collect()

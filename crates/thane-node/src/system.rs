@@ -1,6 +1,8 @@
 //! The operating system's wall clock and random bytes.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
+
+use thane_core::milliseconds;
 
 use crate::Error;
 
@@ -9,10 +11,6 @@ pub(crate) fn unix_ms(time: SystemTime) -> u64 {
         time.duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default(),
     )
-}
-
-pub(crate) fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Uses the operating system directly. A library generator would first gather its own entropy,

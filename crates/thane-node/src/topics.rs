@@ -535,10 +535,7 @@ impl Topic {
         }
     }
 
-    pub(crate) async fn publish_unordered(
-        &self,
-        payloads: Vec<Bytes>,
-    ) -> Result<Published, CommandError> {
+    async fn publish_unordered(&self, payloads: Vec<Bytes>) -> Result<Published, CommandError> {
         let topic = self.name.to_string();
         self.send(TopicCommand::PublishUnordered {
             topic,

@@ -2,6 +2,7 @@
 //! implementation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future;
 use std::future::Future;
 use std::time::Duration;
 
@@ -78,22 +79,22 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
 
     /// Whether other members remember a log that preceded this group's current log.
     fn lineage(&self, _group: u32) -> impl Future<Output = Lineage> + Send {
-        std::future::ready(Lineage::First)
+        future::ready(Lineage::First)
     }
 
     /// Trusts the messages signed by the earlier log's key, as all other members do.
     fn trust_predecessor(&self, _group: u32) -> impl Future<Output = ()> + Send {
-        std::future::ready(())
+        future::ready(())
     }
 
     /// Checks that a member's role allows it to be a voter.
     fn ensure_may_vote(&self, _member: &str) -> impl Future<Output = Result<(), Error>> + Send {
-        std::future::ready(Ok(()))
+        future::ready(Ok(()))
     }
 
     /// The listed members whose release cannot apply a new capacity of the consistent keys.
     fn members_with_fixed_capacity(&self) -> impl Future<Output = BTreeSet<String>> + Send {
-        std::future::ready(BTreeSet::new())
+        future::ready(BTreeSet::new())
     }
 
     /// Runs slow or blocking work away from the member's thread, which also runs gossip.
@@ -101,7 +102,7 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
-        std::future::ready(work())
+        future::ready(work())
     }
 
     /// Whether a simulation has planted this bug. Real members have none.

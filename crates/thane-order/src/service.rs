@@ -416,7 +416,7 @@ async fn bootstrap<M: Member>(
             }
             String::new()
         } else {
-            let missing: Vec<&str> = missing.into_iter().collect();
+            let missing: Vec<_> = missing.into_iter().collect();
             format!(
                 "nothing can be ordered yet: waiting for {}; all voters must be running for the \
                  first start",

@@ -18,6 +18,7 @@ use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
 use thane_wire::wire::{self, Form as _, wire};
+use tokio::time::sleep;
 
 use crate::disk::{Content, Disk, Write};
 use crate::forms::{RaftForm, wrap};
@@ -274,7 +275,7 @@ impl<M: Member> StateMachine<M> {
                 Err(Some(problem)) => {
                     tracing::warn!(target: "thane::order", kind = "order_not_told", "cannot deliver committed messages to this member's topics: {problem}; \
                          retrying");
-                    tokio::time::sleep(RETRY).await;
+                    sleep(RETRY).await;
                 }
             }
         }
@@ -387,7 +388,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             let reply = self.tell(Request::Release { batches, spreads }).await;
             if reply == Some(Reply::Crowded) {
                 // This also delays publishers, which lets the other members catch up.
-                tokio::time::sleep(BACK_PRESSURE).await;
+                sleep(BACK_PRESSURE).await;
             }
         }
         for (responder, outcome) in outcomes {

@@ -170,7 +170,7 @@ impl Fleet {
 
     /// Starts one member with the seeds, and with the files on its disk if it has one.
     pub fn start(&mut self, host: HostId) {
-        self.world.start_process(host);
+        self.world.engine().start_process(host);
         self.world
             .command(host, |node, now| node.seeds_changed(now, SEEDS));
     }
@@ -221,7 +221,7 @@ impl Fleet {
     pub fn run_for(&mut self, span: Duration) {
         let until = self.world.now() + span;
         self.serve();
-        while self.verdict().is_ok() && self.world.step_until(until) {
+        while self.verdict().is_ok() && self.world.engine().step_until(until) {
             self.serve();
         }
         self.world.run_to(until);

@@ -23,6 +23,7 @@
 //! [`Node::handle_sends_held`]: thane_core::Node::handle_sends_held
 
 use std::collections::VecDeque;
+use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -196,8 +197,8 @@ impl Engine<'_> {
         }
         gate.closed_until = None;
         let catching_up = gate.catching_up;
-        let out = std::mem::take(&mut gate.out);
-        let streams = std::mem::take(&mut gate.streams);
+        let out = mem::take(&mut gate.out);
+        let streams = mem::take(&mut gate.streams);
         for (_, output) in out {
             self.put_on_the_wire(process, output);
         }
@@ -253,7 +254,7 @@ impl Engine<'_> {
         let it = &mut self.hosts[process.host];
         let each = it.catch_up_each;
         if let Some(gate) = &mut it.gate
-            && !std::mem::replace(&mut gate.catching_up, true)
+            && !mem::replace(&mut gate.catching_up, true)
         {
             self.schedule_in(each, Happening::CatchUp { process });
         }

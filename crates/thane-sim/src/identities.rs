@@ -182,11 +182,9 @@ impl<O: Observer> World<O> {
             let (keys, _) = driver.keys.iter().rfind(|(_, keys)| keys.peer == to)?;
             driver.seal(*keys, packet)
         });
-        self.engine().send(
-            host,
-            self.addr(to),
-            sealed.unwrap_or_else(|| packet.to_vec()),
-        );
+        let to = self.addr(to);
+        self.engine()
+            .send(host, to, sealed.unwrap_or_else(|| packet.to_vec()));
     }
 }
 

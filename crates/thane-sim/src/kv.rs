@@ -14,7 +14,7 @@ use crate::world::{Engine, HostId, Observer, ProcessId, World};
 const WORLD_BEGAN: u64 = 1 << 40;
 
 pub(crate) fn milliseconds(time: Time) -> u64 {
-    u64::try_from(time.since_start().as_millis()).unwrap_or(u64::MAX)
+    thane_core::milliseconds(time.since_start())
 }
 
 /// An edit without a condition or a lease.
@@ -96,6 +96,13 @@ impl<O: Observer> World<O> {
         store
             .unwrap_or_else(|| panic!("{host:?} has no store"))
             .lock()
+    }
+}
+
+impl<O: ?Sized> World<O> {
+    /// The host's wall-clock time, in milliseconds since 1970.
+    pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
+        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host].wall_ahead)
     }
 }
 

@@ -58,7 +58,7 @@ impl Rows {
     }
 
     fn change(&mut self, layer: u8, changes: Vec<Change>) {
-        let rows: &mut BTreeMap<Bytes, Bytes> = self.of(layer);
+        let rows = self.of(layer);
         for change in changes {
             match change {
                 // Copied, so that a row does not keep its whole record in memory.

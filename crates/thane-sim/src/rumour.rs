@@ -87,7 +87,7 @@ impl Run {
 
 /// Simulates the spread of one message from the first member.
 pub fn spread(rule: &dyn Rule, cluster: &Cluster, seed: u64) -> Run {
-    let mut rumour: Rumour = Rumour {
+    let mut rumour = Rumour {
         cluster: *cluster,
         chance: SimRng::new(seed, "rumour", 0),
         known: vec![None; cluster.members],

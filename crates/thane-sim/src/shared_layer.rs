@@ -1,10 +1,11 @@
 //! A built-in layer that is shared between a simulated node and the world.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use thane_core::layer::{Heard, Layer, LayerContext, Talk};
+use thane_core::sync::lock;
 use thane_core::{Event, StreamId};
 
 #[derive(Debug)]
@@ -22,7 +23,7 @@ impl<L> SharedLayer<L> {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, L> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

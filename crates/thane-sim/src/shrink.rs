@@ -6,6 +6,7 @@
 //! Shrinking uses neither randomness nor a clock, so a failure always shrinks to the same result.
 //! The work is bounded by limits on runs and inputs.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use thane_core::Time;
@@ -250,9 +251,9 @@ fn without_host(scenario: &Scenario, gone: HostId) -> Scenario {
     let mut parameters = scenario.parameters.clone();
     parameters.hosts -= 1;
     let moved = |host: HostId| match host.cmp(&gone) {
-        std::cmp::Ordering::Less => Some(host),
-        std::cmp::Ordering::Equal => None,
-        std::cmp::Ordering::Greater => Some(HostId(host.0 - 1)),
+        Ordering::Less => Some(host),
+        Ordering::Equal => None,
+        Ordering::Greater => Some(HostId(host.0 - 1)),
     };
     let plan = scenario
         .plan

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserializer, Serializer, de};
+use thane_core::nanoseconds;
 
 /// The units, from long to short, in nanoseconds.
 const UNITS: [(&str, u64); 6] = [
@@ -81,7 +82,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 
 /// Formats a duration so that [`parse`] reads it back exactly.
 pub fn text(span: Duration) -> String {
-    let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
+    let nanos = nanoseconds(span);
     let (unit, scale) = UNITS
         .iter()
         .find(|(_, scale)| nanos.is_multiple_of(*scale))

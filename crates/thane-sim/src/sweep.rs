@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use thane_core::sync::lock;
 use thane_wire::SortExt;
 
 use crate::check::Watch;
@@ -172,7 +173,7 @@ pub fn sweep_with(
                         progress(News::Failed(&failure));
                         shrink(failure, prepare)
                     });
-                    let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut summary = lock(&summary);
                     match result {
                         Ok(report) => summary.add(scenario.parameters.rules, &report),
                         Err(failure) => summary.failures.push(failure),

@@ -763,11 +763,6 @@ impl<O: Observer> World<O> {
 }
 
 impl<O: ?Sized> World<O> {
-    /// The host's wall-clock time, in milliseconds since 1970.
-    pub(crate) fn wall_clock(&self, host: HostId) -> u64 {
-        (WORLD_BEGAN + milliseconds(self.now)).saturating_add_signed(self.hosts[host].wall_ahead)
-    }
-
     pub(crate) fn is_current(&self, process: ProcessId) -> bool {
         self.process(process.host) == Some(process)
     }

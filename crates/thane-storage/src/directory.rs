@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use redb::StorageBackend;
 use redb::backends::FileBackend;
+use thane::files::{parent_of, private_options, with_suffix};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Which {
@@ -86,16 +87,8 @@ impl DiskDirectory {
     }
 
     fn replacement_path(&self, which: Which) -> PathBuf {
-        let mut name = self.path(which).as_os_str().to_owned();
-        name.push(".new");
-        name.into()
+        with_suffix(self.path(which), ".new")
     }
-}
-
-fn parent_of(path: &Path) -> &Path {
-    path.parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."))
 }
 
 /// Makes the names in a directory durable.
@@ -180,10 +173,8 @@ impl Directory for DiskDirectory {
 
 /// Only the owner can read the files, since they hold the member's private key.
 fn options() -> OpenOptions {
-    let mut options = OpenOptions::new();
+    let mut options = private_options();
     options.read(true).write(true);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options
 }
 

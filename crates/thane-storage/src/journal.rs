@@ -777,7 +777,7 @@ fn new_records(halves: &[u8], id: u64, last: u64) -> Result<Vec<&[u8]>, JournalE
 fn records(half: &[u8], id: u64) -> Vec<(u64, &[u8])> {
     let mut at = 0;
     let mut records = Vec::new();
-    while let Some(head) = half.get(at..).and_then(|rest: &[u8]| Head::read(rest, id))
+    while let Some(head) = half.get(at..).and_then(|rest| Head::read(rest, id))
         && records
             .last()
             .is_none_or(|(number, _)| number + 1 == head.number)

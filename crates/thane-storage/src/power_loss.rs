@@ -345,7 +345,7 @@ fn change(number: u64) -> Changes {
 
 fn rows_after(number: u64) -> Vec<Row> {
     let mut rows = BTreeMap::new();
-    for change in (1..=number).flat_map(|number: u64| change(number).changes) {
+    for change in (1..=number).flat_map(|number| change(number).changes) {
         match change {
             Change::Put { key, value } => _ = rows.insert(key, value),
             Change::Remove { from, until } => rows.retain(|key, _| !(&from..&until).contains(&key)),
@@ -687,7 +687,7 @@ fn after_a_failure_unapplied_records_are_never_overwritten() {
         })
     };
     let written = (0..999)
-        .take_while(|number: &u64| commit(*number).is_ok())
+        .take_while(|number| commit(*number).is_ok())
         .count() as u64;
     assert!((written..written + 99).all(|number: u64| commit(number).is_err()));
     assert!(journal.database().is_err());

@@ -197,6 +197,11 @@ pub fn shell_word(path: &Path) -> String {
     }
 }
 
+/// Formats a count with a regular noun, such as "1 member" or "3 members".
+pub fn plural(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

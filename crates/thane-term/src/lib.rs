@@ -6,14 +6,11 @@
     missing_docs,
     missing_debug_implementations,
     unnameable_types,
-    reason = "an internal crate"
-)]
-#![allow(
     clippy::missing_errors_doc,
     clippy::missing_panics_doc,
+    clippy::return_self_not_must_use,
     reason = "an internal crate"
 )]
-#![allow(clippy::return_self_not_must_use, reason = "an internal crate")]
 
 pub mod browser;
 pub mod consul;

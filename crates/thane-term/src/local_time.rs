@@ -39,7 +39,7 @@ fn read_own() -> Option<TimeZone> {
         };
     };
     let wanted = wanted.to_str()?;
-    let name: &str = match wanted.strip_prefix(':') {
+    let name = match wanted.strip_prefix(':') {
         Some(name) => name,
         None if wanted.is_empty() => return Some(TimeZone::UTC),
         None => match TimeZone::posix(wanted) {
@@ -47,7 +47,7 @@ fn read_own() -> Option<TimeZone> {
             Err(_no_rule) => wanted,
         },
     };
-    let is_name: bool = Path::new(name)
+    let is_name = Path::new(name)
         .components()
         .all(|part| matches!(part, Component::Normal(_)));
     if !is_name

@@ -153,7 +153,7 @@ impl Output {
         if self.colours == Colours::None {
             return self.line(text);
         }
-        let lines: Vec<String> = text
+        let lines: Vec<_> = text
             .split('\n')
             .map(|line| {
                 let line = for_terminal(line);

@@ -35,7 +35,7 @@ pub(crate) fn create(directory: &Path, files: &[NewFile]) -> anyhow::Result<()> 
     let missing = directory
         .ancestors()
         .take_while(|path| !path.as_os_str().is_empty() && !path.exists());
-    let directories = missing.collect::<Vec<_>>();
+    let directories: Vec<_> = missing.collect();
     let mut created = Vec::new();
     let failed = |path: &Path, error: io::Error| {
         anyhow!("Cannot write {}: {}", path.display(), error_text(&error))

@@ -76,8 +76,8 @@ mod tests {
         fn results_match_the_standard_library(pairs: Vec<(u8, u8)>) {
             let pairs: Vec<_> = pairs.into_iter().map(|(key, value)| (key % 16, value)).collect();
             let items = pairs.iter().copied();
-            prop_assert_eq!(items.clone().collect_map(), BTreeMap::from_iter(items.clone()));
-            prop_assert_eq!(items.clone().collect_set(), BTreeSet::from_iter(items));
+            prop_assert_eq!(items.clone().collect_map(), items.clone().collect());
+            prop_assert_eq!(items.clone().collect_set(), items.collect());
 
             let mut expected = pairs.clone();
             expected.sort_by_key(|pair| pair.0);

@@ -57,7 +57,7 @@ impl Coordinate {
         let numbers = [self.error, self.adjustment, self.height]
             .into_iter()
             .chain(self.vec.iter().copied());
-        out.extend(numbers.flat_map(|number: f64| (number as f32).to_le_bytes()));
+        out.extend(numbers.flat_map(|number| (number as f32).to_le_bytes()));
     }
 
     fn read_short(body: &[u8]) -> Result<Self, DecodeError> {

@@ -1,5 +1,6 @@
 //! Keys and keyrings. (Serf: memberlist's `keyring.go`.)
 
+use std::fmt;
 use std::sync::Arc;
 
 use base64::alphabet::STANDARD;
@@ -56,8 +57,8 @@ pub enum KeyError {
 }
 
 /// Prints the error message, because a failing `main` shows its error with `Debug`.
-impl std::fmt::Debug for KeyError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for KeyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
     }
 }
@@ -105,8 +106,8 @@ impl Key {
     }
 }
 
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({} bits)", self.bytes.len() * 8)
     }
 }

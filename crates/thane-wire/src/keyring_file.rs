@@ -78,7 +78,7 @@ pub fn encode(ring: &Keyring) -> String {
         return "[]".to_owned();
     }
     // Base64 has no character that JSON escapes.
-    let lines: Vec<String> = ring
+    let lines: Vec<_> = ring
         .keys()
         .iter()
         .map(|key| format!("  \"{}\"", key.to_base64()))

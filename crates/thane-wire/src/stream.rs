@@ -1,5 +1,7 @@
 //! TCP streams: one request and at most one reply per connection.
 
+use std::mem;
+
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -280,7 +282,7 @@ impl StreamDecoder {
     /// Prepares for the next message of a conversation. If it has already arrived, the next
     /// [`StreamDecoder::push`] returns it even without new bytes.
     pub fn go_on(&mut self) {
-        self.buffer = std::mem::take(&mut self.following);
+        self.buffer = mem::take(&mut self.following);
         self.whole = false;
         self.stage = Stage::Frame;
     }
@@ -362,7 +364,7 @@ impl StreamDecoder {
             return Ok(false);
         };
         if let (kind::COMPRESS, Stage::Compress(skipper)) = (first, &mut self.stage) {
-            let length: usize = match skipper.advance(body) {
+            let length = match skipper.advance(body) {
                 Err(DecodeError::Truncated) if !self.whole => return Ok(false),
                 other => other.map_err(PacketError::Message)?,
             };
@@ -388,10 +390,10 @@ impl StreamDecoder {
 
     /// Extracts the message from the buffer once `progress` has found its end.
     fn take_message(&mut self) -> Result<StreamMessage, StreamError> {
-        let Stage::Message(progress) = std::mem::replace(&mut self.stage, Stage::Over) else {
+        let Stage::Message(progress) = mem::replace(&mut self.stage, Stage::Over) else {
             unreachable!("take_message is only called while a message is in progress");
         };
-        let bytes = Bytes::from(std::mem::take(&mut self.buffer));
+        let bytes = Bytes::from(mem::take(&mut self.buffer));
         let body = bytes.slice(progress.parts_at..progress.at);
         Ok(match bytes[0] {
             kind::PUSH_PULL => {
@@ -572,7 +574,7 @@ impl Codec {
             ""
         };
         // memberlist compresses streams even when that makes them longer.
-        let is_compressed: bool = self.config().compression && !is_better_sent_as_it_is(message);
+        let is_compressed = self.config().compression && !is_better_sent_as_it_is(message);
         let compressed = is_compressed.then(|| compress::compress(message));
         let message = compressed.as_deref().unwrap_or(message);
         let sealed_len = self.envelope_version().sealed_len(message.len());

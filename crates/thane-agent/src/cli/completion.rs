@@ -94,7 +94,7 @@ fn subcommand_pattern() -> String {
 }
 
 fn bash() -> String {
-    let commands: Vec<&str> = COMMANDS.iter().map(Command::name).collect();
+    let commands: Vec<_> = COMMANDS.iter().map(Command::name).collect();
     let mut script = BASH_START
         .replace("SUBCOMMANDS", &subcommand_pattern())
         .replace("COMMANDS", &commands.join(" "));
@@ -188,7 +188,7 @@ fn fish() -> String {
         );
         let seen = format!("__fish_seen_subcommand_from {name}");
         let subcommands = command.subcommands();
-        let names: Vec<&str> = subcommands.iter().map(Command::name).collect();
+        let names: Vec<_> = subcommands.iter().map(Command::name).collect();
         let alone = match names[..] {
             [] => seen.clone(),
             _ => format!(

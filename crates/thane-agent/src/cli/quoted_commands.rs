@@ -93,7 +93,7 @@ fn problem(arguments: &str) -> Option<String> {
         return Some(format!("unknown subcommand {word}"));
     }
     let flags = (subcommand.unwrap_or(group).flags)();
-    let known: Vec<&str> = flags
+    let known: Vec<_> = flags
         .infos()
         .map(|flag| flag.name)
         .chain(["h", "help"])

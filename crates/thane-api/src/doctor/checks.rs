@@ -100,9 +100,9 @@ pub(super) fn unreachable_peer(SilentPeer { rpc_addr, reason }: &SilentPeer) -> 
 
 /// Reports members that have failed, are suspect, or are stuck leaving.
 fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = troubled.iter().filter_map(troubled_member).collect();
+    let mut findings: Vec<_> = troubled.iter().filter_map(troubled_member).collect();
     let explained = troubled.iter().map(|why| why.name.as_str()).collect_set();
-    let more: Vec<&str> = own
+    let more: Vec<_> = own
         .members
         .iter()
         .filter(|member| {
@@ -125,7 +125,7 @@ fn members(own: &View, troubled: &[Explanation]) -> Vec<Finding> {
 
 /// Reports all unreachable members in one finding, since a partition marks many at once.
 fn unreachable_members(own: &View) -> Option<Finding> {
-    let names: Vec<&str> = own
+    let names: Vec<_> = own
         .diagnosis
         .unreachable
         .iter()
@@ -434,7 +434,7 @@ fn keys(own: &View) -> Vec<Finding> {
     }
     let primary = &own.diagnosis.primary_keys;
     if primary.len() > 1 {
-        let groups: Vec<String> = primary
+        let groups: Vec<_> = primary
             .iter()
             .map(|(key, count)| format!("{} on {count}", abbreviated(key)))
             .collect();

@@ -22,7 +22,7 @@ const FREE_MIN: u64 = 1 << 30;
 /// Reports problems with the voters, if the cluster has any.
 pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
     let outlook = Outlook::of(voters);
-    let mut findings: Vec<Finding> = Vec::new();
+    let mut findings = Vec::new();
     // Groups have the same voters, so a problem in several groups is reported once.
     let mut worst_last: Vec<_> = voters.iter().collect();
     worst_last.sort_indirect_by_key(|voter| {
@@ -107,7 +107,7 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             },
         ));
     }
-    let unproven: Vec<&str> = own.diagnosis.unproven.iter().map(String::as_str).collect();
+    let unproven: Vec<_> = own.diagnosis.unproven.iter().map(String::as_str).collect();
     if has_voters && !unproven.is_empty() {
         findings.push(Finding::note(
             "caller-unproven",
@@ -132,7 +132,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
     } = voter;
     let warning =
         |kind: &'static str, what: String, remedy: &str| Finding::warning(kind, name, what, remedy);
-    let mut findings: Vec<Finding> = Vec::new();
+    let mut findings = Vec::new();
     match VoterState::from_name(state) {
         _ if is_unreached_leader(voter) => findings.push(warning(
             "order-link",

@@ -267,7 +267,7 @@ const WATCHED: &[Watched] = &[
 
 /// Returns all findings about the agent with this view.
 pub(super) fn checks(view: &View) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = WATCHED
+    let mut findings: Vec<_> = WATCHED
         .iter()
         .filter_map(|watched| counted(view, watched))
         .collect();
@@ -550,7 +550,7 @@ fn topics(view: &View) -> Vec<Finding> {
             ),
         )
     });
-    let doubters: Vec<&str> = view
+    let doubters: Vec<_> = view
         .diagnosis
         .key_doubted_by
         .iter()

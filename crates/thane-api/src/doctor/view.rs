@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use thane::SortExt;
+use thane::{SortExt, signed_nanoseconds};
 use thane_wire::rpc::{Explanation, Member, MemberStatus};
 
 use super::counters::Counters;
@@ -112,9 +112,7 @@ impl View {
 /// Counts the accusations that an agent refuted soon after it started, using its explanation of its
 /// own state.
 fn refuted_at_start(own: &Explanation, uptime: Duration) -> u64 {
-    let started_ns = own
-        .now_ns
-        .saturating_sub(i64::try_from(uptime.as_nanos()).unwrap_or(i64::MAX));
+    let started_ns = own.now_ns.saturating_sub(signed_nanoseconds(uptime));
     let is_early = |at_ns: i64| {
         u128::try_from(at_ns.saturating_sub(started_ns)).unwrap_or(0) <= START.as_nanos()
     };

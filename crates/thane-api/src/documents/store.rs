@@ -95,7 +95,7 @@ pub fn version(text: &str) -> Result<u64, Error> {
 
 impl KeyDocument {
     pub fn of(entry: &KeyEntry) -> Self {
-        let others: Vec<Self> = entry.others.iter().map(Self::of_value).collect();
+        let others: Vec<_> = entry.others.iter().map(Self::of_value).collect();
         Self {
             time: timestamp(entry.time),
             ends: timestamp(entry.ends),

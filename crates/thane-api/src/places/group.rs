@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::distance::round_trip_ms;
-use thane::{CollectExt, Coordinate, Member, SortExt, Tags};
+use thane::{CollectExt, Coordinate, Member, SortExt};
 
 /// Tags that describe a machine's location. The first one that distinguishes members is used to
 /// name the locations.
@@ -68,9 +68,9 @@ pub(super) fn groups(
 
 /// Groups by the first tag that nearly all members have, and that has only a few distinct values.
 fn by_tag(members: &[Member]) -> Option<BTreeMap<String, Vec<Arc<str>>>> {
-    let tags: Vec<Tags> = members.iter().map(Member::tags).collect();
+    let tags: Vec<_> = members.iter().map(Member::tags).collect();
     TAGS.iter().find_map(|key| {
-        let mut groups: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (member, tags) in members.iter().zip(&tags) {
             let value = tags.get(*key).filter(|value| !value.is_empty());
             let value = value.map_or(ELSEWHERE, String::as_str);
@@ -99,7 +99,7 @@ fn by_distance(
     centres: &mut Vec<Arc<str>>,
 ) -> BTreeMap<String, Vec<Arc<str>>> {
     *centres = choose_centres(coordinates, centres);
-    let mut around: BTreeMap<&Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
+    let mut around: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for name in coordinates.keys() {
         let far = |centre: &&Arc<str>| trip(coordinates, name, centre);
         let nearest = centres.iter().min_by(|a, b| far(a).total_cmp(&far(b)));

@@ -69,7 +69,7 @@ fn upright(points: Vec<Point>) -> Vec<Point> {
     let sum = points
         .iter()
         .fold((0.0, 0.0), |sum, point| (sum.0 + point.0, sum.1 + point.1));
-    let centred: Vec<Point> = points
+    let centred: Vec<_> = points
         .iter()
         .map(|point| (point.0 - sum.0 / count, point.1 - sum.1 / count))
         .collect();
@@ -78,7 +78,7 @@ fn upright(points: Vec<Point>) -> Vec<Point> {
     let yy = product(|point| point.1 * point.1);
     let xy = product(|point| point.0 * point.1);
     let (sin, cos) = (-0.5 * (2.0 * xy).atan2(xx - yy)).sin_cos();
-    let turned: Vec<Point> = centred
+    let turned: Vec<_> = centred
         .iter()
         .map(|(x, y)| (x * cos - y * sin, x * sin + y * cos))
         .collect();

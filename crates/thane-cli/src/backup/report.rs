@@ -1,6 +1,7 @@
 //! The output of `thane backup`.
 
 use thane_api::backup::{Keys, Summary};
+use thane_term::format::plural;
 use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::RestoreReport;
 
@@ -39,16 +40,16 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
         .map(|(section, revision)| {
             format!(
                 "{}, {}, at revision {revision}",
-                count(section.keys, "key"),
+                plural(section.keys, "key"),
                 size(section.bytes)
             )
         });
     let topics = topics.as_ref().map(|topics| {
-        let messages = count(topics.iter().map(|topic| topic.messages).sum(), "message");
+        let messages = plural(topics.iter().map(|topic| topic.messages).sum(), "message");
         let bytes = size(topics.iter().map(|topic| topic.bytes).sum());
         format!(
             "{}, {messages}, {bytes}",
-            count(topics.len() as u64, "topic")
+            plural(topics.len() as u64, "topic")
         )
     });
     let describe = |section: Option<&Keys>, counted: fn(u64) -> String| {
@@ -67,16 +68,19 @@ pub(super) fn summary(summary: &Summary, format: Format, output: &mut Output) ->
             Some(format!("{} (Thane {})", manifest.format, manifest.release)),
         ),
         ("consistent", consistent),
-        ("store", describe(store.as_ref(), |keys| count(keys, "key"))),
+        (
+            "store",
+            describe(store.as_ref(), |keys| plural(keys, "key")),
+        ),
         ("topics", topics),
         (
             "catalog",
-            describe(catalog.as_ref(), |keys| count(keys, "external record")),
+            describe(catalog.as_ref(), |keys| plural(keys, "external record")),
         ),
         ("queries", describe(queries.as_ref(), prepared_queries)),
         (
             "operator",
-            describe(operator.as_ref(), |keys| count(keys, "operator record")),
+            describe(operator.as_ref(), |keys| plural(keys, "operator record")),
         ),
     ];
     let rows =
@@ -89,16 +93,16 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandRe
     if let Some((keys, revision)) = report.consistent_keys.zip(report.revision) {
         lines.push(format!(
             "Restored {} at revision {revision}.",
-            count(keys, "consistent key")
+            plural(keys, "consistent key")
         ));
     }
     if let Some(keys) = report.store_keys {
-        lines.push(format!("Restored {} to the store.", count(keys, "key")));
+        lines.push(format!("Restored {} to the store.", plural(keys, "key")));
     }
     if let Some(entries) = report.catalog_entries {
         lines.push(format!(
             "Restored {} to the catalog.",
-            count(entries, "external record")
+            plural(entries, "external record")
         ));
     }
     if let Some(queries) = report.prepared_queries.filter(|queries| *queries > 0) {
@@ -107,14 +111,14 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandRe
     if let Some(records) = report.operator_records {
         lines.push(format!(
             "Restored {}.",
-            count(records, "missing operator record")
+            plural(records, "missing operator record")
         ));
     }
     if let Some((topics, messages)) = report.topics.zip(report.messages) {
         lines.push(format!(
             "Restored {} and published {}.",
-            count(topics, "topic"),
-            count(messages, "message")
+            plural(topics, "topic"),
+            plural(messages, "message")
         ));
     }
     for topic in &report.kept_topics {
@@ -129,10 +133,6 @@ pub(super) fn restored(report: &RestoreReport, output: &mut Output) -> CommandRe
     Ok(output.line(&lines.join("\n"))?)
 }
 
-fn count(number: u64, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
 fn prepared_queries(number: u64) -> String {
     format!(
         "{number} prepared {}",
@@ -142,7 +142,7 @@ fn prepared_queries(number: u64) -> String {
 
 fn size(bytes: u64) -> String {
     match bytes {
-        ..0x400 => count(bytes, "byte"),
+        ..0x400 => plural(bytes, "byte"),
         0x400..0x10_0000 => format!("{} KiB", bytes.div_ceil(1 << 10)),
         _ => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
     }

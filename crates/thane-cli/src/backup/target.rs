@@ -1,7 +1,7 @@
 //! The file that a backup is written to. It gets its final name only once it is complete and synced
 //! to disk.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 
@@ -28,10 +28,8 @@ impl Target {
             ".{:08x}.tmp",
             getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?
         ));
-        let mut options = OpenOptions::new();
+        let mut options = thane::files::private_options();
         options.read(true).write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         Ok(Self {
             file: options.open(&temporary)?,
             temporary: temporary.into(),

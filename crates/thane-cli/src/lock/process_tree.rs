@@ -61,7 +61,7 @@ impl ProcessTree {
     /// These processes and all their descendants, parents first.
     pub(super) fn with_descendants(&self, roots: impl IntoIterator<Item = RawPid>) -> Vec<RawPid> {
         let mut seen = roots.into_iter().collect_set();
-        let mut all = seen.iter().copied().collect::<Vec<_>>();
+        let mut all: Vec<_> = seen.iter().copied().collect();
         let mut next = 0;
         while let Some(&parent) = all.get(next) {
             all.extend(self.children(parent).filter(|child| seen.insert(*child)));

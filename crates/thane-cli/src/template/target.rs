@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
+use thane::files::with_suffix;
 use thane_term::output::Failure;
 
 use super::shell;
@@ -113,12 +114,6 @@ impl Target {
     fn run(&self, command: &str, context: &str) -> anyhow::Result<()> {
         shell::run(command, self.timeout).map_err(|error| anyhow!("{context} '{command}' {error}"))
     }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 /// Quotes a path for the shell.

@@ -50,7 +50,7 @@ fn tree(value: Spanned<DeValue<'_>>) -> Result<Tree, SyntaxError> {
             number
                 .as_str()
                 .parse()
-                .map_err(|_unreadable: std::num::ParseFloatError| unreadable(number.as_str()))?,
+                .map_err(|_unreadable| unreadable(number.as_str()))?,
         ),
         DeValue::Datetime(date) => Value::Date(date.to_string()),
         DeValue::Array(elements) => {

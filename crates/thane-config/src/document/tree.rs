@@ -79,14 +79,14 @@ impl fmt::Display for Value {
             Self::Integer(number) => write!(f, "{number}"),
             Self::Text(text) | Self::Date(text) => f.write_str(text),
             Self::List(elements) => {
-                let elements: Vec<String> = elements
+                let elements: Vec<_> = elements
                     .iter()
                     .map(|element| element.value.to_string())
                     .collect();
                 write!(f, "[{}]", elements.join(" "))
             }
             Self::Map(entries) => {
-                let mut pairs: Vec<String> = entries
+                let mut pairs: Vec<_> = entries
                     .iter()
                     .map(|entry| format!("{}:{}", entry.name, entry.tree.value))
                     .collect();

@@ -238,12 +238,11 @@ impl Telling<'_> {
 }
 
 fn probe_failed(failure: &ProbeFailure, own: &str) -> String {
-    let (asked, unasked): (Vec<&Relay>, Vec<&Relay>) = failure
+    let (asked, unasked): (Vec<_>, Vec<_>) = failure
         .relays
         .iter()
         .partition(|relay| relay.asked_to_nack || relay.nacked);
-    let (nacked, silent): (Vec<&Relay>, Vec<&Relay>) =
-        asked.into_iter().partition(|relay| relay.nacked);
+    let (nacked, silent): (Vec<_>, Vec<_>) = asked.into_iter().partition(|relay| relay.nacked);
     let mut relays = match (&nacked[..], &silent[..]) {
         ([], []) if unasked.is_empty() => "no other member was available to probe it".to_owned(),
         ([], []) => String::new(),
@@ -279,7 +278,7 @@ fn probe_failed(failure: &ProbeFailure, own: &str) -> String {
 
 /// `b`, `b and c`, `b, c and d`.
 fn names(relays: &[&Relay]) -> String {
-    let names: Vec<&str> = relays.iter().map(|relay| &*relay.name).collect();
+    let names: Vec<_> = relays.iter().map(|relay| &*relay.name).collect();
     match &names[..] {
         [] => "nobody".to_owned(),
         [name] => (*name).to_owned(),

@@ -23,6 +23,14 @@ pub enum Status {
     Failed,
 }
 
+impl Status {
+    /// Whether the member is still running: it is alive, or has not finished leaving.
+    #[doc(hidden)]
+    pub const fn is_live(self) -> bool {
+        matches!(self, Self::Alive | Self::Leaving)
+    }
+}
+
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {

@@ -18,6 +18,13 @@ use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
 impl Context {
+    /// Decides at random whether this node acts on a report about a member, so that about `wanted`
+    /// nodes do, not counting that member and its accuser.
+    pub(crate) fn volunteers(&mut self, wanted: f64) -> bool {
+        let others = self.table.live().saturating_sub(2).max(1);
+        self.rng.unit() < wanted / others as f64
+    }
+
     /// Whether a member with these version bytes (at least six) is compatible with this node.
     /// (memberlist: `state.go`, verifyProtocol, for one pair.)
     pub(crate) fn versions_fit(&self, theirs: &[u8]) -> bool {

@@ -125,7 +125,7 @@ impl Near {
             self.reach = reach(self.answers.iter().map(|answer| answer.rtt).collect());
         }
         self.members.retain(|member| *member != id);
-        if self.reach.is_some_and(|reach: u32| answer.rtt <= reach) {
+        if self.reach.is_some_and(|reach| answer.rtt <= reach) {
             if self.members.len() == NEAR_MAX {
                 self.members.pop_front();
             }

@@ -102,7 +102,7 @@ impl Context {
 
     /// Takes messages from Serf's queues, in reverse queue order if `events_first`. Returns the
     /// number of bytes taken.
-    pub(crate) fn take_users_messages(
+    fn take_users_messages(
         &mut self,
         room: usize,
         events_first: bool,
@@ -122,7 +122,7 @@ impl Context {
         used
     }
 
-    pub(crate) fn take_statements(&mut self, room: usize, out: &mut Vec<Arc<Message>>) -> usize {
+    fn take_statements(&mut self, room: usize, out: &mut Vec<Arc<Message>>) -> usize {
         let limit = retransmit_limit(self.config.retransmit_mult, self.table.known());
         let before = out.len();
         let used = self

@@ -49,10 +49,13 @@ impl Context {
 
     /// Records that the sender of the current packet already has the updates in it.
     pub(crate) fn received_from(&mut self, from: SocketAddr) {
-        let knows_all = |knew: &Vec<SocketAddr>| knew.contains(&from);
         if self.spread.is_wanted
             && self.spread.news_input == self.inputs
-            && self.spread.knew_before.as_ref().is_none_or(knows_all)
+            && self
+                .spread
+                .knew_before
+                .as_ref()
+                .is_none_or(|knew| knew.contains(&from))
         {
             self.spread.knowing.push(from);
         }

@@ -532,7 +532,7 @@ impl BroadcastQueue {
             .iter()
             .flatten()
             .filter(|entry| entry.parts() > 1);
-        let escorted: Vec<u64> = escorted.map(|entry| entry.number).collect();
+        let escorted: Vec<_> = escorted.map(|entry| entry.number).collect();
         assert!(
             escorted
                 .iter()

@@ -86,7 +86,7 @@ impl LayerContext<'_> {
 
     /// Returns the live members that run the same layer, including this node, ordered by name.
     pub fn members(&self) -> Vec<Member> {
-        let mut members: Vec<Member> = self.entries().map(Entry::view).collect();
+        let mut members: Vec<_> = self.entries().map(Entry::view).collect();
         members.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         members
     }
@@ -131,7 +131,7 @@ impl LayerContext<'_> {
     /// Like [`LayerContext::is_listener`], but rejects unreachable members.
     fn is_reachable_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
         let is_listener = self.is_listener();
-        let marked: Vec<MemberId> = self.cx.marks.keys().copied().collect();
+        let marked: Vec<_> = self.cx.marks.keys().copied().collect();
         move |id, entry| is_listener(id, entry) && marked.binary_search(&id).is_err()
     }
 

@@ -131,7 +131,7 @@ impl LayerContext<'_> {
     /// The names of live members that run the same layer but do not have a capability.
     pub(crate) fn without(&self, ability: Capabilities) -> Vec<String> {
         let lacking = self.entries().filter(|entry| !entry.abilities.has(ability));
-        let mut names: Vec<String> = lacking.map(|entry| entry.name.to_string()).collect();
+        let mut names: Vec<_> = lacking.map(|entry| entry.name.to_string()).collect();
         names.sort_unstable();
         names
     }

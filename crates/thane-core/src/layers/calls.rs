@@ -21,10 +21,10 @@ use thane_wire::{CollectExt, DecodeError};
 use self::reconnect::Attempts;
 pub use self::reconnect::Reconnect;
 use crate::api::output::StreamId;
-use crate::config;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
 use crate::layers::command::{self, execute_encoded};
 use crate::trust::grant::Role;
+use crate::{Error, config};
 
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
@@ -263,9 +263,9 @@ impl Calls {
         stream: StreamId,
         service: u8,
         (by, proof): (&str, &[u8]),
-    ) -> Result<(), crate::Error> {
+    ) -> Result<(), Error> {
         if cx.is_impersonation(by) {
-            return Err(crate::Error::denied(format!(
+            return Err(Error::denied(format!(
                 "{} received a call that falsely claims to be from {by}",
                 cx.own_name()
             )));
@@ -287,7 +287,7 @@ impl Calls {
 
     fn over(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, status: Status) {
         self.inbound.remove(&stream);
-        self.lines.retain(|_, open: &mut StreamId| *open != stream);
+        self.lines.retain(|_, open| *open != stream);
         for id in self.waiting.remove(&stream).unwrap_or_default() {
             cx.tell_owned(wire::encode(&Notification::Ended {
                 id,
@@ -314,7 +314,7 @@ impl command::Command for Command {
     type Layer = Calls;
     type Answer = ();
 
-    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), crate::Error> {
+    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), Error> {
         match self {
             Self::Call {
                 member,
@@ -325,7 +325,7 @@ impl command::Command for Command {
             } => {
                 calls
                     .call(cx, (member, line), (id, service), &body)
-                    .map_err(|refused| crate::Error::unavailable(refused.to_string()))?;
+                    .map_err(|refused| Error::unavailable(refused.to_string()))?;
             }
             Self::Answer {
                 stream,

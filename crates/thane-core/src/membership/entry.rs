@@ -18,7 +18,7 @@ use crate::util::time::Time;
 use crate::vivaldi::LatencyFilter;
 
 /// Maximum number of recent changes kept as evidence for each member.
-pub(crate) const EVIDENCE_MAX: usize = 8;
+const EVIDENCE_MAX: usize = 8;
 
 /// The state of one member. Dereferences to the member's announced identity (name, address,
 /// metadata, versions).

@@ -1,6 +1,6 @@
 //! Interning of member announcements across several nodes in one process.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::identity::{Announced, Identity};
@@ -8,6 +8,7 @@ use crate::membership::shared_state::SharedStates;
 use crate::util::member_id::{MEMBERS_MAX, MemberId};
 use crate::util::name_index::NameIndex;
 use crate::util::rng::Seed;
+use crate::util::sync::lock;
 
 /// Number of slots in the message cache.
 const MESSAGES: usize = 1 << 18;
@@ -73,7 +74,7 @@ impl Interner {
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
         // A panic cannot corrupt the state; at worst a copy is missing or redundant.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn identity(&self, heard: &Announced<'_>) -> Arc<Identity> {

@@ -50,7 +50,7 @@ impl Network {
 pub fn announced_tags(tags: &Tags, networks: &[Network]) -> Tags {
     let mut tags = tags.clone();
     if !networks.is_empty() {
-        let entries: Vec<String> = networks
+        let entries: Vec<_> = networks
             .iter()
             .map(|network| format!("{}={}", network.name, network.addr))
             .collect();
@@ -92,7 +92,7 @@ pub fn shared_network(from: &[u8], to: &[u8]) -> Option<(String, SocketAddr)> {
             addr: addr.parse().ok()?,
         })
     });
-    let own: Vec<Network> = own.collect();
+    let own: Vec<_> = own.collect();
     route(&own, to).map(|(name, addr)| (name.to_owned(), addr))
 }
 

@@ -361,7 +361,7 @@ impl Table {
         k: usize,
         wanted: impl Fn(MemberId, &Entry) -> bool,
     ) -> Vec<MemberId> {
-        let mut chosen: Vec<MemberId> = Vec::with_capacity(k.min(self.ring.len()));
+        let mut chosen = Vec::with_capacity(k.min(self.ring.len()));
         if self.ring.len() / 8 > k {
             for _ in 0..4 * k {
                 let id = self.ring[rng.below(self.ring.len())];
@@ -373,7 +373,7 @@ impl Table {
                 }
             }
         }
-        let mut all: Vec<MemberId> = self
+        let mut all: Vec<_> = self
             .ring
             .iter()
             .copied()

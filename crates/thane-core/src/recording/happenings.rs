@@ -186,7 +186,7 @@ fn in_words(outcome: &Outcome) -> String {
     };
     match outcome {
         Outcome::Join { contacted, failed } => {
-            let failed: Vec<String> = failed.iter().map(ToString::to_string).collect();
+            let failed: Vec<_> = failed.iter().map(ToString::to_string).collect();
             let more = if failed.is_empty() {
                 String::new()
             } else {

@@ -141,7 +141,7 @@ impl MessageObserver {
     }
 
     fn event(&mut self, event: &UserEvent<'_>, news: &mut Vec<Happening>) {
-        let ltime: u64 = event.ltime;
+        let ltime = event.ltime;
         let name: Arc<str> = event.name.into();
         if self.events.insert((ltime, name.clone())) {
             let payload_bytes = event.payload.map_or(0, <[u8]>::len);

@@ -25,7 +25,7 @@ impl IntervalSet {
 
     /// One above the highest number; 1 if the set is empty.
     pub(crate) fn end(&self) -> u64 {
-        self.0.last().map_or(1, |range: &Range<u64>| range.end)
+        self.0.last().map_or(1, |range| range.end)
     }
 
     /// The lowest missing number, counting from 1.
@@ -39,14 +39,12 @@ impl IntervalSet {
     pub(crate) fn has_all(&self, wanted: &Range<u64>) -> bool {
         let range = self.0.get(self.first_beyond(wanted.start));
         wanted.is_empty()
-            || range.is_some_and(|range: &Range<u64>| {
-                range.start <= wanted.start && wanted.end <= range.end
-            })
+            || range.is_some_and(|range| range.start <= wanted.start && wanted.end <= range.end)
     }
 
     pub(crate) fn has_any(&self, wanted: &Range<u64>) -> bool {
         let range = self.0.get(self.first_beyond(wanted.start));
-        !wanted.is_empty() && range.is_some_and(|range: &Range<u64>| range.start < wanted.end)
+        !wanted.is_empty() && range.is_some_and(|range| range.start < wanted.end)
     }
 
     /// The index of the first range that ends above `number`.
@@ -89,7 +87,7 @@ impl IntervalSet {
         for range in &self.0 {
             let mut at = range.start;
             let taken = other.0[other.first_beyond(range.start)..].iter();
-            for taken in taken.take_while(|taken: &&Range<u64>| taken.start < range.end) {
+            for taken in taken.take_while(|taken| taken.start < range.end) {
                 if taken.start > at {
                     left.push(at..taken.start);
                 }
@@ -127,8 +125,8 @@ impl Wire for IntervalSet {
             .map(|_| r.u64(field))
             .collect::<Result<_, DecodeError>>()?;
         let (pairs, rest): (&[[u64; 2]], &[u64]) = bounds.as_chunks::<2>();
-        let is_in_order: bool = bounds.windows(2).all(|pair: &[u64]| pair[0] < pair[1]);
-        let is_too_high = bounds.last().is_some_and(|end: &u64| *end > NUMBER_MAX);
+        let is_in_order: bool = bounds.windows(2).all(|pair| pair[0] < pair[1]);
+        let is_too_high = bounds.last().is_some_and(|end| *end > NUMBER_MAX);
         if !rest.is_empty() || !is_in_order || is_too_high || bounds.first() == Some(&0) {
             return Err(DecodeError::Malformed(
                 "message numbers are not valid ranges",

@@ -19,7 +19,7 @@ impl Time {
 
     /// Returns the instant `elapsed` after [`Time::ZERO`].
     pub fn from_start(elapsed: Duration) -> Self {
-        Self(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX))
+        Self(nanoseconds(elapsed))
     }
 
     /// Time since [`Time::ZERO`].
@@ -37,10 +37,7 @@ impl Add<Duration> for Time {
     type Output = Self;
 
     fn add(self, span: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX)),
-        )
+        Self(self.0.saturating_add(nanoseconds(span)))
     }
 }
 
@@ -62,7 +59,16 @@ impl fmt::Display for Time {
 }
 
 /// Converts a duration to whole milliseconds, saturating at the maximum.
-#[cfg(feature = "layers")]
-pub(crate) fn milliseconds(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+pub fn milliseconds(span: Duration) -> u64 {
+    span.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// Converts a duration to nanoseconds, saturating at the maximum.
+pub fn nanoseconds(span: Duration) -> u64 {
+    span.as_nanos().try_into().unwrap_or(u64::MAX)
+}
+
+/// Like [`nanoseconds`], but in the range of Go's `time.Duration`.
+pub fn signed_nanoseconds(span: Duration) -> i64 {
+    span.as_nanos().try_into().unwrap_or(i64::MAX)
 }

@@ -89,7 +89,7 @@ pub(super) fn addresses_of(interface: &str) -> anyhow::Result<Vec<IpAddr>> {
     let on_it = all
         .iter()
         .filter(|addr| interfaces::is_on(&addr.name, interface));
-    let own: Vec<IpAddr> = on_it.map(if_addrs::Interface::ip).collect();
+    let own: Vec<_> = on_it.map(if_addrs::Interface::ip).collect();
     // The system lists only interfaces with an address.
     if own.is_empty() && !interfaces::exists(interface) {
         let names = all

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::{Error, Replay};
+use thane::{Error, Replay, signed_nanoseconds};
 use thane_term::goflags::GoDuration;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -130,9 +130,7 @@ async fn retry_join(agent: &Agent, settings: &Settings, found: &Notify) -> bool 
     if settings.retry_join.is_empty() {
         return true;
     }
-    let interval = GoDuration::from_nanos(
-        i64::try_from(settings.retry_interval.as_nanos()).unwrap_or(i64::MAX),
-    );
+    let interval = GoDuration::from_nanos(signed_nanoseconds(settings.retry_interval));
     let mut failures = 0;
     loop {
         info!(target: "agent", "Joining cluster...(replay: {})", settings.replay_on_join);

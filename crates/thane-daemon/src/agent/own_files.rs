@@ -49,7 +49,7 @@ impl OwnFiles {
         let configurations = configurations
             .iter()
             .filter_map(|path| home::expand(path).ok());
-        let mut seen: Vec<(&str, PathBuf)> = configurations
+        let mut seen: Vec<_> = configurations
             .filter(|path| path.is_file())
             .map(|path| ("-config-file", place(&path)))
             .collect();
@@ -92,10 +92,7 @@ fn place(path: &Path) -> PathBuf {
     if let Ok(place) = path.canonicalize() {
         return place;
     }
-    let directory = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
+    let directory = thane::files::parent_of(path);
     match (directory.canonicalize(), path.file_name()) {
         (Ok(directory), Some(name)) => directory.join(name),
         _ => path.to_owned(),

@@ -560,7 +560,7 @@ fn discovery(config: &Layer) -> anyhow::Result<Option<Discovery>> {
 }
 
 fn networks(given: &[String]) -> anyhow::Result<Vec<(String, Option<String>)>> {
-    let mut networks: Vec<(String, Option<String>)> = Vec::new();
+    let mut networks = Vec::new();
     for text in given {
         let (name, addr) = match text.split_once('=') {
             Some((name, addr)) => (name, Some(addr.to_owned())),

@@ -237,7 +237,7 @@ fn start_order(settings: &Settings, node: &Node) -> anyhow::Result<Option<Order>
         node.expect_voters(voters);
         tokio::spawn(watch_beginning(node.clone()));
     }
-    let mut order: thane_order::Settings = Order::voters(voters).groups(*groups);
+    let mut order = Order::voters(voters).groups(*groups);
     if let Some(folder) = &settings.data_dir {
         order = order.data_dir(folder);
     }

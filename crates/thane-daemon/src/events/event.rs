@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use thane::access::{Kind, Principal};
 use thane::{
-    Cause, Change, CoalescedEvent, Event, IncomingQuery, Member, MemberEventKind, RespondError,
-    UserEvent,
+    Cause, Change, CoalescedEvent, Error, Event, IncomingQuery, Member, MemberEventKind,
+    RespondError, UserEvent,
 };
 use thane_wire::rpc::{self, EventName};
 
@@ -179,7 +179,7 @@ impl AgentEvent {
 ///
 /// # Errors
 /// Serf's message, which says "key query" for every kind of query.
-pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<(), thane::Error> {
+pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<(), Error> {
     query.respond(answer).await.map_err(|refusal| {
         let refusal = match refusal {
             // The node knew this query, and forgets queries only after their deadline.
@@ -187,7 +187,7 @@ pub(crate) async fn respond(query: &IncomingQuery, answer: Vec<u8>) -> Result<()
             other => other,
         };
         let message = format!("failed to respond to key query: {refusal}");
-        thane::Error::from(refusal).with_message(message)
+        Error::from(refusal).with_message(message)
     })
 }
 

@@ -75,7 +75,7 @@ impl Followed {
 
 /// Passes each message to the hub until the node stops.
 async fn follow(topic: String, node: Node, hub: Arc<Hub>) {
-    let places: Arc<Semaphore> = Arc::new(Semaphore::new(WAITING_MAX));
+    let places = Arc::new(Semaphore::new(WAITING_MAX));
     let name: Arc<str> = topic.as_str().into();
     let mut from = StartAt::Now;
     let mut is_logged = false;

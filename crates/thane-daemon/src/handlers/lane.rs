@@ -135,7 +135,7 @@ impl Lane {
             load: Arc::clone(&load),
             kills: Trouble::default(),
         };
-        let before: Vec<Mark> = earlier
+        let before: Vec<_> = earlier
             .iter()
             .filter(|mark| mark.comes_before(&specs))
             .cloned()

@@ -152,7 +152,7 @@ async fn change(caller: &mut Caller, change: KeyRequest<'_>) -> Reply {
         .members
         .iter()
         .filter(|member| member.status == Status::Failed);
-    let mut failed: Vec<String> = failed.map(|member| member.name.to_string()).collect();
+    let mut failed: Vec<_> = failed.map(|member| member.name.to_string()).collect();
     failed.sort();
     document(&KeyringReport::of(&reply, &failed, None))
 }

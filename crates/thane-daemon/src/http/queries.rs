@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use serde::Serialize;
+use thane::signed_nanoseconds;
 use thane_api::documents::events::Payload;
 use thane_api::documents::queries::QueryAnswers;
 use thane_wire::rpc;
@@ -33,7 +34,7 @@ pub(super) async fn ask(
         filter_tags: (!tags.is_empty()).then_some(tags),
         request_ack: !request.flag("no-ack")?,
         relay_factor: request.number("relay-factor")?.unwrap_or_default(),
-        timeout_ns: i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX),
+        timeout_ns: signed_nanoseconds(timeout),
         name,
         payload: Some(payload),
         end_when_answered: !request.flag("until-timeout")?,

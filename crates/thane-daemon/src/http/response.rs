@@ -131,7 +131,7 @@ fn on_one_line(message: &str) -> String {
     let lines = message
         .lines()
         .map(|line| line.trim().trim_start_matches("* "));
-    let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
     match lines.split_first() {
         Some((first, rest)) if !rest.is_empty() => format!("{first} {}", rest.join("; ")),
         _ => lines.concat(),

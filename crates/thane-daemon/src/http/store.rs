@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use futures_util::stream::unfold;
 use serde_json::{Map, Value};
-use thane::Error;
+use thane::{Error, milliseconds};
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
 use thane_http::openapi::schema::{
@@ -279,7 +279,7 @@ fn edit(
     Ok(KeyEdit {
         name: name.to_owned(),
         expects: request.expected_version()?,
-        lasts_ms: u64::try_from(lasts.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        lasts_ms: milliseconds(lasts.unwrap_or_default()),
         ..KeyEdit::new(key, action)
     })
 }

@@ -127,7 +127,7 @@ impl SyslogSink {
             .iter()
             .find(|(known, _number)| known.eq_ignore_ascii_case(name));
         found.map(|(_name, number)| *number).ok_or_else(|| {
-            let names: Vec<&str> = FACILITIES.iter().map(|(name, _number)| *name).collect();
+            let names: Vec<_> = FACILITIES.iter().map(|(name, _number)| *name).collect();
             anyhow!(
                 "Syslog setup failed: invalid syslog facility: {name}; syslog_facility must be one \
                  of {}",

@@ -163,12 +163,12 @@ impl Asker {
         v6: bool,
         port: u16,
     ) -> io::Result<Self> {
-        let v4_interfaces: Vec<Ipv4Addr> = interfaces
+        let v4_interfaces: Vec<_> = interfaces
             .iter()
             .filter_map(|interface| interface.v4)
             .filter(|_ip| v4)
             .collect();
-        let v6_interfaces: Vec<u32> = interfaces
+        let v6_interfaces: Vec<_> = interfaces
             .iter()
             .filter(|interface| v6 && interface.v6)
             .filter_map(|interface| interface.index)

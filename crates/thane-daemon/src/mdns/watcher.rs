@@ -79,7 +79,7 @@ impl Watcher {
         if self.identity.is_none() {
             return;
         }
-        let names: Vec<&str> = found
+        let names: Vec<_> = found
             .iter()
             .map(|interface| interface.name.as_str())
             .collect();

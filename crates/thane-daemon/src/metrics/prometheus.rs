@@ -324,8 +324,7 @@ pub(super) fn text(
     }
     let help = "Histogram observations dropped because too many arrived within one second.";
     text.counter("thane_measurements_lost_total", help, missed);
-    let labels: Vec<[(&str, &str); 1]> =
-        dropped.iter().map(|(sink, _)| [("sink", *sink)]).collect();
+    let labels: Vec<_> = dropped.iter().map(|(sink, _)| [("sink", *sink)]).collect();
     let lost = labels
         .iter()
         .zip(dropped)

@@ -130,7 +130,7 @@ impl HttpRequests {
         let totals = lock(&self.0);
         let help = "HTTP requests that are waiting for a response, including blocking queries.";
         text.gauge("thane_http_requests_in_flight", help, totals.in_flight);
-        let codes: Vec<String> = totals
+        let codes: Vec<_> = totals
             .counts
             .keys()
             .map(|(.., status)| status.to_string())

@@ -117,7 +117,7 @@ impl Metrics {
             write_access(&mut text, authorizer);
         }
         if let Some(registry) = registry.get() {
-            let states: Vec<Health> = registry
+            let states: Vec<_> = registry
                 .checks()
                 .iter()
                 .map(|own| own.check.health)

@@ -12,7 +12,8 @@ use std::time::Duration;
 use thane::access::Authorizer;
 use thane::sync::lock;
 use thane::{
-    CollectExt, Error, ErrorCode, LeaveError, Network, Replay, SetTagsError, Tags, announced_tags,
+    CollectExt, Error, ErrorCode, LeaveError, Network, Node, Replay, SetTagsError, Tags,
+    announced_tags,
 };
 use thane_api::exposure::{Exposure, Surface};
 use thane_api::key_space::KeySpace;
@@ -25,6 +26,7 @@ use tracing::{error, info, warn};
 pub(crate) use self::operations::{
     ChangeTags, Join, Leave, ReadMetrics, ReadStats, ReadStatsAfterJoin, ReadTags,
 };
+use super::identity::Roster;
 use crate::events::hub::Hub;
 use crate::logging::Log;
 use crate::metrics::Metrics;
@@ -59,7 +61,7 @@ impl fmt::Debug for PersistTags {
 /// A running agent, shared by all of its tasks.
 #[derive(Debug)]
 pub(crate) struct Agent {
-    pub(crate) node: thane::Node,
+    pub(crate) node: Node,
     pub(crate) log: Log,
     /// Restricts the agent's clients. By default, every client may do everything.
     pub(crate) authorizer: Authorizer,
@@ -96,7 +98,7 @@ pub(crate) struct Agent {
     pub(crate) key_space: Option<KeySpace>,
     /// Whether the key space has changed since an earlier run, which may have left keys behind.
     pub(crate) has_switched_space: AtomicBool,
-    pub(crate) roster: super::identity::Roster,
+    pub(crate) roster: Roster,
     pub(crate) host_token: OnceLock<HostToken>,
     /// The settings that decide who can reach this agent. A reload replaces them.
     pub(crate) surface: watch::Sender<Surface>,
@@ -128,7 +130,7 @@ pub(crate) enum Leaving {
 }
 
 impl Agent {
-    pub(crate) fn new(node: thane::Node, log: Log, handlers: BTreeMap<String, String>) -> Self {
+    pub(crate) fn new(node: Node, log: Log, handlers: BTreeMap<String, String>) -> Self {
         let (reloads, reload_requests) = mpsc::channel(1);
         Self {
             node,
@@ -152,7 +154,7 @@ impl Agent {
             http_kv: OnceLock::new(),
             key_space: None,
             has_switched_space: AtomicBool::new(false),
-            roster: super::identity::Roster::default(),
+            roster: Roster::default(),
             host_token: OnceLock::new(),
             surface: watch::Sender::default(),
         }
@@ -286,7 +288,7 @@ impl Agent {
     }
 
     /// Asks the agent to shut down, and returns immediately.
-    pub(crate) fn request_shutdown(&self) {
+    fn request_shutdown(&self) {
         self.shutdown.send_replace(true);
     }
 

@@ -6,12 +6,12 @@ mod describe;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use thane::access::{Kind, Level};
 use thane::{
     AnswerWay, Cause, CollectExt, Error, ErrorCode, Evidence, LastAnswer, Member, Path, State,
-    TcpProbe, Time,
+    TcpProbe, Time, signed_nanoseconds,
 };
 use thane_term::format::go_quote;
 use thane_term::goflags::nearest;
@@ -96,7 +96,7 @@ impl Known {
             .and_then(|own| thane::shared_network(own, &member.meta));
         let answered = answered.as_ref().map(|answer| Answered {
             at_ns: clock.unix_ns(answer.at),
-            rtt_ns: answer.rtt.map(span_ns),
+            rtt_ns: answer.rtt.map(signed_nanoseconds),
             way: way_name(answer.way).to_owned(),
         });
         let mut explanation = Explanation {
@@ -170,7 +170,7 @@ pub fn record(
         text: describe::sentence(evidence, before, member_names),
         path: path.to_owned(),
         from,
-        rtt_ns: evidence.rtt.map(span_ns),
+        rtt_ns: evidence.rtt.map(signed_nanoseconds),
         ..EvidenceRecord::default()
     };
     match &evidence.cause {
@@ -192,7 +192,7 @@ pub fn record(
             accusers, timeout, ..
         } => {
             record.by = accusers.iter().map(ToString::to_string).collect();
-            record.timeout_ns = Some(span_ns(*timeout));
+            record.timeout_ns = Some(signed_nanoseconds(*timeout));
         }
         Cause::Refused { accusers, .. } => {
             record.by = accusers.iter().map(ToString::to_string).collect();
@@ -281,10 +281,6 @@ fn way_name(way: AnswerWay) -> &'static str {
     }
 }
 
-fn span_ns(span: Duration) -> i64 {
-    i64::try_from(span.as_nanos()).unwrap_or(i64::MAX)
-}
-
 /// Simultaneous readings of the node's clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
@@ -301,7 +297,7 @@ impl Clock {
             .unwrap_or_default();
         Self {
             node_now,
-            unix_now_ns: span_ns(unix),
+            unix_now_ns: signed_nanoseconds(unix),
         }
     }
 
@@ -316,8 +312,8 @@ impl Clock {
     /// Converts a past or future time on the node's clock to Unix nanoseconds. The result uses the
     /// current wall clock, even if that has been adjusted since.
     pub fn unix_ns(&self, at: Time) -> i64 {
-        let ahead = span_ns(at.since(self.node_now));
-        let ago = span_ns(self.node_now.since(at));
+        let ahead = signed_nanoseconds(at.since(self.node_now));
+        let ago = signed_nanoseconds(self.node_now.since(at));
         self.unix_now_ns.saturating_add(ahead).saturating_sub(ago)
     }
 }
@@ -335,7 +331,7 @@ pub struct MemberNames {
 
 impl MemberNames {
     pub fn new(own: &str, members: &[Member]) -> Self {
-        let mut by_ip: BTreeMap<IpAddr, Option<String>> = BTreeMap::new();
+        let mut by_ip = BTreeMap::new();
         for member in members {
             by_ip
                 .entry(member.addr.ip())

@@ -9,7 +9,7 @@ use thane::{CommandError, Error, ErrorCode, Freshness, Node};
 use thane_wire::rpc::{LoginOffer, error_text};
 
 use super::watches::Watches;
-use super::{Agent, Backend, consistent};
+use super::{Agent, Backend, consistent, operator};
 use crate::events::kv::Store;
 
 /// A request to the agent. It declares what it needs, and [`Caller::call`] checks that before it
@@ -355,10 +355,10 @@ impl Backend {
                 self.agent.registry()?;
                 return node.services().loaded().await;
             }
-            View::OperatorRecords => return super::operator::access(node)?.loaded().await,
+            View::OperatorRecords => return operator::access(node)?.loaded().await,
             View::Identities => {
                 super::identity::identities(node)?;
-                return super::operator::access(node)?.loaded().await;
+                return operator::access(node)?.loaded().await;
             }
             View::Registry => return self.agent.registry().map(drop),
             View::ConsistentKeys if consistency == Consistency::Linearizable => {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use thane::access::{Kind, Level, Need};
 use thane::{
-    CollectExt, Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node, Status,
+    CollectExt, Error, ErrorCode, Freshness, Key, KeyCommand, KeyReport, MemberFilter, Node,
 };
 use thane_term::format::some_of;
 use thane_wire::legacy_errors::is_empty_keyring;
@@ -278,11 +278,11 @@ async fn refuse_for_all(node: &Node, request: KeyRequest<'_>) -> KeyReport {
         // No member has the key, so the removal trivially succeeds.
         KeyRequest::Remove(_) | KeyRequest::List => None,
     };
-    let live: Vec<String> = node
+    let live: Vec<_> = node
         .members()
         .await
         .into_iter()
-        .filter(|member| matches!(member.status, Status::Alive | Status::Leaving))
+        .filter(|member| member.status.is_live())
         .map(|member| member.name.to_string())
         .collect();
     let nodes = live.len();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thane::Error;
 use thane::access::{FLAGS_PREFIX, Kind, Level, Need};
 use thane::cells::DIRECTORY_PREFIX;
-use thane::kv::{Action, Edit, Entry, Kv, Status, limits};
+use thane::kv::{Action, Edit, Kv, Status, limits};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::{

@@ -299,7 +299,7 @@ fn draw() -> u64 {
 /// Merges changes of the same kind that are close in time, while preserving the order of each
 /// member's changes.
 fn merged<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Change> {
-    let mut merged: Vec<Change> = Vec::new();
+    let mut merged = Vec::new();
     for change in changes {
         if !join(&mut merged, change) {
             merged.push(change.clone());

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use thane::recording::{Happening, Node};
 use thane::sync::lock;
-use thane::{CollectExt, Evidence, LastAnswer, Member, State, Time};
+use thane::{CollectExt, Error, Evidence, LastAnswer, Member, State, Time};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, View as DoctorView};
 use thane_api::places::{Measured, Places};
@@ -101,7 +101,7 @@ pub fn explain(
     agent: &str,
     clock: Clock,
     name: &str,
-) -> Result<Explanation, thane::Error> {
+) -> Result<Explanation, Error> {
     let known = Known {
         agent: agent.to_owned(),
         clock,
@@ -225,7 +225,7 @@ impl Source for Played {
         })
     }
 
-    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, thane::Error>> {
+    fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
         self.ask(move |view, about, clock| explain(view, &about.name, clock, &name))
     }
 }

@@ -121,7 +121,7 @@ pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
             instance,
         }
     };
-    let mut by_name: BTreeMap<&str, Vec<InstanceEntry>> = BTreeMap::new();
+    let mut by_name: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for found in index
         .instances()
         .filter(|found| !found.service.is_agent_api())

@@ -159,7 +159,7 @@ impl KeyList {
             ..Self::default()
         };
         let mut counted = 0;
-        let mut after: Option<String> = None;
+        let mut after = None;
         while list.folders.len() + list.keys.len() < ROWS_MAX {
             // Once enough keys have been counted, read one key per directory and skip the rest.
             let entries = page(

@@ -50,7 +50,7 @@ impl ReadHalf<'_> {
             Self::Tcp(half) => half.peek(&mut [0]).await,
             #[cfg(unix)]
             Self::Unix(half) => {
-                let stream: &tokio::net::UnixStream = half.as_ref();
+                let stream = half.as_ref();
                 let peek =
                     || socket2::SockRef::from(stream).peek(&mut [std::mem::MaybeUninit::uninit()]);
                 stream.async_io(tokio::io::Interest::READABLE, peek).await

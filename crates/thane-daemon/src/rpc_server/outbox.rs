@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
+use thane::sync::lock;
 use tokio::sync::Notify;
 
 use crate::drop_counters::{self, NoticeLimit};
@@ -14,7 +15,7 @@ use crate::logging::RING_LINES;
 
 /// Maximum number of queued records per stream or monitor. Beyond this, the newest are dropped.
 /// (Serf: `ipc.go`, 512 for both.)
-pub(super) const RECORDS_MAX: usize = 512;
+const RECORDS_MAX: usize = 512;
 
 /// Maximum number of bytes queued for one client. Beyond this, records are dropped. Responses are
 /// never dropped, but the client's next request has to wait.
@@ -253,7 +254,7 @@ impl Outbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queue)
     }
 }
 

@@ -4,9 +4,10 @@
 //! [`Writer::run`] waits for the socket, and writes the rest of the outbox.
 
 use std::io::{self, ErrorKind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use thane::sync::lock;
 use tokio::time::timeout;
 
 use super::halves::WriteHalf;
@@ -67,8 +68,7 @@ impl<'a> Writer<'a> {
     }
 
     fn write(&self) -> io::Result<Written> {
-        let mut begun: MutexGuard<'_, (Batch, usize)> =
-            self.begun.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut begun: MutexGuard<'_, (Batch, usize)> = lock(&self.begun);
         let (batch, written) = &mut *begun;
         loop {
             if *written == batch.bytes().len() {

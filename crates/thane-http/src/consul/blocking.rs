@@ -14,6 +14,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use serde::Serialize;
 use thane::access::Principal;
+use thane::milliseconds;
 use thane_config::duration;
 use tokio::time::Instant;
 
@@ -307,7 +308,7 @@ pub(crate) fn now() -> u64 {
     let since_1970 = std::time::SystemTime::UNIX_EPOCH
         .elapsed()
         .unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+    milliseconds(since_1970)
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ async fn services(State(api): State<Api>, read: Read) -> Reply {
     let find = |index: &Index| {
         // Load balancers remove the services that are missing from this list.
         index.ensure_complete().map_err(ApiError::internal)?;
-        let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for instance in index.services().flat_map(|(_, instances)| instances) {
             let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
             if selection.has_with_any_tags(instance) && reads::fits(filter.as_ref(), entry)? {

@@ -13,6 +13,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::routing::put;
 use bytes::Bytes;
+use thane::Node;
 use thane::access::{Kind, Need, Principal};
 use thane::calls::{CATALOG_SERVICE, Call, CallError, FORMER_CATALOG_SERVICE};
 use thane::services::external::{Part, Registration};
@@ -213,7 +214,7 @@ fn needs(index: &Index, action: Action, change: &CatalogChange) -> Vec<Need<'sta
 
 /// Applies the part of a change that does not have to be forwarded to another member.
 async fn apply(
-    node: &thane::Node,
+    node: &Node,
     registry: &Registry,
     action: Action,
     change: CatalogChange,
@@ -302,12 +303,7 @@ fn has_arrived(index: &Index, action: Action, change: &CatalogChange) -> bool {
     has_node && has_service && has_checks
 }
 
-async fn forward(
-    node: &thane::Node,
-    member: &str,
-    action: Action,
-    body: &[u8],
-) -> Result<(), ApiError> {
+async fn forward(node: &Node, member: &str, action: Action, body: &[u8]) -> Result<(), ApiError> {
     let request = Bytes::from([&[action as u8], body].concat());
     let response = match node
         .call(member, CATALOG_SERVICE, request.clone(), FORWARD_TIMEOUT)
@@ -340,7 +336,7 @@ async fn forward(
 /// Applies the catalog changes that other members forward to this one, until the node stops. An
 /// agent runs this task even if it does not serve HTTP: other members may change the tags of its
 /// services, and earlier releases forward changes of external services to it.
-pub async fn answer_members(node: thane::Node, registry: Registry) {
+pub async fn answer_members(node: Node, registry: Registry) {
     let mut calls = node.answer_calls(CATALOG_SERVICE);
     while let Some(call) = calls.next().await {
         let result = answer(&node, &registry, &call).await;
@@ -352,7 +348,7 @@ pub async fn answer_members(node: thane::Node, registry: Registry) {
     }
 }
 
-async fn answer(node: &thane::Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
+async fn answer(node: &Node, registry: &Registry, call: &Call) -> Result<(), ApiError> {
     let (first, body) = call.body.split_first().unwrap_or((&0, &[]));
     let action = [Action::Register, Action::Deregister]
         .into_iter()

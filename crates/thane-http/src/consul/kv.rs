@@ -514,7 +514,7 @@ async fn delete(
         let keys = [key, companion]
             .into_iter()
             .filter(|key| store.get(key).is_some());
-        let edits: Vec<Edit> = keys.map(|key| edit(key, Action::Delete)).collect();
+        let edits: Vec<_> = keys.map(|key| edit(key, Action::Delete)).collect();
         if !edits.is_empty() {
             store.write(edits).await.map_err(not_written)?;
         }

@@ -187,21 +187,21 @@ impl Authorizer {
         let Some(access) = &self.0.access else {
             return self.authenticate(secret, origin);
         };
-        let is_trusted = |key: &_| access.snapshot().keys().contains(key);
-        let (identity, rules) =
-            if let Some(key) = key_of_login(secret, challenge).filter(is_trusted) {
-                (Identity::Operator(key), policy(access, "admin")?)
-            } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
-                let grants = [
-                    (Kind::Node, Grant::Read),
-                    (Kind::Operator, Grant::Read),
-                    (Kind::Agent, Grant::Write),
-                ];
-                let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
-                (Identity::Host, Arc::new(rules.into_iter().collect()))
-            } else {
-                return self.authenticate(secret, origin);
-            };
+        let (identity, rules) = if let Some(key) =
+            key_of_login(secret, challenge).filter(|key| access.snapshot().keys().contains(key))
+        {
+            (Identity::Operator(key), policy(access, "admin")?)
+        } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
+            let grants = [
+                (Kind::Node, Grant::Read),
+                (Kind::Operator, Grant::Read),
+                (Kind::Agent, Grant::Write),
+            ];
+            let rules = grants.map(|(kind, grant)| Rule::new(kind, Scope::Prefix, "", grant));
+            (Identity::Host, Arc::new(rules.into_iter().collect()))
+        } else {
+            return self.authenticate(secret, origin);
+        };
         Ok(Principal::new(
             self.clone(),
             self.settings(),

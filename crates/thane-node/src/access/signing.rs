@@ -4,6 +4,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
+use thane_core::milliseconds;
 use thane_core::operator::bodies::{
     POLICIES_MAX, PolicyBody, RevocationBody, TokenBody, last_expiry,
 };
@@ -16,7 +17,7 @@ use super::keys::OperatorKey;
 use super::rules::{BUILT_IN_POLICIES, Rules};
 use super::snapshot::{Snapshot, TokenId, hex};
 use crate::Error;
-use crate::system::{milliseconds, random, unix_ms};
+use crate::system::{random, unix_ms};
 
 /// Minimum length of a token's secret. Its hash is replicated, so it must be too long to guess.
 pub const SECRET_CHARS_MIN: usize = 32;

@@ -34,7 +34,7 @@ impl TokenId {
             .join("-")
     }
 
-    pub(super) fn of_record(record: &Record) -> Option<Self> {
+    fn of_record(record: &Record) -> Option<Self> {
         record.id()[..].try_into().ok().map(Self)
     }
 }
@@ -241,7 +241,7 @@ impl Snapshot {
 
     fn read_tokens(&self, unusable: &[String]) -> HashMap<TokenId, Arc<Token>> {
         // Many tokens have the same policies, and share their merged rules.
-        let mut merged: HashMap<Vec<String>, Arc<Rules>> = HashMap::new();
+        let mut merged = HashMap::new();
         let read = |record: &Record| {
             let id = TokenId::of_record(record).filter(|id| !self.revoked.contains_key(id))?;
             let TokenBody {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::identity::Role;
-use thane_core::{Capabilities, Error, ErrorCode, ErrorKind};
+use thane_core::{Capabilities, Error, ErrorCode, ErrorKind, milliseconds};
 use thane_wire::wire::{self, wire};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, PendingCalls, QUEUE_MAX};
 use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
-use crate::system::milliseconds;
 
 /// No release gives this number to applications, so earlier releases reject named calls as an
 /// unknown service. The core's keep-alive pings also use it, with an empty body.

@@ -318,7 +318,7 @@ impl Contender {
             .chain(queue::orphans(store, &self.lock))
             .take(STEPS_MAX - 1);
         // Deletions come first, because they free up space if the store is full.
-        let mut steps: Vec<Step> = obsolete
+        let mut steps: Vec<_> = obsolete
             .map(|key| Step::Delete { key, expects: None })
             .collect();
         steps.push(Step::Acquire {

@@ -61,7 +61,7 @@ const CONFIRM_TIMEOUTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_
 const CONFIRM_AFTER: Duration = Duration::from_millis(2500);
 /// The age at which the replica becomes stale. An election or a switch to another voter takes less
 /// time.
-pub(super) const STALE_AFTER: Duration = Duration::from_secs(5);
+const STALE_AFTER: Duration = Duration::from_secs(5);
 /// Maximum time that a read waits once the replica is stale and every voter has failed. Trying each
 /// unresponsive voter would take too long: `consul lock` retries three times before it stops its
 /// job, and all of that must fit within the lock delay.

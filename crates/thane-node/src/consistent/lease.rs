@@ -6,7 +6,7 @@ use std::time::Duration;
 use thane_core::consistent::{OnEnd, Session, SessionId, Why};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::acquire::is_transient;
 use super::{ConsistentError, ConsistentKv};
@@ -148,7 +148,7 @@ async fn end_abandoned(mut kv: ConsistentKv, session: SessionId) {
         && Instant::now() < until
     {
         drop(kv);
-        tokio::time::sleep(RETRY).await;
+        sleep(RETRY).await;
         let Some(again) = Node::upgrade(&node).and_then(|node| node.consistent_kv_if_there())
         else {
             return;
@@ -168,7 +168,7 @@ async fn renew(
     let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {
         while now() < next {
-            tokio::time::sleep((next - now()).min(suspension::CHECK_INTERVAL)).await;
+            sleep((next - now()).min(suspension::CHECK_INTERVAL)).await;
         }
         let sent = now();
         next = match kv.renew_session(session).await {

@@ -50,7 +50,7 @@ pub struct Waiter {
 /// # }
 /// ```
 pub fn locks(store: &ConsistentStore) -> Vec<LockStatus> {
-    let mut queues: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
+    let mut queues: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let held = store
         .sessions()
         .flat_map(|(session, _)| store.locks_of(session));

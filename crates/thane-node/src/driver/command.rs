@@ -81,7 +81,7 @@ impl Response {
 
 impl Driver {
     pub(super) fn command(&mut self, command: Command) {
-        let now: Time = self.now();
+        let now = self.now();
         match command {
             Command::Submit { input, reply } => self.submit(now, input, reply),
             Command::SetSeeds {
@@ -126,7 +126,7 @@ impl Driver {
     }
 
     fn submit(&mut self, now: Time, input: Input, reply: Reply<Response>) {
-        let leaves: bool = matches!(input, Input::Leave);
+        let leaves = matches!(input, Input::Leave);
         match self.core.handle(now, input) {
             Answer::Op(Ok(op)) => {
                 // Do this before the leave's own events, so that the snapshot retains the other
@@ -171,7 +171,7 @@ impl Driver {
 
     /// Takes the measurements of the core and the driver. Measuring starts with the first call.
     fn take_measurements(&mut self) -> Measurements {
-        let mut taken: Measurements = self.core.take_measurements();
+        let mut taken = self.core.take_measurements();
         taken.append(std::mem::take(self.measurements.get_or_insert_default()));
         if let Some(snapshot) = &self.snapshot {
             taken.append(snapshot.take_measurements());

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use thane_core::identity::IdentityInput;
-use thane_core::{Input, QueryId, StreamFailure, StreamId};
+use thane_core::{Input, StreamFailure, StreamId};
 use tokio::time::Instant;
 
 use crate::keepalive;
@@ -183,7 +183,7 @@ impl Driver {
     pub(super) fn forget_abandoned_queries(&mut self) {
         let now = self.now();
         let abandoned = self.askers.iter().filter(|(_, asker)| asker.is_abandoned());
-        let abandoned: Vec<QueryId> = abandoned.map(|(query, _)| *query).collect();
+        let abandoned: Vec<_> = abandoned.map(|(query, _)| *query).collect();
         for query in abandoned {
             self.askers.remove(&query);
             self.core.handle(now, Input::CancelQuery(query));

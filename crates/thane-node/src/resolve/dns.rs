@@ -326,7 +326,7 @@ async fn ask_all(
     kind: Kind,
 ) -> Result<(Answer, SocketAddr), Problem> {
     let order = servers.in_order();
-    let mut responses: Vec<Option<Result<Answer, Problem>>> = order.iter().map(|_| None).collect();
+    let mut responses: Vec<_> = order.iter().map(|_| None).collect();
     let mut waiting = order.iter().copied().enumerate();
     let mut asked = JoinSet::new();
     let mut next_at = Instant::now();

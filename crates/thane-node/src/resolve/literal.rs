@@ -22,7 +22,7 @@ pub(crate) fn ip(text: &str) -> Result<Option<IpAddr>, Problem> {
             text: text.to_owned(),
         });
     }
-    let parts: Vec<&str> = text.trim_end_matches('.').split('.').collect();
+    let parts: Vec<_> = text.trim_end_matches('.').split('.').collect();
     let numbers: Option<Vec<u64>> = parts.iter().map(|part| number(part)).collect();
     // A single number beyond 32 bits is never an address. Some containers have such names.
     match numbers.as_deref() {

@@ -89,7 +89,7 @@ impl Servers {
     pub(super) fn in_order(&self) -> Vec<SocketAddr> {
         let late = self.late.load(Ordering::Relaxed);
         let is_late = |at: usize| late >> at & 1;
-        let mut order: Vec<usize> = (0..self.addrs.len()).collect();
+        let mut order: Vec<_> = (0..self.addrs.len()).collect();
         order.sort_indirect_by_key(|at| is_late(*at));
         order.into_iter().map(|at| self.addrs[at]).collect()
     }
@@ -108,7 +108,7 @@ impl Servers {
             return vec![as_it_is];
         }
         let dots = as_it_is.matches('.').count();
-        let mut names: Vec<String> = self
+        let mut names: Vec<_> = self
             .suffixes
             .iter()
             .map(|suffix| format!("{as_it_is}.{}", suffix.trim_end_matches('.')))

@@ -104,7 +104,7 @@ async fn begin(host: &str) -> Result<Answer, Problem> {
 fn make_room(lookups: &mut BTreeMap<String, Answer>) {
     lookups.retain(|_host, answer| is_good(answer));
     let completed = |answer: &Answer| answer.borrow().as_ref().map(|(at, _found)| *at);
-    let mut late: Vec<(Instant, String)> = lookups
+    let mut late: Vec<_> = lookups
         .iter()
         .filter_map(|(host, answer)| Some((completed(answer)?, host.clone())))
         .collect();
@@ -118,7 +118,7 @@ fn make_room(lookups: &mut BTreeMap<String, Answer>) {
 fn ask(host: &str) -> Found {
     match (host, 0).to_socket_addrs() {
         Ok(addrs) => {
-            let addrs: Vec<SocketAddr> = addrs.take(ADDRESSES_MAX).collect();
+            let addrs: Vec<_> = addrs.take(ADDRESSES_MAX).collect();
             if addrs.is_empty() {
                 Err(Problem::no_host(host, None))
             } else {

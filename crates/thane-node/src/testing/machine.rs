@@ -12,7 +12,6 @@ use super::links::{Links, Protocol};
 use super::sockets::{self, Listener, Outlet, TcpListener, TcpStream, UdpSocket};
 use super::{Network, derive};
 use crate::sync::lock;
-use crate::system;
 
 /// The wall clock when a network is created: the start of 2025.
 const EPOCH_MS: u64 = 1_735_689_600_000;
@@ -68,7 +67,7 @@ impl Machine {
     }
 
     pub(crate) fn unix_ms(&self) -> u64 {
-        EPOCH_MS + system::milliseconds(self.network.0.start.elapsed())
+        EPOCH_MS + crate::milliseconds(self.network.0.start.elapsed())
     }
 
     pub(crate) fn random<const N: usize>(&self) -> [u8; N] {

@@ -149,10 +149,10 @@ impl Topic {
                 format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
             return Some(Err(self.node.layer_error(Error::invalid(message))));
         }
-        let mut first: Option<Published> = None;
+        let mut first = None;
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
-            let mut together: Vec<Bytes> = Vec::new();
+            let mut together = Vec::new();
             let mut size: usize = 0;
             while let Some(payload) = rest.next_if(|next: &Bytes| {
                 together.is_empty()

@@ -13,7 +13,7 @@ pub(super) fn lacking_role(voters: &[String], report: &IdentityReport) -> Option
         matches!(member.standing, Standing::Valid { role, .. } if role < Role::Voter)
             && voters.iter().any(|voter| **voter == *member.name)
     });
-    let names: Vec<&str> = lacking.map(|member| &*member.name).collect();
+    let names: Vec<_> = lacking.map(|member| &*member.name).collect();
     (report.mode == Mode::Required && !names.is_empty()).then(|| {
         format!(
             "the voters {} do not have the role voter; each needs a join token with -role=voter",
@@ -26,7 +26,7 @@ pub(super) fn lacking_role(voters: &[String], report: &IdentityReport) -> Option
 /// their addresses.
 pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)]) -> String {
     let is_member = |voter: &&String| members.iter().any(|(name, _)| name == voter);
-    let strangers: Vec<String> = voters
+    let strangers: Vec<_> = voters
         .iter()
         .filter(|voter| !is_member(voter))
         .map(|voter| described(voter, members))
@@ -38,7 +38,7 @@ pub(super) fn what_is_missing(voters: &[String], members: &[(&str, SocketAddr)])
             voters.join(", ")
         );
     }
-    let mut known: Vec<&str> = members
+    let mut known: Vec<_> = members
         .iter()
         .map(|(name, _)| *name)
         .take(NAMED_MAX)

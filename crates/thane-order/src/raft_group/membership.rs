@@ -12,7 +12,7 @@ use thane::topics::authority::{Card, Change, Request};
 use thane::{CollectExt, Error, ErrorKind};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::status::status_of;
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
@@ -119,7 +119,7 @@ impl<M: Member> RaftGroup<M> {
             {
                 return;
             }
-            tokio::time::sleep(TICK).await;
+            sleep(TICK).await;
         }
     }
 
@@ -170,7 +170,7 @@ impl<M: Member> RaftGroup<M> {
                     )));
                 }
                 Ok(VoterResponse::Hello { disk, .. }) => return Ok(disk),
-                Ok(_) | Err(_) if Instant::now() < tries_until => tokio::time::sleep(TICK).await,
+                Ok(_) | Err(_) if Instant::now() < tries_until => sleep(TICK).await,
                 Ok(_) | Err(_) => {
                     return Err(Error::unreachable(format!(
                         "{name} cannot become a voter; is it a live member with a -data-dir?"
@@ -222,7 +222,7 @@ impl<M: Member> RaftGroup<M> {
                      repeat the command later, or remove {name}"
                 )));
             }
-            tokio::time::sleep(TICK).await;
+            sleep(TICK).await;
         }
     }
 
@@ -411,7 +411,7 @@ impl<M: Member> RaftGroup<M> {
         let mut logged = String::new();
         let mut rivals = Vec::new();
         loop {
-            tokio::time::sleep(Duration::from_millis(
+            sleep(Duration::from_millis(
                 if self.shared.sequencer().keys().is_empty() {
                     50
                 } else {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::disks::SimDisk;
 use super::views::Views;
-use crate::disk::{Content, Disk};
+use crate::disk::{Content, Disk, Store};
 use crate::member::{Absence, IncomingCall, Member, PlantedBug};
 use crate::recovery::reset_incomplete_disk;
 use crate::service::{OpenDisk, init_disk, run_groups};
@@ -487,7 +487,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             Bug::KeepsHalfAState => Vec::new(),
             _ => reset_incomplete_disk(&mut content).expect("the disk can be read"),
         };
-        if !changes.is_empty() && crate::disk::Store::commit(&mut store, &changes).is_err() {
+        if !changes.is_empty() && Store::commit(&mut store, &changes).is_err() {
             sleep(REST).await;
             continue;
         }
@@ -495,7 +495,7 @@ async fn live(member: Host, disk: SimDisk, mut rng: SimRng) {
             return;
         };
         if let Some(write) = write
-            && crate::disk::Store::commit(&mut store, &[write]).is_err()
+            && Store::commit(&mut store, &[write]).is_err()
         {
             sleep(REST).await;
             continue;

@@ -38,7 +38,7 @@ struct Ended {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let probes = Probes::new();
     let mut running = JoinSet::new();
-    let mut caught_up: Option<Time> = None;
+    let mut caught_up = None;
     let mut save_at = Time::ZERO;
     loop {
         let now = shared.now();

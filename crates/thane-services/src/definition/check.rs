@@ -183,12 +183,8 @@ const FIELDS: &[Field<Draft>] = &[
     ignored("token", "Token"),
     ignored("shell", "Shell"),
     ignored("output_max_size", "OutputMaxSize"),
-    field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from);
-    }),
-    field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from);
-    }),
+    field("namespace", "Namespace", only_default),
+    field("partition", "Partition", only_default),
 ];
 
 /// Rejects a key unless its value is empty. Some clients send an empty value for every key that

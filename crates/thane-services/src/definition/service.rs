@@ -90,12 +90,8 @@ const FIELDS: &[Field<Draft>] = &[
     field("connect", "Connect", |_, tree, from| no_mesh(tree, from)),
     field("proxy", "Proxy", |_, tree, from| no_mesh(tree, from)),
     ignored("token", "Token"),
-    field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from);
-    }),
-    field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from);
-    }),
+    field("namespace", "Namespace", only_default),
+    field("partition", "Partition", only_default),
 ];
 
 /// Additional keys that the catalog returns for a service. A client may send them back.
@@ -149,7 +145,7 @@ fn no_mesh(tree: &Tree, from: &mut Decoder) {
 }
 
 /// Validates a namespace or partition. Only the default exists.
-pub(super) fn only_default(tree: &Tree, from: &mut Decoder) {
+pub(super) fn only_default<T>(_: &mut T, tree: &Tree, from: &mut Decoder) {
     let mut name = String::new();
     from.text(tree, &mut name);
     if !name.is_empty() && name != "default" {

@@ -55,7 +55,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns a mutable copy of the entry.
-    pub(super) fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
+    fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
         self.entries
             .entry(id.clone())
             .or_insert_with(|| self.state.entries.get(id).map(|entry| Entry::clone(entry)))

@@ -7,6 +7,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use thane::milliseconds;
 
 /// Minimum time by which a saved expiry is rounded up.
 const MARGIN_MIN: Duration = Duration::from_secs(1);
@@ -31,7 +32,7 @@ impl Expiry {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .saturating_add(span);
-        Self(u64::try_from(unix.as_millis()).unwrap_or(u64::MAX))
+        Self(milliseconds(unix))
     }
 
     /// Whether this expiry is still accurate for a TTL that starts now. If the clock has been set

@@ -2,12 +2,13 @@
 //! command line does.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use thane_core::operator::bodies::{RevocationBody, TokenBody};
 use thane_core::operator::checkpoint::{Plan, RETENTION, Scope};
 use thane_core::operator::command::{OperatorAnswer, OperatorCommand};
 use thane_core::operator::{NUMBER, Record, SigningKey, View, kind};
+use thane_core::sync::lock;
 use thane_wire::wire;
 
 use super::{Aging, Violation};
@@ -24,18 +25,11 @@ pub(super) struct Views(Arc<Mutex<BTreeMap<HostId, View>>>);
 
 impl Views {
     pub(super) fn set(&self, host: HostId, view: View) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(host, view);
+        lock(&self.0).insert(host, view);
     }
 
     fn of(&self, host: HostId) -> Option<View> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&host)
-            .cloned()
+        lock(&self.0).get(&host).cloned()
     }
 }
 

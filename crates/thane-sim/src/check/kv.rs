@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thane_core::Time;
-use thane_core::kv::{Entry, Value, View};
+use thane_core::kv::{Entry, View};
 use thane_wire::CollectExt;
 
 /// The history of operations on a store's registers.
@@ -30,8 +30,8 @@ struct Done {
 
 /// All values under a key: the one that wins, and its concurrent siblings.
 pub fn values(entry: &Entry) -> BTreeSet<String> {
-    std::iter::once(&entry.value)
-        .chain(&entry.others)
+    entry
+        .all_values()
         .filter_map(|value| {
             value
                 .bytes()

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Event, LifeState, Member, Node, Occupancy, Output, QueryEvent, QueryId, QueryReply, Stats,
-    StopReason, Time,
+    Event, LifeState, Member, Node, Occupancy, OpId, Outcome, Output, QueryEvent, QueryId,
+    QueryReply, Stats, StopReason, Time,
 };
 
 use crate::world::{Ending, HostId, Observer, ProcessId};
@@ -185,7 +185,7 @@ pub struct Watch {
     /// immediate sample.
     samples: Vec<(Time, bool)>,
     /// Completed commands, kept until the caller takes them.
-    finished: Vec<(ProcessId, thane_core::OpId, thane_core::Outcome)>,
+    finished: Vec<(ProcessId, OpId, Outcome)>,
     /// Delivered queries, kept until the responder takes them.
     questions: Vec<(ProcessId, QueryEvent)>,
 }
@@ -254,7 +254,7 @@ impl Watch {
     }
 
     /// Takes the commands that have completed since the last call.
-    pub fn take_finished(&mut self) -> Vec<(ProcessId, thane_core::OpId, thane_core::Outcome)> {
+    pub fn take_finished(&mut self) -> Vec<(ProcessId, OpId, Outcome)> {
         std::mem::take(&mut self.finished)
     }
 

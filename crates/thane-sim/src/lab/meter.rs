@@ -848,7 +848,7 @@ impl Observer for Meter {
 
     fn read(&mut self, at: Time, process: ProcessId, items: &[Delivery]) {
         let by = process.host.index();
-        let seat: &Seat = &self.seats[by];
+        let seat = &self.seats[by];
         for item in items {
             let Delivery::Message { payload, .. } = item else {
                 continue;

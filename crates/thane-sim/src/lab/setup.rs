@@ -1,6 +1,7 @@
 //! The description of a simulation: its cluster, network, load, faults and duration.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -232,8 +233,8 @@ impl Setup {
     /// If the key does not exist, or the value is invalid for it.
     pub fn with(mut self, key: &str, value: &str) -> Result<Self, SetupError> {
         if key == "scenario" {
-            let given = std::mem::take(&mut self.given);
-            let given_faults = std::mem::take(&mut self.given_faults);
+            let given = mem::take(&mut self.given);
+            let given_faults = mem::take(&mut self.given_faults);
             let named = Self::named(value)?;
             let read = self.read;
             let matrices = self.matrices;
@@ -352,7 +353,7 @@ impl Setup {
                 .filter(|fault| *fault != "none")
                 .collect();
         }
-        let matrices = std::mem::take(&mut self.matrices);
+        let matrices = mem::take(&mut self.matrices);
         let mut setup = Self {
             matrices,
             ..Self::reading(self.read)
@@ -571,7 +572,7 @@ impl Setup {
     /// A one-line summary of the explicit settings, for headings.
     pub fn title(&self) -> String {
         let given = self.given().map(|(key, value)| format!("{key}={value}"));
-        let parts: Vec<String> = self
+        let parts: Vec<_> = self
             .scenario
             .map(str::to_owned)
             .into_iter()

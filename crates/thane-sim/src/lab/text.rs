@@ -8,7 +8,7 @@ use super::study::{Comparison, Study};
 /// The findings of a study in a few sentences, the most important first.
 pub fn findings(study: &Study) -> Vec<String> {
     let reports = &study.reports;
-    let mut sentences: Vec<String> = of_starts(study).into_iter().collect();
+    let mut sentences: Vec<_> = of_starts(study).into_iter().collect();
     let crashes: Vec<_> = reports.iter().flat_map(|report| &report.crashes).collect();
     if !crashes.is_empty() {
         let unaware: usize = crashes.iter().map(|crash| crash.unaware).sum();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::rng::SimRng;
-use crate::span;
+use crate::{portable, span};
 
 /// Maximum latency of a packet, however heavy the distribution's tail.
 pub const LATENCY_MAX: Duration = Duration::from_secs(60);
@@ -69,12 +69,12 @@ impl Latency {
                 bounded(mean.as_secs_f64() + deviation.as_secs_f64() * rng.normal())
             }
             Self::Lognormal { median, sigma } => {
-                bounded(median.as_secs_f64() * crate::portable::exp(sigma * rng.normal()))
+                bounded(median.as_secs_f64() * portable::exp(sigma * rng.normal()))
             }
             Self::Pareto { least, shape } => {
                 // 1 - unit() is positive, so its logarithm is defined.
-                let ln = crate::portable::ln(1.0 - rng.unit());
-                bounded(least.as_secs_f64() * crate::portable::exp(-ln / shape.max(0.01)))
+                let ln = portable::ln(1.0 - rng.unit());
+                bounded(least.as_secs_f64() * portable::exp(-ln / shape.max(0.01)))
             }
         }
     }

@@ -304,7 +304,7 @@ impl Network {
         if from == to || (self.quality.bandwidth.is_none() && self.faults.is_empty()) {
             return Some(Duration::ZERO);
         }
-        let mut lines: Vec<((Source, Line), Bandwidth)> = Vec::new();
+        let mut lines = Vec::new();
         lines.extend(
             self.quality
                 .bandwidth

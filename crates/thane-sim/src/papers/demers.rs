@@ -121,14 +121,14 @@ fn run(variant: Variant, k: u32, seed: u64) -> Run {
         // The state at the start of the cycle.
         let before = sites.clone();
         // For each spreader that had contacts, whether any of them was useful.
-        let mut useful: Vec<Option<bool>> = vec![None; SITES];
+        let mut useful = vec![None; SITES];
         for (caller, site) in before.iter().enumerate() {
             let is_pull = variant == Variant::PullCounter;
             if !is_pull && !matches!(site, Site::Spreading(_)) {
                 continue;
             }
             let called = chance.other_than(caller, SITES);
-            let (from, to): (usize, usize) = if is_pull {
+            let (from, to) = if is_pull {
                 (called, caller)
             } else {
                 (caller, called)
@@ -201,9 +201,9 @@ pub fn tables(options: &Options, progress: &Progress<'_>) -> Vec<PaperTable> {
     let seeds = crate::sweep::seeds(options.base, options.repeats * RUNS);
     let rows: usize = TABLES.iter().map(|table| table.rows.len()).sum();
     let mut before: usize = 0;
-    let mut tables: Vec<PaperTable> = Vec::new();
+    let mut tables = Vec::new();
     for (number, table) in (1..).zip(&TABLES) {
-        let mut lines: Vec<Row> = Vec::new();
+        let mut lines = Vec::new();
         for (k, published) in (1..).zip(table.rows) {
             let done = |done: usize| progress(before + done, rows * seeds.len());
             let ours = measure(table.variant, k, &seeds, options.threads, done);

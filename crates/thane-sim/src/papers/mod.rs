@@ -19,6 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
+use thane_core::sync::lock;
 use thane_wire::SortExt;
 
 use crate::Latency;
@@ -266,7 +267,7 @@ pub fn for_each<T: Sync, R: Send>(
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     let Some(item) = items.get(at) else { return };
                     let result = each(item);
-                    let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut results = lock(&results);
                     results.push((at, result));
                     done(results.len());
                 }

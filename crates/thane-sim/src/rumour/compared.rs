@@ -107,7 +107,7 @@ impl Costs {
             periods_max,
             ..
         } = &self.figures;
-        let periods: String = match (periods_min, periods_max) {
+        let periods = match (periods_min, periods_max) {
             (Some(min), Some(max)) if min == max => max.to_string(),
             (Some(min), Some(max)) => format!("{min} to {max}"),
             (Some(min), None) => format!("{min} to never"),
@@ -152,7 +152,7 @@ impl Compared {
 
     /// Formats the results as a table with explanatory notes.
     pub fn text(&self) -> String {
-        let rows: Vec<[String; 6]> = [Self::COLUMNS.map(str::to_owned)]
+        let rows: Vec<_> = [Self::COLUMNS.map(str::to_owned)]
             .into_iter()
             .chain(self.rules.iter().map(Costs::cells))
             .collect();

@@ -324,7 +324,7 @@ fn draw_byzantine(rng: &mut SimRng) -> Byzantine {
         Lie::Forged,
         Lie::Impersonating,
     ];
-    let mut lies: Vec<Lie> = all.into_iter().filter(|_| rng.chance(0.4)).collect();
+    let mut lies: Vec<_> = all.into_iter().filter(|_| rng.chance(0.4)).collect();
     if lies.is_empty() {
         lies.push(Lie::Replayed);
     }
@@ -430,7 +430,7 @@ impl Kind {
 
     /// Picks a random non-empty subset.
     fn draw_some(rng: &mut SimRng) -> Vec<Self> {
-        let mut some: Vec<Self> = Self::ALL.into_iter().filter(|_| rng.chance(0.4)).collect();
+        let mut some: Vec<_> = Self::ALL.into_iter().filter(|_| rng.chance(0.4)).collect();
         if some.is_empty() {
             some.push(rng.one_of(&Self::ALL));
         }

@@ -64,7 +64,7 @@ impl Run<'_> {
 
     /// Checks that every running member acknowledges a query and responds to it.
     fn all_answer(&mut self, asker: HostId) -> Result<(), FailureCause> {
-        let mut missing: Option<BTreeSet<String>> = None;
+        let mut missing = None;
         for _ in 0..TRIES {
             let now_missing = self.ask(asker)?;
             let still = missing.map_or(now_missing.clone(), |before| &before & &now_missing);

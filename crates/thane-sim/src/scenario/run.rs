@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::{
-    Config, Key, KeyReport, Keyring, LifeState, Member, OpId, Outcome, Prune, Replay, Status, Tags,
-    Time,
+    Config, Key, KeyReport, Keyring, LifeState, Member, Node, OpId, Outcome, Prune, Replay, Status,
+    Tags, Time,
 };
 use thane_wire::CollectExt;
 
@@ -338,7 +338,7 @@ impl<'a> Run<'a> {
     pub(super) fn config(&self) -> &Config {
         self.world
             .node(self.running()[0])
-            .map(thane_core::Node::config)
+            .map(Node::config)
             .expect("invariant: the process is running")
     }
 
@@ -413,22 +413,19 @@ impl<'a> Run<'a> {
                 .map(|(number, host)| (*host, number))
                 .collect_map();
             for &a in &running {
-                for member in self
-                    .world
-                    .node(a)
-                    .into_iter()
-                    .flat_map(thane_core::Node::members)
-                {
+                for member in self.world.node(a).into_iter().flat_map(Node::members) {
                     let b = running
                         .iter()
                         .copied()
                         .find(|host| self.world.name(*host) == &*member.name);
-                    let where_it_is = |b: &HostId| self.world.addr(*b) == member.addr;
                     let is_tried = |b: &HostId| {
                         member.status == Status::Alive
                             || member.status == Status::Failed && self.recognizes(a, *b)
                     };
-                    if let Some(b) = b.filter(where_it_is).filter(is_tried) {
+                    if let Some(b) = b
+                        .filter(|b| self.world.addr(*b) == member.addr)
+                        .filter(is_tried)
+                    {
                         let keep = part[&a];
                         let lose = part[&b];
                         part.values_mut()
@@ -462,7 +459,7 @@ impl<'a> Run<'a> {
         let (Some(a), Some(b)) = (self.world.node(a), self.world.node(b)) else {
             return false;
         };
-        let lists = |node: &thane_core::Node, it: &Member| {
+        let lists = |node: &Node, it: &Member| {
             node.member(&it.name)
                 .is_some_and(|known| known.addr == it.addr)
         };

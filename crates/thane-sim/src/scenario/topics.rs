@@ -101,7 +101,7 @@ impl Run<'_> {
             .map(|delivered| ids(&delivered))
             .unwrap_or_default();
         // Some messages are too large for a packet.
-        let length: usize = if self.published.len() % 8 == 7 {
+        let length = if self.published.len() % 8 == 7 {
             3000
         } else {
             20
@@ -129,7 +129,7 @@ impl Run<'_> {
         let deadline = self.world.now() + bound;
         loop {
             self.trust_all_keys();
-            let mut delivered: BTreeMap<String, Vec<Delivery>> = BTreeMap::new();
+            let mut delivered: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for host in self.running() {
                 delivered.insert(
                     self.world.name(host).to_owned(),
@@ -143,7 +143,7 @@ impl Run<'_> {
                 return Ok(());
             }
             if !broken.is_empty() || self.world.now() >= deadline {
-                let differences: Vec<String> = broken.into_iter().chain(missing).collect();
+                let differences: Vec<_> = broken.into_iter().chain(missing).collect();
                 return Err(FailureCause::Disagreement {
                     bound,
                     about: "a topic",

@@ -83,11 +83,7 @@ fn parse_bool(text: &str) -> Option<bool> {
 /// prefix (`0x`, `0o`, `0b`, or `0` for octal), and single underscores between digits or after the
 /// prefix.
 fn parse_int(text: &str) -> Result<i64, &'static str> {
-    let (negative, unsigned) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
+    let (negative, unsigned) = thane_config::duration::split_sign(text);
     let (base, digits) = split_base(unsigned);
     // Underscores are allowed where Go's own number literals allow them: between digits, or after a
     // base prefix.

@@ -42,7 +42,7 @@ impl Width {
     /// as they are.
     pub fn prose(self, indent: &str, text: &str) -> String {
         let flows = |line: &str| line.starts_with(|first: char| !first.is_whitespace());
-        let lines: Vec<&str> = text.lines().map(str::trim_end).collect();
+        let lines: Vec<_> = text.lines().map(str::trim_end).collect();
         let blocks = lines
             .chunk_by(|a, b| flows(a) && flows(b))
             .map(|block| match block[0] {

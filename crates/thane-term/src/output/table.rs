@@ -20,7 +20,7 @@ pub(super) fn fitted<const COLUMNS: usize>(
     width: usize,
     paint: impl Fn(usize, &str) -> String,
 ) -> String {
-    let rows: Vec<[String; COLUMNS]> = rows
+    let rows: Vec<_> = rows
         .iter()
         .map(|row| {
             row.each_ref()

@@ -113,10 +113,10 @@ impl Destination {
         let mut findings = validate_contents(&all);
         for (name, contents) in &self.existing {
             let mut shared = keys(name, contents);
-            let opening = OPENING
+            let opening: Vec<_> = OPENING
                 .into_iter()
                 .filter(|key| shared.iter().any(|own| own == key))
-                .collect::<Vec<_>>();
+                .collect();
             if !opening.is_empty() {
                 let opening = opening.join(", ");
                 findings.warnings.push(format!(

@@ -122,12 +122,11 @@ fn show(stage: &mut Stage<'_>) -> CommandResult {
     let mut rows = vec![["", NAMES[0], NAMES[1], NAMES[2]].map(str::to_owned)];
     for key in keys {
         let value = |store: &Vec<KeyEntry>| {
+            let text = |stored: &KeyValue| String::from_utf8_lossy(&shown(stored)).into_owned();
             let Some(entry) = store.iter().find(|entry| entry.key == *key) else {
                 return "-".to_owned();
             };
-            let all = std::iter::once(&entry.value)
-                .chain(&entry.others)
-                .map(|stored| String::from_utf8_lossy(&shown(stored)).into_owned());
+            let all = std::iter::once(&entry.value).chain(&entry.others).map(text);
             all.collect::<Vec<_>>().join(" and ")
         };
         rows.push([

@@ -133,7 +133,7 @@ impl Scratch {
 
     /// Returns the last lines of each agent's log.
     pub(super) fn log_tails(&self, lines: usize) -> Vec<(String, Vec<String>)> {
-        let mut logs: Vec<PathBuf> = fs::read_dir(&self.path)
+        let mut logs: Vec<_> = fs::read_dir(&self.path)
             .into_iter()
             .flatten()
             .flatten()
@@ -142,7 +142,7 @@ impl Scratch {
         logs.sort();
         let tail = |path: &PathBuf| {
             let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-            let all: Vec<&str> = text.lines().collect();
+            let all: Vec<_> = text.lines().collect();
             let last = all[all.len().saturating_sub(lines)..]
                 .iter()
                 .map(|line| (*line).to_owned())

@@ -23,7 +23,7 @@ pub(super) struct Relays {
 impl Relays {
     /// Forwards traffic from the first port of each pair to the second, on which an agent listens.
     pub(super) fn start(ports: &[(u16, u16)]) -> io::Result<Self> {
-        let cut_off: Arc<AtomicUsize> = Arc::new(AtomicUsize::new(NOBODY));
+        let cut_off = Arc::new(AtomicUsize::new(NOBODY));
         let agents: Arc<[u16]> = ports.iter().map(|(_, agent)| *agent).collect();
         for (agent, (outer, _)) in ports.iter().enumerate() {
             let relay = Relay {
@@ -75,7 +75,7 @@ impl Relay {
     /// Forwards packets. Each sender gets a separate socket, so that responses can be routed back
     /// to it.
     fn pass_packets(&self, outer: &Arc<UdpSocket>) {
-        let mut senders: BTreeMap<SocketAddr, Arc<UdpSocket>> = BTreeMap::new();
+        let mut senders = BTreeMap::new();
         let mut packet: Vec<u8> = vec![0; PACKET_BYTES_MAX];
         loop {
             // A receive error refers to an earlier packet that could not be delivered.
@@ -100,7 +100,7 @@ impl Relay {
     }
 
     fn socket_for(&self, sender: SocketAddr, outer: &Arc<UdpSocket>) -> io::Result<Arc<UdpSocket>> {
-        let socket: Arc<UdpSocket> = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
+        let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
         socket.connect(self.address())?;
         let relay = self.clone();
         let back = Arc::clone(&socket);

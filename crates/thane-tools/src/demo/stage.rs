@@ -1,5 +1,6 @@
 //! The agents for a demo that prints plain lines.
 
+use std::fmt::Display;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -32,7 +33,7 @@ pub(super) struct Stage<'a> {
     interrupts: Receiver<News>,
 }
 
-pub(super) fn failed(what: &str, error: impl std::fmt::Display) -> Failure {
+pub(super) fn failed(what: &str, error: impl Display) -> Failure {
     Failure::new(format!("The demonstration failed: cannot {what}: {error}."))
 }
 
@@ -41,7 +42,7 @@ pub(super) trait OrFailed<T> {
     fn or_failed(self, what: &str) -> Result<T, Failure>;
 }
 
-impl<T, E: std::fmt::Display> OrFailed<T> for Result<T, E> {
+impl<T, E: Display> OrFailed<T> for Result<T, E> {
     fn or_failed(self, what: &str) -> Result<T, Failure> {
         self.map_err(|error| failed(what, error))
     }

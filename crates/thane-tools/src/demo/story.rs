@@ -208,11 +208,11 @@ impl<'a> Story<'a> {
             .pop()
             .filter(|_| has_page)
             .map(|ports| format!("127.0.0.1:{}", ports.rpc));
-        let plans = CAST
+        let plans: Vec<_> = CAST
             .iter()
             .zip(found)
             .map(|(&(name, tags), ports)| Plan { name, tags, ports })
-            .collect::<Vec<_>>();
+            .collect();
         let (sender, news) = mpsc::channel();
         watch::watch_for_interrupts(sender.clone());
         let mut story = Story {

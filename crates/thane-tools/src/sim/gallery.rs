@@ -20,7 +20,7 @@ pub(super) fn list_flags() -> FlagSet {
 pub(super) fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     no_arguments(parsed)?;
     let none = |_: usize, _: &str| None;
-    let rows: Vec<[String; 2]> = GALLERY
+    let rows: Vec<_> = GALLERY
         .iter()
         .map(|named| [named.name.to_owned(), named.about.to_owned()])
         .collect();

@@ -103,7 +103,7 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
         name: &'static str,
         citation: &'static str,
     }
-    let papers: Vec<Listed> = PAPERS
+    let papers: Vec<_> = PAPERS
         .iter()
         .map(|paper| Listed {
             name: paper.name,

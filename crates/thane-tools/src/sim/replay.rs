@@ -545,7 +545,7 @@ fn explanation(
 fn members(playback: &Playback<'_>) -> String {
     let members = playback.view().map(View::members).unwrap_or_default();
     let unreachable = playback.view().map(View::unreachable).unwrap_or_default();
-    let rows: Vec<[String; 4]> = members
+    let rows: Vec<_> = members
         .into_iter()
         .map(|member| {
             let status = match member.state {

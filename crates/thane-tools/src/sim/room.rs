@@ -51,7 +51,7 @@ pub(super) fn runs_at_once(setup: &Setup, wanted: NonZeroUsize) -> Result<NonZer
 
 /// Builds the failure for a cluster that does not fit into memory. `fitting` is a size that would
 /// fit.
-pub(super) fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -> Failure {
+fn too_large(nodes: usize, needed: u64, room: Room, fitting: usize) -> Failure {
     // The estimate is only good to two significant digits.
     let scale = 10_usize.pow(fitting.checked_ilog10().unwrap_or(0).saturating_sub(1));
     let fitting = fitting / scale * scale;

@@ -41,7 +41,7 @@ pub(super) fn flags() -> FlagSet {
             .find(|key| key.name == flag.name)
             .map_or("", |key| key.help)
     };
-    let flags: FlagSet = FlagSet::new(
+    let flags = FlagSet::new(
         "sim rules [flags]",
         "Compare the rules for when to stop gossiping a message",
         "Simulates gossiping one message under Serf's stop rule and each stop rule that a topic \
@@ -103,7 +103,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
 }
 
 fn question(parsed: &Parsed) -> Result<Question, Failure> {
-    let mut setup: Setup = Setup::default();
+    let mut setup = Setup::default();
     for (flag, key) in CLUSTER {
         if let Some(value) = parsed.non_empty(flag) {
             setup = setup

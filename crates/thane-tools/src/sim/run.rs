@@ -298,7 +298,7 @@ impl Runs {
     /// Runs a setup, showing a progress line that starts with `what`.
     pub(super) fn study(&self, setup: &Setup, what: &str) -> Result<Study, Failure> {
         let threads = room::runs_at_once(setup, self.threads)?;
-        let seeds: Vec<u64> = (0..self.count)
+        let seeds: Vec<_> = (0..self.count)
             .map(|number| self.seed.wrapping_add(number))
             .collect();
         let line = Progress::start("starting");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use thane::Time;
+use thane::{Time, signed_nanoseconds};
 use thane_daemon::operations::explain::Clock;
 use thane_daemon::page::played::{Played, Player};
 use thane_daemon::page::{About, server};
@@ -42,7 +42,7 @@ pub(super) fn begin(
 
 /// Plays a run in real time.
 pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> CommandResult {
-    let mut player: Option<Player> = None;
+    let mut player = None;
     let mut begun = (Instant::now(), 0, Time::ZERO);
     let mut failure = None;
     output.line(&format!(
@@ -52,7 +52,7 @@ pub(super) fn show(setup: &Setup, seed: u64, output: &mut Output) -> CommandResu
     ))?;
     let report = lab::watch(setup, seed, |scene| {
         let clock_at = |(_, unix_ns, start): (Instant, i64, Time), at: Time| {
-            let since = i64::try_from(at.since(start).as_nanos()).unwrap_or(i64::MAX);
+            let since = signed_nanoseconds(at.since(start));
             Clock::at(at, unix_ns.saturating_add(since))
         };
         if player.is_none() {

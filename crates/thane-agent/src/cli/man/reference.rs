@@ -160,7 +160,7 @@ fn push_command(page: &mut String, level: &str, command: &Command, common: &[Fla
 /// Converts a command's description to Markdown. Indented lines become a code block.
 fn description(about: &str) -> String {
     let is_code = |line: &str| line.starts_with(' ');
-    let lines: Vec<&str> = about.lines().collect();
+    let lines: Vec<_> = about.lines().collect();
     let blocks = lines
         .chunk_by(|a, b| is_code(a) == is_code(b))
         .map(|block| {

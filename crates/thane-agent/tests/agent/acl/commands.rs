@@ -201,7 +201,7 @@ fn a_dashboard_sees_the_cluster_but_no_keys() {
         agent
             .run(&token, "doctor")
             .unwrap_or_else(|findings| findings)
-            .contains("a sees 1 members")
+            .contains("a sees 1 member,")
     );
     assert_eq!(agent.run(&token, "members").unwrap().trim(), "");
 }

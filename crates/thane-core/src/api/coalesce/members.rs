@@ -17,7 +17,6 @@
 //! reason, a departure is reported with the previously reported address and tags.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use thane_wire::CollectExt;
@@ -30,7 +29,7 @@ use crate::api::member::{Member, Status};
 pub(super) const HELD_MAX: usize = 1 << 16;
 /// Maximum number of members whose last delivered event is remembered. An evicted member's event
 /// may be delivered twice.
-pub(super) const DELIVERED_MAX: usize = 1 << 17;
+const DELIVERED_MAX: usize = 1 << 17;
 
 /// Delayed membership events, and the last event delivered for each member.
 #[derive(Debug, Default)]
@@ -104,7 +103,7 @@ impl MemberStage {
             .delivered
             .values()
             .filter(|reported| !found.contains(&*reported.member.name));
-        let forgotten: Vec<Member> = forgotten.map(|reported| reported.member.clone()).collect();
+        let forgotten: Vec<_> = forgotten.map(|reported| reported.member.clone()).collect();
         for member in forgotten {
             // Report a failure before the reap.
             self.hold(
@@ -166,7 +165,7 @@ impl MemberStage {
             .collect_set();
         let names = joined.iter().map(|(name, _)| &**name).collect_set();
         let addresses = joined.iter().map(|(_, address)| *address).collect_set();
-        let mut ordered: BTreeMap<(Turn, MemberEventKind), Vec<Change>> = BTreeMap::new();
+        let mut ordered: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (kind, change) in news {
             let goes = !matches!(kind, MemberEventKind::Join | MemberEventKind::Update);
             let member = &change.member;

@@ -155,7 +155,7 @@ impl Context {
 
     /// Chooses the transport for the member with this name, or for whichever member is at the
     /// address.
-    pub(crate) fn transport_to(&self, name: Option<&str>, to: SocketAddr) -> Transport {
+    fn transport_to(&self, name: Option<&str>, to: SocketAddr) -> Transport {
         let Some(identities) = &self.identities else {
             return Transport::Plain;
         };

@@ -215,7 +215,7 @@ impl Directory {
             .strip_prefix(DIRECTORY_PREFIX)
             .filter(|name| is_name(name))?
             .to_owned();
-        let values = std::iter::once(&entry.value).chain(&entry.others);
+        let values = entry.all_values();
         let mut summaries: Vec<_> = values
             .filter_map(|value| Summary::parse(value.bytes()?))
             .collect();

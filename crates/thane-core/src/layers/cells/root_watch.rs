@@ -8,7 +8,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::directory::Listing;
 use super::{Cells, directory, set_timer, timer};
 use crate::layer::LayerContext;
 use crate::util::time::Time;

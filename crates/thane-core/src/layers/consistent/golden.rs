@@ -123,7 +123,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn bytes(hex: &str) -> Bytes {
-    let digits: Vec<u32> = hex.chars().filter_map(|digit| digit.to_digit(16)).collect();
+    let digits: Vec<_> = hex.chars().filter_map(|digit| digit.to_digit(16)).collect();
     digits
         .as_chunks::<2>()
         .0

@@ -77,6 +77,12 @@ pub(super) fn version_of(dots: impl Iterator<Item = Dot>) -> u64 {
 }
 
 impl Entry {
+    /// The value, followed by the values that were written concurrently.
+    #[doc(hidden)]
+    pub fn all_values(&self) -> impl Iterator<Item = &Value> {
+        std::iter::once(&self.value).chain(&self.others)
+    }
+
     /// Builds an entry. `total` returns the value of its counter, and `ends` the time at which a
     /// write's lease expires.
     pub(crate) fn new(

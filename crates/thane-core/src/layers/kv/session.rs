@@ -16,6 +16,7 @@
 //! follows it, and finds whatever still differs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -335,7 +336,7 @@ impl Replica {
             }
         }
         // Repeat the request for the writes that did not fit in the reply.
-        let wanted = std::mem::take(&mut session.wanted);
+        let wanted = mem::take(&mut session.wanted);
         session.pending.extend(wanted.into_iter().map(Step::Want));
         session.withhold_deletions(contents, earlier_steps);
         for it in session.release_deletions() {
@@ -380,7 +381,7 @@ impl Replica {
             return;
         }
         for (stream, session) in &mut self.comparisons.sessions {
-            if std::mem::take(&mut session.is_paused) {
+            if mem::take(&mut session.is_paused) {
                 // If the stream is closed, an event follows.
                 _ = cx.answer(*stream, &session.next_message(cx, contents));
             }
@@ -418,7 +419,7 @@ impl Replica {
             }
             self.adopt_horizons(&session.branches);
         }
-        if !std::mem::replace(&mut self.anti_entropy.is_complete, true) {
+        if !mem::replace(&mut self.anti_entropy.is_complete, true) {
             let store = self.scope.parameters().name;
             let keys = contents.visible_len();
             let with = &session.with;
@@ -827,7 +828,7 @@ impl Session {
                 .extract_if(.., |it| !busy.contains(&it.hash))
                 .map(Step::Dead),
         );
-        let (waiting, released) = std::mem::take(&mut self.to_remove)
+        let (waiting, released) = mem::take(&mut self.to_remove)
             .into_iter()
             .partition(|it| busy.contains(&it.hash));
         self.to_remove = waiting;

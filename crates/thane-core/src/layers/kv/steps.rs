@@ -354,7 +354,7 @@ pub(super) fn copy(
         // Many small writes can add up to more than the limit.
         let size = encoded_size(&writes);
         let is_long = size > TURN_BYTES_MAX;
-        let (long, short): (Vec<&Write>, Vec<&Write>) = writes
+        let (long, short): (Vec<_>, Vec<_>) = writes
             .iter()
             .partition(|write| is_long || write.payload.len() > OFFER_THRESHOLD_BYTES);
         let short = writes_part(contents, key, short.into_iter().cloned().collect());

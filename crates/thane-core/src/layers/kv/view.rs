@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use super::limits::WATCHES_MAX;
 use super::watches::{Changed, Wanted};
 use crate::api::freshness::Freshness;
 use crate::layers::replication::{Published, Verdict};
+use crate::util::sync::{read_lock, write_lock};
 use crate::util::time::Time;
 
 /// Maximum number of entries read while holding the lock once.
@@ -33,13 +34,11 @@ pub struct View {
 
 impl View {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.contents.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.contents)
     }
 
     pub(crate) fn change(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.contents
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.contents)
     }
 
     /// Returns whether this replica is loading, current or stale. `now` is on the node's clock.

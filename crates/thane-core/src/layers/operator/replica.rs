@@ -1,5 +1,6 @@
 //! Decides when a replica gossips, compares and reconciles, and with whom.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,7 +146,7 @@ impl Replica {
     /// Removes the rows of the records that checkpoints have dropped, and counts the records.
     fn finish_forgetting(&mut self, cx: &mut LayerContext<'_>) {
         let mut contents = self.view.write();
-        for (record, horizon) in std::mem::take(&mut contents.dropped) {
+        for (record, horizon) in mem::take(&mut contents.dropped) {
             self.persistence.record_forgotten(&record);
             if record.kind() != kind::CHECKPOINT {
                 contents.status.forgotten += 1;
@@ -287,7 +288,7 @@ impl Replica {
             }
             timer::RECONCILE => self.take_turn_with_fleet(cx),
             timer::HISTORY => self.view.write().history = None,
-            timer::REPORT => std::mem::take(&mut self.unreported).report(cx),
+            timer::REPORT => mem::take(&mut self.unreported).report(cx),
             _ => {}
         }
     }
@@ -410,7 +411,7 @@ impl Replica {
     }
 
     fn announce_soon(&mut self, cx: &mut LayerContext<'_>) {
-        if !std::mem::replace(&mut self.is_announcing, true) {
+        if !mem::replace(&mut self.is_announcing, true) {
             _ = cx.set_timer(timer::ANNOUNCE, ANNOUNCE_DELAY);
         }
     }

@@ -1,13 +1,14 @@
 //! Read access to the records from any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::contents::{Contents, Status};
 use crate::api::freshness::Freshness;
 use crate::layers::replication::{Published, Verdict};
 use crate::trust::record::Record;
 use crate::trust::signature::PublicKey;
+use crate::util::sync::{read_lock, write_lock};
 use crate::util::time::Time;
 
 /// A view of one member's operator records. Clones are cheap.
@@ -57,17 +58,11 @@ impl View {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Contents> {
-        self.0
-            .contents
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.0.contents)
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Contents> {
-        self.0
-            .contents
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.0.contents)
     }
 
     /// Publishes the generation first, so that a reader that sees a loaded replica also sees its

@@ -14,6 +14,7 @@
 //! that the judge selects.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -272,7 +273,7 @@ impl Judge {
             return;
         }
         self.has_comparison |= match state {
-            PeerState::Current => !std::mem::replace(&mut self.has_matched, true),
+            PeerState::Current => !mem::replace(&mut self.has_matched, true),
             PeerState::Behind => {
                 self.exhausted.len() < PEERS_MAX && self.exhausted.insert(peer.into())
             }
@@ -393,7 +394,7 @@ impl Judge {
 
     /// Reviews the freshness if a comparison has completed.
     pub(crate) fn review_comparisons(&mut self, cx: &mut LayerContext<'_>, judged: Judged) {
-        if std::mem::take(&mut self.has_comparison) {
+        if mem::take(&mut self.has_comparison) {
             self.next_round = Some(cx.now() + NEXT_PEER_DELAY);
             self.review(cx, judged);
         }
@@ -426,7 +427,7 @@ impl Judge {
         let reach = self.reach(cx, judged);
         let before = self.verdict;
         let has_caught_up =
-            std::mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
+            mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
         self.decide(now, reach, has_caught_up);
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);

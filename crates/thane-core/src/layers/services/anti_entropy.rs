@@ -16,7 +16,7 @@ use thane_wire::CollectExt;
 use super::contents::Contents;
 use super::limits::TURN_BYTES_MAX;
 use super::messages::{Message, Part};
-use super::owner::{Change, Dot, Summary};
+use super::owner::{Change, Dot, Owner, Summary};
 use super::replica::{ChangeId, Replica};
 use super::{CATALOG, timer};
 use crate::api::output::StreamId;
@@ -481,10 +481,10 @@ impl Replica {
         if !contents.is_member(owner) || !arrived.is_empty() && !Self::has_room(cx, contents) {
             return;
         }
-        let before = contents.owner(owner).map(super::owner::Owner::digest);
+        let before = contents.owner(owner).map(Owner::digest);
         cx.counters().services_changes_caught_up += arrived.len() as u64;
         contents.merge(owner, &theirs, arrived.into_values().collect());
-        if contents.owner(owner).map(super::owner::Owner::digest) != before {
+        if contents.owner(owner).map(Owner::digest) != before {
             self.comparisons.schedule.restart(cx);
         }
         if let Some((_, dot)) = session.about.take_if(|(about, _)| about == owner) {

@@ -1,6 +1,8 @@
 //! The contents of a replica: members, their records, and this member's private data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -9,7 +11,7 @@ use thane_wire::{CollectExt, gossip};
 
 use super::owner::{Change, Dot, Owner, Summary};
 use super::view;
-use crate::api::member::{Member, Status};
+use crate::api::member::Member;
 use crate::util::digest::mix;
 
 /// The number of groups into which replicas divide owners for comparison.
@@ -140,13 +142,13 @@ impl Contents {
         sums: &[u64],
         after: &str,
     ) -> impl Iterator<Item = (&Arc<str>, Summary)> {
-        let differs = self
+        let differs: Vec<_> = self
             .sums
             .iter()
             .zip(sums)
             .map(|(ours, theirs)| ours != theirs)
-            .collect::<Vec<_>>();
-        let behind = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
+            .collect();
+        let behind = (Bound::Excluded(after), Bound::Unbounded);
         let owners = self
             .owners
             .range::<str, _>(behind)
@@ -209,7 +211,7 @@ impl Contents {
     fn recount(&mut self, name: &Arc<str>) {
         // Members forget failed members at different times, so only live members are compared.
         let is_live = match self.members.get(name) {
-            Some(member) => matches!(member.status, Status::Alive | Status::Leaving),
+            Some(member) => member.status.is_live(),
             None => *name == self.own_name,
         };
         let digest = self
@@ -283,7 +285,7 @@ impl Contents {
 
     /// Records that this member has caught up with another member.
     pub(super) fn compared(&mut self) {
-        if !std::mem::replace(&mut self.is_compared, true) {
+        if !mem::replace(&mut self.is_compared, true) {
             self.notify_reader();
         }
     }
@@ -368,19 +370,19 @@ impl Contents {
 
     /// Returns the unread changes. Records whose owner is not a member are omitted until it joins.
     pub(super) fn take_news(&mut self) -> Vec<view::Change> {
-        if !std::mem::replace(&mut self.news.has_reader, true) {
+        if !mem::replace(&mut self.news.has_reader, true) {
             let members = self.member_names();
             for member in &members {
                 self.all_changed(member);
             }
             self.news.members = members.into_iter().collect_set();
         }
-        let members = std::mem::take(&mut self.news.members).into_iter();
+        let members = mem::take(&mut self.news.members).into_iter();
         let members = members.map(|name| match self.members.get(&name) {
             Some(member) => view::Change::Member(member.clone()),
             None => view::Change::MemberGone(name),
         });
-        let records = std::mem::take(&mut self.news.records).into_iter();
+        let records = mem::take(&mut self.news.records).into_iter();
         let records = records.filter(|(owner, _)| self.members.contains_key(owner));
         let records = records.map(|(owner, id)| match self.get(&owner, &id) {
             Some(record) => view::Change::Written {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use super::contents::Contents;
 use crate::api::freshness::Freshness;
 use crate::api::member::Member;
 use crate::layers::replication::{Published, Verdict};
+use crate::util::sync::lock;
 use crate::util::time::Time;
 
 /// Read access to one member's catalog. Clones are cheap.
@@ -60,7 +61,7 @@ pub struct Doubts {
 
 impl View {
     pub(super) fn change(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.contents)
     }
 
     /// Publishes the freshness. Holding the lock on `contents` keeps the reader from taking changes

@@ -380,7 +380,7 @@ impl FromStr for Cursor {
         let rest = text.strip_prefix(VERSION).ok_or_else(wrong)?;
         let (numbers, history) = rest
             .strip_suffix(NEW)
-            .map_or((rest, 0), |numbers: &str| (numbers, WITHOUT_HISTORY));
+            .map_or((rest, 0), |numbers| (numbers, WITHOUT_HISTORY));
         let numbers: Option<Vec<u64>> = numbers
             .split('.')
             .map(|number| number.parse().ok())

@@ -128,11 +128,10 @@ impl Topics {
         }
         let known = self.registry.find(&name);
         if let Some(known) = known.filter(|it| !it.is_deleted) {
-            let theirs = self.topic(&name).map_or_else(
-                || known.settings.clone(),
-                |it: &Topic| it.settings.to_words(),
-            );
-            let differing: Vec<String> = settings
+            let theirs = self
+                .topic(&name)
+                .map_or_else(|| known.settings.clone(), |it| it.settings.to_words());
+            let differing: Vec<_> = settings
                 .to_words()
                 .into_iter()
                 .filter(|(setting, value)| theirs.get(setting) != Some(value))

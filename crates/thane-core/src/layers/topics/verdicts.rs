@@ -197,12 +197,7 @@ impl Topics {
         self.verdicts
             .by
             .retain(|member, _| present.iter().any(|peer| peer.name == *member));
-        let members = self
-            .verdicts
-            .by
-            .keys()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>();
+        let members: Vec<_> = self.verdicts.by.keys().map(ToString::to_string).collect();
         if let Some(own_key) = self.own_key.as_ref().filter(|_| !members.is_empty())
             && self
                 .verdicts

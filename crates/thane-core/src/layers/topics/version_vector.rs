@@ -392,7 +392,7 @@ fn read_vector<'a>(
             .map(|piece| piece.parse().ok())
             .collect::<Option<Vec<u64>>>()?;
         let first = (bounds.len() % 2 == 1).then_some(1);
-        let bounds = first.into_iter().chain(bounds).collect::<Vec<_>>();
+        let bounds: Vec<_> = first.into_iter().chain(bounds).collect();
         let (pairs, _none) = bounds.as_chunks::<2>();
         let is_in_order = bounds.windows(2).all(|pair| pair[0] < pair[1]);
         let is_within =

@@ -94,7 +94,7 @@ impl Node {
     /// Returns a digest of this node's whole state, including the remembered user events in the
     /// given range of Lamport times.
     fn digest(&self, events: Range<u64>) -> Digest {
-        let first: u64 = self
+        let first = self
             .serf
             .user_events
             .buffer()

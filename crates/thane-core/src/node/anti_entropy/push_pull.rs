@@ -297,7 +297,7 @@ impl Node {
         }
         let mut fitting = 0;
         let mut has_others = false;
-        let mut misfit: Option<Arc<str>> = None;
+        let mut misfit = None;
         for record in remote
             .nodes()
             .skip(FailureDetector::serf_only_records(&self.cx, remote))
@@ -322,7 +322,7 @@ impl Node {
                     }),
             }
         }
-        let was_catching_up: bool = std::mem::take(&mut self.detector.catching_up);
+        let was_catching_up = std::mem::take(&mut self.detector.catching_up);
         self.newcomers_merged(was_catching_up);
         if let Some(name) = misfit {
             let error = ExchangeError::Versions { name };
@@ -376,7 +376,7 @@ impl Node {
         let port = self.cx.config.bind_port;
         // Records that cannot be read are dropped later, with a notice.
         let records = remote.nodes().filter_map(Result::ok);
-        let candidates: Vec<Candidate<'_>> = records
+        let candidates: Vec<_> = records
             .filter_map(|record| Candidate::recorded(&record, port))
             .collect();
         let verdict = delegate.admit_merge(&candidates);
@@ -552,7 +552,7 @@ impl Node {
     fn merge_intents(&mut self, state: &PushPullState<'_>, via: Path) {
         let own_name = self.cx.own_name();
         let left = state.left_members.as_deref().unwrap_or_default();
-        let mut left_sorted: Vec<&str> = left.to_vec();
+        let mut left_sorted = left.to_vec();
         left_sorted.sort_unstable();
         if !left.is_empty() {
             let ltime_of = state.status_ltimes.iter().copied().collect_map();

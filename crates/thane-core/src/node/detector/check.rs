@@ -141,8 +141,7 @@ impl FailureDetector {
             Path::PushPull(_) => true,
             Path::Local => return,
         };
-        let others = cx.table.live().saturating_sub(2).max(1);
-        if is_from_accuser || cx.rng.unit() < GOSSIP_CHECKERS / others as f64 {
+        if is_from_accuser || cx.volunteers(GOSSIP_CHECKERS) {
             // Add jitter, so that members do not all check at the same instant.
             let delay = (cx.config.probe_timeout / 20).mul_f64(cx.rng.unit());
             self.begin_check(cx, id, Stage::Waiting, delay);
@@ -152,8 +151,7 @@ impl FailureDetector {
     /// Checks whether a member still responds after another node has claimed its name. In a large
     /// cluster, only a few nodes check.
     pub(in crate::node) fn maybe_check_name_holder(&mut self, cx: &mut Context, id: MemberId) {
-        let others = cx.table.live().saturating_sub(2).max(1);
-        if cx.config.detector.look_for_yourself && cx.rng.unit() < GOSSIP_CHECKERS / others as f64 {
+        if cx.config.detector.look_for_yourself && cx.volunteers(GOSSIP_CHECKERS) {
             self.begin_check(cx, id, Stage::Waiting, cx.config.probe_timeout / 20);
         }
     }
@@ -221,8 +219,7 @@ impl FailureDetector {
                 return None;
             }
             let seq = *seq;
-            let timer = check.timer;
-            cx.timers.cancel(timer);
+            cx.timers.cancel(check.timer);
             self.checks.remove(&seq);
         }
         if self.checks.len() >= CHECKS_MAX {
@@ -502,7 +499,7 @@ impl FailureDetector {
     fn end_checks_where(&mut self, cx: &mut Context, should_end: impl Fn(&Check) -> bool) {
         if !self.checks.is_empty() {
             let over = self.checks.iter().filter(|(_, check)| should_end(check));
-            let over: Vec<u32> = over.map(|(seq, _)| *seq).collect();
+            let over: Vec<_> = over.map(|(seq, _)| *seq).collect();
             for seq in over {
                 self.end_check(cx, seq);
             }

@@ -536,7 +536,7 @@ impl FailureDetector {
         if remote.header.nodes != 3 {
             return 0;
         }
-        let records: Vec<NodeState<'_>> = remote.nodes().flatten().collect();
+        let records: Vec<_> = remote.nodes().flatten().collect();
         let [first, second, last] = &records[..] else {
             return 0;
         };

@@ -4,7 +4,6 @@
 //! guards is part of the protocol, and tests compare it with recorded transitions.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use thane_wire::gossip::{self, Alive, Dead, ip_bytes, ip_from_bytes};
 
@@ -17,7 +16,7 @@ use crate::context::Context;
 use crate::gossip::broadcast_queue::Message;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
-use crate::membership::identity::{Announced, Identity};
+use crate::membership::identity::Announced;
 use crate::membership::networks;
 use crate::node::detector::FailureDetector;
 use crate::node::detector::check::REFUSING_MAX;
@@ -138,7 +137,7 @@ impl FailureDetector {
             return;
         }
         if entry.abilities == Capabilities::NONE && alive.versions[..6] == entry.versions {
-            let identity: Arc<Identity> = entry.identity().clone();
+            let identity = entry.identity().clone();
             let name = &*identity.name;
             let ip = identity.ip;
             let port = identity.port;

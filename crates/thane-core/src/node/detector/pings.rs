@@ -1,6 +1,6 @@
 //! Acknowledging pings, and relaying them for members that get no ack.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ impl FailureDetector {
     }
 
     /// The time after which a relay sends a nack.
-    pub(in crate::node) fn nack_after(cx: &Context) -> Duration {
+    fn nack_after(cx: &Context) -> Duration {
         if cx.config.detector.early_nacks {
             cx.config.probe_timeout.mul_f64(NACK_AFTER)
         } else {
@@ -171,14 +171,14 @@ impl FailureDetector {
 
     /// Returns the reply address: the member and address named in the request if present, otherwise
     /// the packet's source, which is known to work.
-    pub(in crate::node) fn reply_address(
+    fn reply_address(
         cx: &Context,
         name: &str,
         addr: &[u8],
         port: u16,
         from: SocketAddr,
     ) -> SocketAddr {
-        match ip_from_bytes(addr).map(|ip: IpAddr| ip.to_canonical()) {
+        match ip_from_bytes(addr).map(|ip| ip.to_canonical()) {
             Some(ip) if port != 0 => cx.address_of(name, SocketAddr::new(ip, port)),
             _ => from,
         }

@@ -321,7 +321,7 @@ impl FailureDetector {
     }
 
     /// Whether this member can send nacks as a relay.
-    pub(in crate::node) fn sends_nacks(cx: &Context, relay: MemberId) -> bool {
+    fn sends_nacks(cx: &Context, relay: MemberId) -> bool {
         cx.table[relay].protocol_max() >= NACK_PROTOCOL_MIN
     }
 
@@ -466,7 +466,7 @@ impl FailureDetector {
         };
         cx.awareness.apply(missing);
         let health = cx.awareness.score();
-        let relays: Vec<Relay> = probe
+        let relays: Vec<_> = probe
             .relays
             .iter()
             .map(|(_, relay)| relay.clone())

@@ -478,8 +478,7 @@ impl FailureDetector {
     // ---- trials ----
 
     fn maybe_start_trial(&mut self, cx: &mut Context, id: MemberId) {
-        let others = cx.table.live().saturating_sub(2).max(1);
-        if cx.rng.unit() < GOSSIP_TRIALS / others as f64 {
+        if cx.volunteers(GOSSIP_TRIALS) {
             self.start_trial_to_complain(cx, id);
         }
     }
@@ -502,13 +501,12 @@ impl FailureDetector {
     /// Starts a trial to verify other members' complaints. In a large cluster, the nodes stagger
     /// their trials.
     fn start_trial_to_confirm(&mut self, cx: &mut Context, id: MemberId) {
-        let others = cx.table.live().saturating_sub(2).max(1);
         let next_trial = self
             .watched(cx, &cx.table[id].name)
             .and_then(|watched| watched.next_trial);
         if self.may_start_trial(cx, id)
             && next_trial.is_none_or(|until| cx.now >= until)
-            && cx.rng.unit() < CONFIRMING_NODES_MAX / others as f64
+            && cx.volunteers(CONFIRMING_NODES_MAX)
         {
             self.begin_trial(cx, id);
         }
@@ -774,7 +772,7 @@ impl FailureDetector {
             return;
         }
         let now = cx.now;
-        let by: Vec<Arc<str>> = self.trusted_complainers(cx, &name).cloned().collect();
+        let by: Vec<_> = self.trusted_complainers(cx, &name).cloned().collect();
         let Some(watched) = self.watched_mut(cx, &name) else {
             return;
         };
@@ -805,7 +803,7 @@ impl FailureDetector {
         if self.steadiness.watched.is_empty() || self.watched(cx, &name).is_none() {
             return false;
         }
-        let by: Vec<Arc<str>> = self.trusted_complainers(cx, &name).cloned().collect();
+        let by: Vec<_> = self.trusted_complainers(cx, &name).cloned().collect();
         let judged = by.len() >= COMPLAINTS_TO_FAIL
             && Self::judges_steadiness(cx)
             && !self.too_many_are_unsteady(cx);

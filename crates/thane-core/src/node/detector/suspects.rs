@@ -203,7 +203,7 @@ impl FailureDetector {
 
     /// Extends every suspicion, after a pause of this node.
     pub(in crate::node) fn extend_suspicions(cx: &mut Context, span: Duration) {
-        let suspects: Vec<MemberId> = cx
+        let suspects: Vec<_> = cx
             .table
             .ring()
             .iter()

@@ -152,7 +152,7 @@ impl Dissemination {
                 FailureDetector::send_accusation(cx, id, to);
                 continue;
             }
-            let mut messages: Vec<Arc<Message>> = Vec::new();
+            let mut messages = Vec::new();
             let room = cx.packet_room();
             let layers_first = layers.speak_to(cx, id);
             if layers_first == Some(true) {

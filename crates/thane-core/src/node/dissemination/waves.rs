@@ -15,8 +15,6 @@ use crate::layer::registry::Layers;
 use crate::node::dissemination::Dissemination;
 use crate::timers::Timer;
 use crate::util::formulas::retransmit_limit;
-use crate::util::member_id::MemberId;
-use crate::util::time::Time;
 
 /// Time between waves, as a fraction of the gossip interval.
 const GAP: f64 = 0.1;
@@ -44,7 +42,7 @@ impl Dissemination {
             .config
             .gossip_interval
             .mul_f64(if is_urgent { URGENT_GAP } else { GAP });
-        let next = cx.spread.last.map_or(cx.now, |last: Time| last + gap);
+        let next = cx.spread.last.map_or(cx.now, |last| last + gap);
         if next > cx.now {
             cx.spread.is_set = true;
             cx.timers.set(next, Timer::SpreadNow);
@@ -80,9 +78,7 @@ impl Dissemination {
         });
         cx.spread.knowing = knowing;
         layers.add_listeners(cx, &mut receivers);
-        let reached = receivers
-            .iter()
-            .map(|id: &MemberId| cx.table[*id].reached_at());
+        let reached = receivers.iter().map(|id| cx.table[*id].reached_at());
         cx.spread.knowing.extend(reached);
         Self::gossip_to(cx, layers, &receivers);
     }
@@ -100,6 +96,6 @@ impl Dissemination {
         let fewest = queues.iter().filter_map(|queue| queue.fewest_transmits());
         fewest
             .chain(layers.fewest_transmits())
-            .any(|sent: u32| sent * 8 < limit * WAVES_SHARE)
+            .any(|sent| sent * 8 < limit * WAVES_SHARE)
     }
 }

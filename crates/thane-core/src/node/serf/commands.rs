@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::gossip::ip_from_bytes;
@@ -34,7 +35,7 @@ use crate::util::encoded;
 const JOIN_PARALLEL_MAX: usize = 8;
 
 /// Interval at which a leave checks whether its cell has been closed.
-const CLOSING_CHECK: std::time::Duration = std::time::Duration::from_millis(100);
+const CLOSING_CHECK: Duration = Duration::from_millis(100);
 
 /// A command in progress.
 #[derive(Debug)]
@@ -120,7 +121,7 @@ impl Node {
         id
     }
 
-    fn enter_stage(&mut self, id: OpId, stage: Stage, limit: Option<std::time::Duration>) {
+    fn enter_stage(&mut self, id: OpId, stage: Stage, limit: Option<Duration>) {
         let timer = limit.map(|limit| {
             self.cx
                 .timers
@@ -176,7 +177,7 @@ impl Node {
         }
         let waiting =
             |op: &Op| !matches!(op.stage, Stage::Joining(_) | Stage::Lingering | Stage::Keys);
-        let alone: Vec<OpId> = self
+        let alone: Vec<_> = self
             .ops
             .iter()
             .filter(|(_, op)| waiting(op))

@@ -61,7 +61,7 @@ impl Node {
 
     /// Queries all members for the address they have for this node's name. Only one vote runs at a
     /// time.
-    pub(in crate::node) fn start_vote(&mut self, rival: SocketAddr, rival_incarnation: u32) {
+    fn start_vote(&mut self, rival: SocketAddr, rival_incarnation: u32) {
         if !self.cx.config.name_conflict_resolution
             || self.detector.sent_leave
             || self.detector.is_voting()

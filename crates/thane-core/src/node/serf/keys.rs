@@ -145,7 +145,7 @@ impl Ring {
         if !response.result {
             return Self::Unreported(response.message.to_owned());
         }
-        let keys: Vec<String> = response
+        let keys: Vec<_> = response
             .keys
             .iter()
             .flatten()
@@ -452,7 +452,7 @@ impl Serf {
             self.answer_key_change(cx, &ReplyTo::new(query), Err(text));
             return;
         }
-        let keys: Vec<String> = cx
+        let keys: Vec<_> = cx
             .codec
             .config()
             .keyring

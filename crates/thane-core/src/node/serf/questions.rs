@@ -192,7 +192,7 @@ impl Serf {
         match known {
             Some(dest) if is_answer => {
                 cx.counters.relayed += 1;
-                let way: SocketAddr = cx.address_of(relay.dest_name, dest);
+                let way = cx.address_of(relay.dest_name, dest);
                 cx.send_serf_directly(way, relay.dest_name, relay.inner);
             }
             _ => {

@@ -125,7 +125,7 @@ impl Node {
                 })
                 .collect::<Vec<Peer>>()
         };
-        let mut alive = peers(|status| matches!(status, Status::Alive | Status::Leaving));
+        let mut alive = peers(Status::is_live);
         // Members from the previous run that have not been found yet must stay in the next
         // snapshot. (The members that had failed are among the lost members.)
         let sought = &self.rejoin.known[..self.rejoin.failed_from.min(self.rejoin.known.len())];
@@ -238,7 +238,7 @@ impl Node {
         if self.rejoin.known.is_empty() || self.rejoin.trying.is_some() {
             return;
         }
-        let some: Vec<Peer> = self
+        let some: Vec<_> = self
             .rejoin
             .known
             .iter()

@@ -73,10 +73,10 @@ impl Node {
                 None
             }
             SerfMessage::UserEvent(event) => {
-                let heard: Heard =
-                    self.serf
-                        .user_events
-                        .receive_message(&mut self.cx, event, payload);
+                let heard = self
+                    .serf
+                    .user_events
+                    .receive_message(&mut self.cx, event, payload);
                 (heard == Heard::News).then_some(Queue::Events)
             }
             SerfMessage::Query(query) => self
@@ -379,7 +379,7 @@ impl Serf {
                 && entry.is_live()
                 && now.since(entry.gone_since()) > enough
         });
-        let overdue: Vec<MemberId> = overdue.map(|(id, _)| id).take(QUERIED_MAX).collect();
+        let overdue: Vec<_> = overdue.map(|(id, _)| id).take(QUERIED_MAX).collect();
         for id in overdue {
             let name = cx.table[id].name.clone();
             let ltime = cx.table[id].status_ltime;

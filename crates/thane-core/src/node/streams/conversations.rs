@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Ends a conversation from this side, treating it as complete.
-    pub(in crate::node) fn end_conversation(&mut self, id: StreamId) {
+    fn end_conversation(&mut self, id: StreamId) {
         let Some(stream) = self.cx.take_stream(id) else {
             return;
         };

@@ -123,12 +123,12 @@ impl Decoder {
     }
 
     fn unknown<'a>(&mut self, group: &str, unknown: impl Iterator<Item = &'a Entry>) {
-        let mut unknown: Vec<&Entry> = unknown.collect();
+        let mut unknown: Vec<_> = unknown.collect();
         if unknown.is_empty() {
             return;
         }
         unknown.sort_indirect_by(|a, b| a.name.cmp(&b.name));
-        let names: Vec<&str> = unknown.iter().map(|entry| &*entry.name).collect();
+        let names: Vec<_> = unknown.iter().map(|entry| &*entry.name).collect();
         let remedies = unknown
             .iter()
             .map(|entry| (entry.at, meant::remedy(&entry.name, group)));
@@ -367,7 +367,7 @@ fn split(name: &'static str) -> (&'static str, &'static str) {
 
 /// Returns the names of all key groups.
 fn groups() -> Vec<&'static str> {
-    let mut groups: Vec<&str> = KEYS
+    let mut groups: Vec<_> = KEYS
         .iter()
         .map(|key| split(key.name).0)
         .filter(|group| !group.is_empty())

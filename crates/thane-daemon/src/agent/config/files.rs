@@ -226,8 +226,7 @@ pub(in crate::agent) fn understand(shown: &str, file: &[u8]) -> Result<Contents,
 /// Formats Serf's messages, followed by the position and suggested fix for each.
 fn explain(shown: &str, text: &str, refusal: Refusal) -> String {
     let remedies = |faults: &[Fault]| {
-        let mut remedies: Vec<&(usize, String)> =
-            faults.iter().flat_map(|fault| &fault.remedies).collect();
+        let mut remedies: Vec<_> = faults.iter().flat_map(|fault| &fault.remedies).collect();
         remedies.sort_unstable();
         let lines = remedies
             .iter()
@@ -244,7 +243,7 @@ fn explain(shown: &str, text: &str, refusal: Refusal) -> String {
             )
         }
         Refusal::Many(faults) => {
-            let messages: Vec<String> = faults
+            let messages: Vec<_> = faults
                 .iter()
                 .map(|fault| format!("* {}", fault.message))
                 .collect();

@@ -29,7 +29,7 @@ pub(super) fn remedy(name: &str, group: &str) -> String {
             "{name} is a flag, not a key: a configuration file cannot include other files"
         );
     }
-    let spelt: Vec<(String, &Key)> = KEYS
+    let spelt: Vec<_> = KEYS
         .iter()
         .flat_map(|key| {
             spellings(key)

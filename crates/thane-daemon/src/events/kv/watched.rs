@@ -6,8 +6,10 @@
 //! handler last processed it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane::access::Principal;
 use thane::consistent::Scope;
@@ -18,6 +20,7 @@ use thane_api::key_space::KeySpace;
 use thane_wire::rpc::KeyValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::time::sleep;
 use tracing::warn;
 
 use super::handled::{self, Fingerprint, HandledKeys, Receipt};
@@ -180,7 +183,7 @@ fn is_shared(pattern: &str) -> bool {
 }
 
 /// How often a follower checks whether a replica that it cannot rely on has become current.
-const STALE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
+const STALE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes the changes of one pattern to the hub. Its methods return `None` when the node has
 /// stopped.
@@ -263,7 +266,7 @@ impl Follower {
                 },
                 None => tokio::select! {
                     update = all.next_event() => update?,
-                    () = tokio::time::sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => KvEvent::Synced,
+                    () = sleep(STALE_CHECK_INTERVAL), if is_listed && !unlisted.is_empty() => KvEvent::Synced,
                 },
             };
             let is_complete = update == KvEvent::Synced;
@@ -280,7 +283,7 @@ impl Follower {
                 {
                     [].into()
                 }
-                KvEvent::Synced => std::mem::take(&mut unlisted),
+                KvEvent::Synced => mem::take(&mut unlisted),
                 KvEvent::Reset => {
                     unlisted = record.keys();
                     continue;
@@ -320,10 +323,10 @@ impl Follower {
         let kv = loop {
             match self.node.consistent_kv().await {
                 Ok(kv) => break kv,
-                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                Err(error) if !mem::replace(&mut has_warned, true) => {
                     warn!(target: "agent", "The handler of {} cannot run yet: {error}", self.pattern);
                 }
-                Err(_) => tokio::time::sleep(STALE_CHECK_INTERVAL).await,
+                Err(_) => sleep(STALE_CHECK_INTERVAL).await,
             }
         };
         let watch = PairWatch::new(
@@ -357,7 +360,7 @@ impl Follower {
             let changes = match update {
                 PairUpdate::Put(pair) => vec![(Arc::clone(&pair.key), Some(pair))],
                 PairUpdate::Gone(key) => vec![(key, None)],
-                PairUpdate::Complete => std::mem::take(&mut unlisted)
+                PairUpdate::Complete => mem::take(&mut unlisted)
                     .into_iter()
                     .map(|key| (key, None))
                     .collect(),

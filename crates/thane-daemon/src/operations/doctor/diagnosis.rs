@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use thane::cells::CallError;
 use thane::kv::SET_ASIDE_PREFIX;
 use thane::services::{Health, Instance};
+use thane::sync::lock;
 use thane::topics::{MemberKey, Trust};
 use thane::{AnswerWay, CollectExt, KeyReport, Node, State};
 use thane_api::doctor::diagnosis::{
@@ -90,7 +91,7 @@ impl Backend {
             coordinates: node.coordinates().await,
             answers: node.last_answers().await,
         };
-        let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = lock(&self.places);
         places.update(node.name(), &members, &measured);
         add_silences(
             &places.silent(&members),
@@ -223,12 +224,12 @@ impl Diagnostics {
         let known = Arc::clone(&self.keys);
         tokio::spawn(async move {
             let report = list_keys(&node).await;
-            known.lock().unwrap_or_else(PoisonError::into_inner).report = Some(report);
+            lock(&known).report = Some(report);
         });
     }
 
     fn known_keys(&self) -> MutexGuard<'_, KnownKeys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.keys)
     }
 }
 

@@ -1,9 +1,10 @@
 //! Recent samples of the counters, used to tell a current fault from an old one.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use thane::CollectExt;
+use thane::sync::lock;
 
 /// Time between two readings.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,7 +23,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn add(&self, at: Instant, reading: Readings) {
-        let mut readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readings = lock(&self.readings);
         if readings.len() == READINGS_MAX {
             readings.pop_front();
         }
@@ -37,7 +38,7 @@ impl History {
         now: &Readings,
         uptime: Duration,
     ) -> (Duration, Readings) {
-        let readings = self.readings.lock().unwrap_or_else(PoisonError::into_inner);
+        let readings = lock(&self.readings);
         let oldest = readings.front().filter(|_| readings.len() == READINGS_MAX);
         let Some((since, before)) = oldest else {
             return (uptime, now.clone());

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use thane::access::Enforcement;
 use thane::calls::CallError;
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
+use thane::sync::lock;
 use thane::{CollectExt, Freshness, Node, State, Status};
 use thane_api::key_space::KeySpace;
 use thane_term::local_time::unix_ms;
@@ -141,7 +142,7 @@ impl Surveys {
     }
 
     fn lock(&self) -> MutexGuard<'_, (Option<Instant>, Survey)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -149,7 +150,7 @@ impl Survey {
     pub(super) async fn take(node: &Node) -> Self {
         let voters = voter_names(node).await;
         let others = live_peers(node).await;
-        let others: Vec<&str> = others.iter().map(String::as_str).collect();
+        let others: Vec<_> = others.iter().map(String::as_str).collect();
         let mut survey = Self {
             skipped: others.len(),
             ..Self::default()

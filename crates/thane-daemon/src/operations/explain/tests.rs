@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use thane::{ProbeFailure, Relay, Status};
 
 use super::*;

@@ -147,7 +147,7 @@ fn assignment(
     // Envoy keeps only one entry per address, so put the healthiest instance first.
     usable.sort_by_key(|instance| instance.health());
     let mut addresses = BTreeSet::new();
-    let mut localities: BTreeMap<Locality, Vec<LbEndpoint>> = BTreeMap::new();
+    let mut localities: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for instance in &usable {
         if let Some(address) = address(instance).filter(|address| addresses.insert(*address)) {
             localities

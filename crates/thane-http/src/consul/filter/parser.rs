@@ -312,7 +312,7 @@ impl Parser<'_> {
             match kind {
                 Kind::Object(fields) => {
                     let Some((name, next)) = fields.iter().find(|(known, _)| known == name) else {
-                        let known: Vec<&str> = fields.iter().map(|(it, _)| *it).collect();
+                        let known: Vec<_> = fields.iter().map(|(it, _)| *it).collect();
                         let what = format!(
                             "unknown field {name:?}; valid fields are {}",
                             known.join(", ")

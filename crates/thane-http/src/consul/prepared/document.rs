@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use thane::services::prepared::{Definition, PreparedQuery, Template};
+use thane::signed_nanoseconds;
 use thane_config::duration;
 
 use crate::consul::blocking::index;
@@ -124,9 +125,7 @@ pub(super) struct DnsDocument {
 
 impl DnsDocument {
     pub(super) fn of(definition: &Definition) -> Self {
-        let nanos = definition
-            .dns_ttl
-            .map(|ttl| i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX));
+        let nanos = definition.dns_ttl.map(signed_nanoseconds);
         Self {
             ttl: nanos.map(duration::format).unwrap_or_default(),
         }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thane_core::Member;
 use thane_core::services::{Change, Doubts};
-use thane_core::{Member, Status};
 use thane_wire::gossip::digest;
 
 use super::Subject;
@@ -373,7 +373,7 @@ impl Index {
             .get(&key)
             .map(|node| node.checks[1..].to_vec())
             .unwrap_or_default();
-        let is_live = matches!(member.status, Status::Alive | Status::Leaving);
+        let is_live = member.status.is_live();
         let (health, output) = if is_live && !self.doubts.silent.contains(&member.name) {
             (Health::Passing, "Agent alive and reachable")
         } else {
@@ -782,6 +782,7 @@ fn digest_of(checks: &[Check]) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
+    use thane_core::Status;
 
     use super::*;
 

@@ -49,8 +49,7 @@ impl Peers {
             let has = |layer| capabilities.has(Capabilities::layer(layer));
             if has(services::NUMBER) && !has(SYSTEM_NUMBER) {
                 earlier.insert(member.name, member.status);
-            } else if has(SYSTEM_NUMBER) && matches!(member.status, Status::Alive | Status::Leaving)
-            {
+            } else if has(SYSTEM_NUMBER) && member.status.is_live() {
                 // A holder that does not support calls cannot receive forwarded changes, so it
                 // ranks last.
                 order.push((!has(calls::NUMBER), member.name));

@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 /// How long to wait for a cell before querying the next one concurrently.
-pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// How long a cell that has not responded takes precedence over a later cell with instances.
-pub(super) const PRECEDENCE: Duration = Duration::from_secs(2);
+const PRECEDENCE: Duration = Duration::from_secs(2);
 
 /// A search through a list of cells, which are identified by their position. Times are relative to
 /// its start.

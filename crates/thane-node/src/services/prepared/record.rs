@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::nanoseconds;
 use thane_wire::wire::{self, wire};
 
 use super::{Definition, Failover, QUERY_BYTES_MAX, ServiceQuery, Template};
@@ -94,7 +95,7 @@ impl Stored {
             service,
             dns_ttl,
         } = definition;
-        let ttl_nanos = dns_ttl.map(|ttl| u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX));
+        let ttl_nanos = dns_ttl.map(nanoseconds);
         let fields = Fields {
             created,
             modified,

@@ -323,7 +323,7 @@ impl PreparedQueries {
 
 /// Cells without a measurement rank last. They are not omitted, because they may have instances.
 pub(super) fn order(failover: &Failover, known: &[String], nearest: &[String]) -> Vec<String> {
-    let mut ranked: Vec<&String> = known.iter().collect();
+    let mut ranked: Vec<_> = known.iter().collect();
     ranked.sort_by_cached_key(|cell| {
         nearest
             .iter()

@@ -202,7 +202,7 @@ impl<T> Proposer<T> {
         } else {
             &[]
         };
-        let items: Vec<Item> = runs(proposals)
+        let items: Vec<_> = runs(proposals)
             .map(|run| {
                 let mut payloads = Vec::with_capacity(run.len());
                 payloads.extend(

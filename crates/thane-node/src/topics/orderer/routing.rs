@@ -77,7 +77,7 @@ struct Lookup {
 impl Lookup {
     async fn new(node: &Node, calls: &[Waiting]) -> Result<Self, CommandError> {
         let names = calls.iter().map(|call| &*call.topic).collect_set();
-        let names: Vec<String> = names.into_iter().map(str::to_owned).collect();
+        let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
         let mut redefined = node.feature::<Notifications>().redefined.clone();
         redefined.mark_unchanged();
         let (sender, card, routes) = node.routes(names.clone()).await?;
@@ -122,9 +122,9 @@ impl RouteCache {
 /// Looks up the route of each topic, and forwards messages to their groups.
 pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
     let mut groups: BTreeMap<u32, mpsc::Sender<Routed>> = BTreeMap::new();
-    let mut all: Vec<Waiting> = Vec::new();
+    let mut all = Vec::new();
     // A new member may not know the authority yet.
-    let mut is_without: Option<Instant> = None;
+    let mut is_without = None;
     let mut cache = RouteCache::default();
     while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
         let Some(handle) = Node::upgrade(&node) else {
@@ -150,7 +150,7 @@ pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Wai
         };
         let is_without_for = is_without.map_or(Duration::ZERO, |since| since.elapsed());
         // Voters that have just started need a moment to find each other.
-        let mut later: Vec<Waiting> = Vec::new();
+        let mut later = Vec::new();
         for mut from in all.drain(..) {
             match (routes.get(&*from.topic), card) {
                 (

@@ -1,11 +1,11 @@
 //! The bodies of `catalog/register` and `catalog/deregister`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::{Map, Value as Json};
 use thane::services::external::{self, Part, Registration};
 use thane::services::{Check, Service};
+use thane::signed_nanoseconds;
 
 use super::{RequestError, read};
 use crate::definition::check::health;
@@ -237,12 +237,8 @@ const CHANGE: &[Field<CatalogChange>] = &[
     ignored("peer_name", "PeerName"),
     ignored("write_request", "WriteRequest"),
     ignored("token", "Token"),
-    field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from);
-    }),
-    field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from);
-    }),
+    field("namespace", "Namespace", only_default),
+    field("partition", "Partition", only_default),
 ];
 
 /// The keys of a check. Clients often send back what they have read, which repeats fields of the
@@ -281,12 +277,8 @@ const CHECK: &[Field<external::ExternalCheck>] = &[
     ignored("peer_name", "PeerName"),
     ignored("create_index", "CreateIndex"),
     ignored("modify_index", "ModifyIndex"),
-    field("namespace", "Namespace", |_, tree, from| {
-        only_default(tree, from);
-    }),
-    field("partition", "Partition", |_, tree, from| {
-        only_default(tree, from);
-    }),
+    field("namespace", "Namespace", only_default),
+    field("partition", "Partition", only_default),
 ];
 
 fn read_check(from: &mut Decoder, tree: &Tree) -> external::ExternalCheck {
@@ -399,8 +391,8 @@ fn read_value(from: &mut Decoder, tree: &Tree, kind: Type) -> Option<Json> {
             unless_empty(|headers| from.map(tree, headers, Decoder::texts)).map(Json::from_iter)
         }
         Type::Duration | Type::Nanoseconds => {
-            let time: Duration = unless_empty(|time| from.duration(tree, time))??;
-            let nanos = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+            let time = unless_empty(|time| from.duration(tree, time))??;
+            let nanos = signed_nanoseconds(time);
             Some(if matches!(kind, Type::Duration) {
                 duration::format(nanos).into()
             } else {

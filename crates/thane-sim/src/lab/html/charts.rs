@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::lab::report::{Report, Sample, Spread};
+use crate::lab::report::{Report, Sample};
 use crate::lab::statistics::quantile;
 use crate::lab::study::Study;
 

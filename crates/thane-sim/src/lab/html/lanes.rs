@@ -71,7 +71,7 @@ pub(super) fn lanes(report: &Report) -> Option<Lanes> {
     let from = (first - room).max(0.0);
     let until = (last + room).min(report.seconds.max(last));
     let mut order = vec![timeline.member.as_str()];
-    let mut by_lane: BTreeMap<&str, Vec<&Entry>> = BTreeMap::new();
+    let mut by_lane: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for entry in &timeline.entries {
         let name = entry.seen_by.as_str();
         if !order.contains(&name) {

@@ -1,5 +1,7 @@
 //! The report of a run.
 
+use std::mem;
+
 use thane_core::{Node, Time};
 
 use super::Play;
@@ -34,7 +36,7 @@ impl Play<'_> {
             spread(
                 record.at.since(zero).as_secs_f64(),
                 record.members,
-                std::mem::take(&mut record.delays),
+                mem::take(&mut record.delays),
             )
         };
         let events = meter.events.iter_mut().map(spread_of).collect();
@@ -54,14 +56,14 @@ impl Play<'_> {
         });
         let queries = queries(meter);
         let views_wrong_at_end = meter.differing();
-        let wronged = std::mem::take(&mut meter.wronged_members);
+        let wronged = mem::take(&mut meter.wronged_members);
         let crashed: Vec<_> = meter.crashes.iter().map(|crash| crash.member).collect();
         // Prefer a member that was wrongly declared failed, since its timeline is the most
         // interesting, and otherwise a member that crashed.
         let prefer = |member: u32| {
             wronged.contains(&member) || (wronged.is_empty() && crashed.contains(&member))
         };
-        let timeline = std::mem::take(&mut meter.logs).into_timeline(prefer, zero);
+        let timeline = mem::take(&mut meter.logs).into_timeline(prefer, zero);
         Report {
             seed: self.world.seed(),
             nodes: self.setup.nodes,
@@ -213,7 +215,7 @@ fn avoided_after_ms(meter: &Meter) -> Option<u64> {
 }
 
 fn crashes(meter: &mut Meter, zero: Time) -> Vec<Crash> {
-    let records = std::mem::take(&mut meter.crashes);
+    let records = mem::take(&mut meter.crashes);
     let entries = records.into_iter().map(|record| {
         let CrashRecord {
             member,

@@ -70,7 +70,7 @@ impl Shape {
             .collect();
         let in_order = |first_row, first_column| {
             let places = top + rows - first_row;
-            let columns = (first_column..width).map(Some).collect::<Vec<_>>();
+            let columns: Vec<_> = (first_column..width).map(Some).collect();
             if places == columns.len() {
                 Ok(Self {
                     first_row,

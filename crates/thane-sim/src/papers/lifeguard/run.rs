@@ -195,7 +195,7 @@ pub(super) fn run(rules: &Rules, fault: &Fault, seed: u64) -> Outcome {
     world.run_for(QUIESCE);
 
     let mut chance = SimRng::new(seed, "anomalous", 0);
-    let mut anomalous: Vec<HostId> = Vec::new();
+    let mut anomalous = Vec::new();
     while anomalous.len() < fault.members {
         let host = hosts[chance.below(hosts.len())];
         if !anomalous.contains(&host) {

@@ -136,7 +136,7 @@ pub(super) fn fetch_nodes(consul: &mut Consul) -> Result<ConsulNodes, Failure> {
     }
     // Checks are read last, so that no service is copied without the checks that it was registered
     // with.
-    let mut checks: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    let mut checks: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for check in consul.get::<Vec<Value>>("health/state/any?consistent")? {
         checks
             .entry(text(&check, "Node").to_lowercase())

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use thane::CollectExt;
-use thane::access::{Kind, Level, Rules};
+use thane::access::{Kind, Rules};
 use thane_term::format::one_line;
 use thane_term::goflags::Parsed;
 use thane_term::output::{CommandResult, Failure};

@@ -92,9 +92,10 @@ impl Endpoint {
         let mut headers = credentials(parsed)?;
         if let Some(path) = unix_socket::path(&address) {
             headers.insert(HOST, HeaderValue::from_static("localhost"));
+            let place = Place::Unix(path.to_owned());
             return Ok(Self {
                 shown: address,
-                place: Place::Unix(path.to_owned()),
+                place,
                 prefix: String::new(),
                 tls: None,
                 headers,
@@ -157,15 +158,14 @@ fn setting(parsed: &Parsed, flag: Flag<str>, variable_name: &str) -> Option<Stri
 }
 
 fn switch(name: &str) -> Result<Option<bool>, Failure> {
-    variable(name)
-        .map(|value| match value.to_ascii_lowercase().as_str() {
-            "1" | "t" | "true" => Ok(true),
-            "0" | "f" | "false" => Ok(false),
-            _ => Err(Failure::new(format!(
-                "${name} is {value:?}, but must be true or false."
-            ))),
-        })
-        .transpose()
+    let parse = |value: String| match value.to_ascii_lowercase().as_str() {
+        "1" | "t" | "true" => Ok(true),
+        "0" | "f" | "false" => Ok(false),
+        _ => Err(Failure::new(format!(
+            "${name} is {value:?}, but must be true or false."
+        ))),
+    };
+    variable(name).map(parse).transpose()
 }
 
 fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
@@ -178,8 +178,8 @@ fn credentials(parsed: &Parsed) -> Result<HeaderMap, Failure> {
         (None, None) => variable("CONSUL_HTTP_TOKEN"),
     };
     let secret = |text: &str| {
-        let mut value = HeaderValue::from_str(text.trim())
-            .map_err(|_| Failure::new("Consul's token must be a single line of text."))?;
+        let invalid = |_| Failure::new("Consul's token must be a single line of text.");
+        let mut value = HeaderValue::from_str(text.trim()).map_err(invalid)?;
         value.set_sensitive(true);
         Ok::<_, Failure>(value)
     };
@@ -252,11 +252,11 @@ fn authorities(parsed: &Parsed) -> Result<Vec<CertificateDer<'static>>, Failure>
     let Some(directory) = setting(parsed, CA_PATH, "CONSUL_CAPATH") else {
         return Ok(rustls_native_certs::load_native_certs().certs);
     };
+    let unreadable =
+        |error| Failure::new(format!("Cannot read '{directory}': {}", error_text(&error)));
     let files = Path::new(&directory)
         .read_dir()
-        .map_err(|error| {
-            Failure::new(format!("Cannot read '{directory}': {}", error_text(&error)))
-        })?
+        .map_err(unreadable)?
         .filter_map(Result::ok);
     // The directory may also hold keys and other files.
     Ok(files

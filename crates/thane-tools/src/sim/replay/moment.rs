@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail};
 use jiff::civil::{DateTime, Time as TimeOfDay};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use thane::Time;
+use thane::{Time, signed_nanoseconds};
 use thane_daemon::operations::explain::Clock;
 use thane_term::goflags::parse_duration;
 
@@ -32,7 +32,7 @@ impl Clocks {
 
     /// Converts to nanoseconds since the Unix epoch.
     pub(super) fn unix_ns(&self, at: Time) -> i64 {
-        let since = i64::try_from(at.since_start().as_nanos()).unwrap_or(i64::MAX);
+        let since = signed_nanoseconds(at.since_start());
         self.started_unix_ns.saturating_add(since)
     }
 

@@ -335,7 +335,7 @@ fn input(input: &Input) -> Option<Description<'_>> {
             )
         }
         Input::Join { addrs, .. } => {
-            let addrs: Vec<String> = addrs.iter().map(ToString::to_string).collect();
+            let addrs: Vec<_> = addrs.iter().map(ToString::to_string).collect();
             command(format!("join {}", addrs.join(" ")))
         }
         Input::Leave => command("leave".to_owned()),

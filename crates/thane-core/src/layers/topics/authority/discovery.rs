@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Past;
-use crate::api::member::Member;
 use crate::layer::LayerContext;
 use crate::layers::topics::Topics;
 use crate::layers::topics::batch::Sender;
@@ -133,7 +132,7 @@ impl Topics {
     fn has_consulted_members(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let now = cx.now();
         let own = cx.own_name();
-        let others: Vec<Member> = cx
+        let others: Vec<_> = cx
             .members()
             .into_iter()
             .filter(|member| member.name != own)

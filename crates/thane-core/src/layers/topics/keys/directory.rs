@@ -1,5 +1,6 @@
 //! The keys of all members, and the rules for trusting them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +107,7 @@ impl KeyDirectory {
         keys.claims.reserve_exact(1);
         keys.claims.push(claim.clone());
         keys.claims
-            .sort_indirect_by_key(|claim| std::cmp::Reverse((claim.made, claim.digest())));
+            .sort_indirect_by_key(|claim| Reverse((claim.made, claim.digest())));
         keys.claims.truncate(CLAIMS_MAX);
         if !keys.claims.contains(claim) {
             return ClaimResult::Again;
@@ -137,7 +138,7 @@ impl KeyDirectory {
         keys.endorsements.retain(is_valid);
         keys.endorsements.push(endorsement);
         keys.endorsements
-            .sort_indirect_by_key(|it| std::cmp::Reverse((it.made, it.key)));
+            .sort_indirect_by_key(|it| Reverse((it.made, it.key)));
         keys.endorsements.truncate(BELIEVED_MAX);
         let is_retained = keys.endorsements.iter().any(|it| it.key == key);
         if is_retained && !keys.revoked.contains(&key) {

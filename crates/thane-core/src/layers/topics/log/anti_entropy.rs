@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use thane_wire::CollectExt;
 
-use super::{GapReason, Log, PublisherState};
+use super::{GapReason, Log};
 use crate::layers::topics::batch::{MessageBatch, Sender};
 use crate::layers::topics::forgetting::Compared;
 use crate::layers::topics::limits::{GAPS_MAX, SENDERS_MAX, TURN_BYTES_MAX};

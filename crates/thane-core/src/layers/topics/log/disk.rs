@@ -4,6 +4,7 @@
 //! subscriber that resumes from it misses nothing and reads nothing twice.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -304,10 +305,10 @@ impl Log {
             self.disk.submitted += 1;
         }
         // A publisher's state may refer to these entries, so write it together with the last entry.
-        if std::mem::take(&mut self.disk.is_era_changed) && self.era() > 0 {
+        if mem::take(&mut self.disk.is_era_changed) && self.era() > 0 {
             changes.put_with(&topic_key(ERA, topic), |w| _ = w.uint(self.era()));
         }
-        for sender in std::mem::take(&mut self.disk.changed) {
+        for sender in mem::take(&mut self.disk.changed) {
             let unshared = self.eras.unshared.get(&sender).copied();
             let key = sender_key(topic, &sender);
             match self.senders.get(&sender) {
@@ -317,7 +318,7 @@ impl Log {
                 None => changes.remove_one(&key),
             }
         }
-        for digest in std::mem::take(&mut self.disk.forgotten) {
+        for digest in mem::take(&mut self.disk.forgotten) {
             let known = self.eras.forgotten.get(digest).unwrap_or_default();
             changes.put_with(&numbered_key(FORGOTTEN, topic, digest), |w| known.write(w));
         }

@@ -21,6 +21,7 @@ use crate::gossip::broadcast_queue::PART_BYTES;
 use crate::timers::{Timer, TimerKey};
 use crate::util::encoded;
 use crate::util::formulas::query_timeout;
+use crate::util::time::signed_nanoseconds;
 
 /// Maximum number of concurrent outgoing queries.
 pub(crate) const ASKED_MAX: usize = 1024;
@@ -124,7 +125,7 @@ impl Queries {
                 0
             },
             relay_factor: params.relay_factor,
-            timeout_ns: i64::try_from(timeout.as_nanos()).unwrap_or(i64::MAX),
+            timeout_ns: signed_nanoseconds(timeout),
             name: question.name,
             payload: question.payload,
         };
