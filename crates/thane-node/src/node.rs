@@ -252,7 +252,7 @@ impl Node {
                 Search::Over => return Ok(()),
                 Search::Exchanging if is_late => return Ok(()),
                 Search::Left => return Err(JoinError::AfterLeave),
-                Search::Alone { seeds, failed } if is_late => {
+                Search::Alone { seeds, failed, .. } if is_late => {
                     return Err(JoinError::NoneContacted(with_the_silent(
                         seeds, failed, timeout,
                     )));
@@ -376,6 +376,10 @@ impl Node {
     /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
     /// sent, an event reaches every live member.
     ///
+    /// A node that has just started first waits up to 10 s for its [seeds](crate::Builder::seeds).
+    /// If none responds, it is the only member that it knows of. To require a cluster, await
+    /// [`Node::joined`] first.
+    ///
     /// If the future is dropped, the event may or may not be sent.
     ///
     /// # Errors
@@ -407,7 +411,8 @@ impl Node {
     }
 
     /// Sends a query to some or all members, including this node. It reaches the others through
-    /// gossip, in about a second. Drop the replies once you have enough.
+    /// gossip, in about a second. Drop the replies once you have enough. A node that has just
+    /// started waits for its seeds, as in [`Node::user_event`].
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -833,6 +838,15 @@ impl Node {
         F: Future<Output = Option<Result<T, CommandError>>>,
     {
         let deadline = Instant::now() + TURN_MAX;
+        // Until the first join, this node knows no peers and its Lamport clocks are behind, so the
+        // others would drop the message as old.
+        while self.inner.start.elapsed() < TURN_MAX
+            && let Search::Alone {
+                is_retrying: false, ..
+            } = self.ask(|reply| Command::Search { reply }).await?
+        {
+            self.pause_until(Instant::now() + SEARCH_CHECK).await?;
+        }
         let _turn = match turns.try_lock() {
             Ok(turn) => Some(turn),
             Err(_taken) => tokio::select! {

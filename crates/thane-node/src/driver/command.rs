@@ -53,6 +53,7 @@ pub(crate) enum Search {
     Alone {
         seeds: Vec<String>,
         failed: Vec<(String, String)>,
+        is_retrying: bool,
     },
     /// The node has left.
     Left,
@@ -165,6 +166,7 @@ impl Driver {
             Search::Alone {
                 seeds: self.names.seeds.clone(),
                 failed,
+                is_retrying: self.core.is_retrying_seeds(),
             }
         }
     }

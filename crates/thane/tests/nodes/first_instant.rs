@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use thane::kv::KvEvent;
 use thane::testing::Network;
-use thane::{Builder, ErrorKind, Freshness, Node};
-use tokio::time::timeout;
+use thane::{Builder, Coalesce, ErrorKind, Event, Freshness, Node, Query, Reply};
+use tokio::time::{Instant, sleep, timeout};
 
 fn builder(net: &Network, name: &str) -> Builder {
     Node::builder()
@@ -171,7 +171,7 @@ async fn a_newcomer_loads_a_key_before_comparing_or_deleting_it() {
     b.kv().put_if("key", "default", 0).await.unwrap_err();
     let c = builder(&net, "c").seeds(["a"]).start().await.unwrap();
     c.kv().delete("key").await.unwrap();
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    sleep(Duration::from_secs(5)).await;
     assert!(a.kv().get("key").is_none());
 }
 
@@ -187,7 +187,48 @@ async fn a_node_that_has_lost_its_peers_is_not_a_newcomer() {
         .wait_for(|members| members.len() == 1)
         .await
         .unwrap();
-    tokio::time::sleep(Duration::from_secs(30)).await;
+    sleep(Duration::from_secs(30)).await;
     let later = timeout(Duration::from_secs(1), b.watch_members(&[]).changed()).await;
     assert_eq!(later.unwrap().unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newcomers_first_event_reaches_a_cluster_with_a_long_history() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").start().await.unwrap();
+    // Members drop an event that is more than 512 events behind.
+    for _ in 0..600 {
+        a.user_event("old", "", Coalesce::No).await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+    }
+    let mut events = a.events();
+    let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
+    assert!(b.user_event("new", "", Coalesce::No).await.unwrap() > 600);
+    let delivered = async {
+        while !matches!(events.next().await.unwrap(), Event::User(event) if &*event.name == "new") {
+        }
+    };
+    timeout(Duration::from_secs(5), delivered).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_newcomers_first_query_reaches_the_cluster() {
+    let net = Network::new(1);
+    let _a = builder(&net, "a").start().await.unwrap();
+    let b = builder(&net, "b").seeds(["a"]).start().await.unwrap();
+    let mut replies = b.query(Query::new("ping").acks()).await.unwrap();
+    let mut acks = 0;
+    while let Some(Reply::Ack { .. }) = replies.next().await {
+        acks += 1;
+    }
+    assert_eq!(acks, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_member_sends_events_without_waiting_for_absent_seeds() {
+    let net = Network::new(1);
+    let a = builder(&net, "a").seeds(["a", "b"]).start().await.unwrap();
+    let started = Instant::now();
+    a.user_event("first", "", Coalesce::No).await.unwrap();
+    assert!(started.elapsed() < Duration::from_secs(1));
 }

@@ -281,6 +281,8 @@ impl Node {
             if others.is_empty() {
                 return self.end_visit(&[]);
             }
+        } else if addrs.is_empty() {
+            return self.seeds_pause("none of them resolves");
         } else if others.is_empty() {
             return self.seeds_pause("they resolve only to this node's own address");
         }
@@ -321,6 +323,12 @@ impl Node {
     /// Returns whether another member is alive and this node has completed a state exchange.
     pub fn has_met_somebody(&self) -> bool {
         self.cx.counters.push_pulls > 0 && self.cx.detector_has_peers()
+    }
+
+    /// Returns whether this node is retrying its seeds, after an attempt that found no member.
+    #[doc(hidden)]
+    pub fn is_retrying_seeds(&self) -> bool {
+        !self.seeds.pause.is_zero()
     }
 
     /// Returns the seeds that failed in the last attempt, if it reached none of them.
