@@ -27,8 +27,8 @@
 //! | --- | --- | --- |
 //! | `encryption` | gossip keys, with AWS-LC | Creating a [`Key`] or reading a keyring file is an error, so a node never falls back to plaintext. |
 //! | `dns` | a DNS client for SRV records and [`Builder::dns_servers`] | The operating system resolves host names. |
-//! | `layers` | topics, calls, locks, the store, services, cells and access control | Enabling one of them in [`Config`] is an error. Your own [layers](layer) work. |
-//! | `identity` | TLS between members | Starting a node with an identity is an error. |
+//! | `layers` | topics, calls, locks, the store, services, cells and access control | Their methods do not exist, and enabling one of them in [`Config`] is an error. Your own [layers](layer) work. |
+//! | `identity` | TLS between members | A node cannot join a cluster that requires identities. |
 //! | `testing` | an in-memory network | |
 
 #[cfg(feature = "layers")]

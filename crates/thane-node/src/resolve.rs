@@ -191,8 +191,7 @@ impl Resolver {
 /// Parses `ADDR`, `ADDR:PORT`, `[v6]` or `[v6]:PORT`. `:PORT` means this machine.
 fn parse_server(given: &str) -> Result<SocketAddr, StartError> {
     if !cfg!(feature = "dns") {
-        let problem =
-            "custom DNS servers require the `dns` feature of the `thane` crate; enable it";
+        let problem = "custom DNS servers require Thane's Cargo feature `dns`; enable it";
         return Err(unusable_server(given, problem));
     }
     let text = given.trim();

@@ -87,7 +87,7 @@ pub(crate) enum Problem {
     /// The name can only be resolved by the DNS client, which was not compiled in.
     #[cfg(not(feature = "dns"))]
     #[error(
-        "lookup {name}: this requires the `dns` feature of the `thane` crate; enable it, or use a \
+        "lookup {name}: this requires Thane's Cargo feature `dns`; enable it, or use a \
          host name"
     )]
     NoDnsClient { name: String },
