@@ -742,6 +742,37 @@ async fn a_recovered_copy_of_a_voter_does_not_merge_while_the_original_has_a_quo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_with_a_log_from_before_a_recovery_is_never_added() {
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
+    let [a, b, c] = three(&net, &settings).await;
+    a.takes_part().await;
+    a.stop().await;
+    let keys = b.node.consistent_kv().await.unwrap();
+    keys.put("lost", "write").await.unwrap();
+    drop(keys);
+    b.stop().await;
+    c.stop().await;
+    recover(&net.data_dir("a"), "a", false).unwrap();
+    let a = Member::start(&net, "a", &settings, None).await;
+    a.takes_part().await;
+
+    // The old voter alternates between running and waiting for its next attempt.
+    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    let add = Question::Change(Change::Add("b".into()));
+    for _ in 0..30 {
+        let outcome = format!("{:?}", a.node.ask_authority(0, &add).await);
+        assert!(outcome.contains("its log is obsolete"), "{outcome}");
+        tokio::time::sleep(Duration::from_millis(700)).await;
+    }
+
+    b.stop().await;
+    std::fs::remove_file(net.data_dir("b").join("order.redb")).unwrap();
+    let _b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    assert_eq!(a.node.ask_authority(0, &add).await, Ok(Answer::Done));
+}
+
+#[tokio::test(start_paused = true)]
 async fn sole_voters_stay_apart_from_their_first_write_on() {
     let net = Network::new(1);
     let a = Member::start(&net, "a", &Order::voters(["a"]), None).await;

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::status::status_of;
+use super::superseded::{is_superseded, obsolete_log};
 use super::{DISK_TIMEOUT, Metrics, REACHABLE_FOR, RPC_TIMEOUT, RaftGroup, TICK};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
@@ -32,6 +33,10 @@ const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner has caught up when it replicates all new entries of a round within this time (section
 /// 4.2.1 of Ongaro's dissertation).
 const ROUND: Duration = Duration::from_secs(1);
+
+fn refusal(name: &str, problem: &str) -> Error {
+    Error::conflict(format!("{name} cannot become a voter: {problem}"))
+}
 
 impl<M: Member> RaftGroup<M> {
     pub(super) async fn change(&self, change: Change) -> Result<(), Error> {
@@ -134,6 +139,7 @@ impl<M: Member> RaftGroup<M> {
             {
                 return Err(error);
             }
+            let status = status_of(&self.member, self.group, name).await;
             match self
                 .network
                 .call(name, ANY_DISK, &hello, until - Instant::now())
@@ -169,12 +175,26 @@ impl<M: Member> RaftGroup<M> {
                          large transaction; upgrade it"
                     )));
                 }
-                Ok(VoterResponse::Hello { disk, .. }) => return Ok(disk),
+                // It may have applied writes that the recovery lost, which Raft cannot undo.
+                Ok(VoterResponse::Hello {
+                    has_members: true, ..
+                }) if status
+                    .as_ref()
+                    .is_some_and(|it| is_superseded(it.term, self.term())) =>
+                {
+                    return Err(refusal(name, &obsolete_log(name)));
+                }
+                Ok(VoterResponse::Hello {
+                    disk, has_members, ..
+                }) if !has_members || status.is_some() => return Ok(disk),
                 Ok(_) | Err(_) if Instant::now() < tries_until => sleep(TICK).await,
                 Ok(_) | Err(_) => {
-                    return Err(Error::unreachable(format!(
-                        "{name} cannot become a voter; is it a live member with a -data-dir?"
-                    )));
+                    return Err(match status.and_then(|status| status.problem) {
+                        Some(problem) => refusal(name, &problem),
+                        None => Error::unreachable(format!(
+                            "{name} cannot become a voter; is it a live member with a -data-dir?"
+                        )),
+                    });
                 }
             }
         }

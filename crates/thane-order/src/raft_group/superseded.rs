@@ -19,26 +19,28 @@ pub(super) const fn is_superseded(term: u64, by: u64) -> bool {
     by.saturating_sub(term) > RECOVERED_TERM_MIN / 2
 }
 
+/// Explains why this member cannot vote with a log from before a recovery.
+pub(super) fn obsolete_log(name: &str) -> String {
+    format!(
+        "its log is obsolete, because the voters were recovered without it; stop its agent, delete \
+         {} from its data directory, start it, and run 'thane voters add {name}'",
+        crate::disk::FILE
+    )
+}
+
 impl<M: Member> RaftGroup<M> {
     /// Stops this voter if one of these voters has been recovered without it. Returns whether it
     /// did.
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
         let statuses = self.statuses(voters).await;
         let own = self.metrics().current_term;
-        let Some((name, _)) = statuses
+        let is_obsolete = statuses
             .iter()
-            .find(|(_, status)| is_superseded(own, status.term))
-        else {
-            return false;
-        };
-        self.give_up(format!(
-            "its log is obsolete, because the voters were recovered without it and now include \
-             {name}; stop this agent, delete {} from its data directory, start it, and run 'thane \
-             voters add {}'",
-            crate::disk::FILE,
-            self.member.name()
-        ));
-        true
+            .any(|(_, status)| is_superseded(own, status.term));
+        if is_obsolete {
+            self.give_up(obsolete_log(&self.member.name()));
+        }
+        is_obsolete
     }
 
     /// Stops serving members if the cluster uses unrelated voters that outnumber this group.
