@@ -8,7 +8,7 @@
 //! | `newcomers` | unscheduled exchanges while many members are joining |
 //! | `own_member_list` | full state that is encoded and decoded once for all nodes in a process |
 
-pub(in crate::node) mod digests;
+pub(super) mod digests;
 mod join_queue;
 mod newcomers;
 mod own_member_list;
@@ -18,20 +18,20 @@ pub(super) mod trailer;
 
 use self::newcomers::Newcomers;
 use self::own_member_list::OwnMemberList;
-pub(in crate::node) use self::push_pull::encode_record;
+pub(super) use self::push_pull::encode_record;
 use crate::api::event::Comparison;
 use crate::layer::RaftLog;
 
 /// Anti-entropy state. Merging a peer's state touches every part, so it is implemented on the node
 /// itself.
 #[derive(Debug, Default)]
-pub(in crate::node) struct AntiEntropy {
+pub(super) struct AntiEntropy {
     newcomers: Newcomers,
     /// The size of the local state when it was last sent.
-    pub(in crate::node) local_state_bytes: usize,
+    pub(super) local_state_bytes: usize,
     own_member_list: OwnMemberList,
     /// The Raft log that the last admitted exchange named.
     heard_log: Option<RaftLog>,
     join_queue: join_queue::JoinQueue,
-    pub(in crate::node) last_comparison: Option<Comparison>,
+    pub(super) last_comparison: Option<Comparison>,
 }

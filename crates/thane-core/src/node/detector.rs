@@ -18,21 +18,21 @@
 //! | `coordinates` | network coordinates carried in acks |
 //! | `routes` | choosing which of a member's addresses to use |
 
-pub(in crate::node) mod check;
-pub(in crate::node) mod claims;
-pub(in crate::node) mod coordinates;
+pub(super) mod check;
+pub(super) mod claims;
+pub(super) mod coordinates;
 mod marks;
-pub(in crate::node) mod membership;
-pub(in crate::node) mod observers;
-pub(in crate::node) mod pings;
-pub(in crate::node) mod probe;
-pub(in crate::node) mod reach;
+pub(super) mod membership;
+pub(super) mod observers;
+pub(super) mod pings;
+pub(super) mod probe;
+pub(super) mod reach;
 mod refutation;
-pub(in crate::node) mod reminders;
-pub(in crate::node) mod routes;
-pub(in crate::node) mod steady;
+pub(super) mod reminders;
+pub(super) mod routes;
+pub(super) mod steady;
 mod suspects;
-pub(in crate::node) mod verification;
+pub(super) mod verification;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -60,11 +60,11 @@ const FORMER_OWNER_WINDOW: Duration = Duration::from_secs(60);
 /// The failure detector's private state. Shared state is in the
 /// [`Context`](super::context::Context).
 #[derive(Debug, Default)]
-pub(in crate::node) struct FailureDetector {
+pub(super) struct FailureDetector {
     prober: Prober,
     checks: Checks,
-    pub(in crate::node) observation: Observation,
-    pub(in crate::node) verifications: Verifications,
+    pub(super) observation: Observation,
+    pub(super) verifications: Verifications,
     /// When the latest proven crashes became known, for the guard against mass refusals.
     recent_crashes: VecDeque<Time>,
     /// The marked member that was last reminded of its mark.
@@ -72,30 +72,30 @@ pub(in crate::node) struct FailureDetector {
     steadiness: Steadiness,
     routes: Routes,
     claims: Claims,
-    pub(in crate::node) reach: Reach,
+    pub(super) reach: Reach,
     relayed_pings: BTreeMap<u32, RelayedPing>,
     next_suspicion: u64,
     /// When each member was last notified that this node considers it suspect or dead (see
     /// `membership`). Limits these reminders to one per interval.
     reminded: BTreeMap<MemberId, Time>,
     /// The last incarnation that this node announced. It never decreases.
-    pub(in crate::node) own_incarnation: u32,
+    pub(super) own_incarnation: u32,
     /// The highest incarnation that a valid identity has announced for this node's name, in this
     /// run or any other run.
-    pub(in crate::node) signed_incarnation: u32,
+    pub(super) signed_incarnation: u32,
     /// The encoded tags of this node.
-    pub(in crate::node) own_meta: Bytes,
+    pub(super) own_meta: Bytes,
     /// When an unknown member last pinged this address under a different name.
-    pub(in crate::node) last_misdirected_ping: Option<Time>,
+    pub(super) last_misdirected_ping: Option<Time>,
     /// Whether this node has sent its leave message, after which it refutes nothing.
-    pub(in crate::node) sent_leave: bool,
+    pub(super) sent_leave: bool,
     /// Whether the state being merged is this node's first and is already known to all other
     /// members (see `push_pull`).
-    pub(in crate::node) catching_up: bool,
+    pub(super) catching_up: bool,
 }
 
 impl FailureDetector {
-    pub(in crate::node) fn new(own_meta: Bytes) -> Self {
+    pub(super) fn new(own_meta: Bytes) -> Self {
         Self {
             own_meta,
             ..Self::default()
@@ -105,7 +105,7 @@ impl FailureDetector {
     /// Returns the sizes of the tables that peers can fill: relayed pings, checks, watched members,
     /// trials, pings to alternate addresses, members with an unreliable address, and reminded
     /// members.
-    pub(in crate::node) fn held(&self) -> [usize; 7] {
+    pub(super) fn held(&self) -> [usize; 7] {
         let (watched, trials) = self.steadiness.held();
         let (alternate_pings, unreliable) = self.routes.held();
         let relayed = self.relayed_pings.len();
@@ -124,13 +124,13 @@ impl FailureDetector {
 
     /// Returns whether this node took over its address so recently that members of another cluster
     /// may still gossip to the previous owner.
-    pub(in crate::node) fn has_reused_address(&self, now: Time) -> bool {
+    pub(super) fn has_reused_address(&self, now: Time) -> bool {
         self.last_misdirected_ping
             .is_some_and(|last| now.since(last) < FORMER_OWNER_WINDOW)
     }
 
     /// Checks that the detector's state is consistent, and that it matches this node's entry.
-    pub(in crate::node) fn check_invariants(&self, own: &Entry) {
+    pub(super) fn check_invariants(&self, own: &Entry) {
         assert_eq!(
             own.state == State::Left,
             self.sent_leave,

@@ -16,7 +16,7 @@ use self::rush::Rush;
 /// Gossip scheduling. The messages themselves are queued in the
 /// [`Context`](crate::context::Context) and in the layers.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Dissemination {
-    pub(in crate::node) clock: GossipClock,
+pub(super) struct Dissemination {
+    pub(super) clock: GossipClock,
     rush: Rush,
 }

@@ -13,16 +13,16 @@
 //! | `rejoin` | finding the cluster again after a restart or a long partition |
 //! | `seeds` | finding the cluster by DNS names when no seed is a live member |
 
-pub(in crate::node) mod commands;
-pub(in crate::node) mod conflict;
-pub(in crate::node) mod keys;
-pub(in crate::node) mod lost;
-pub(in crate::node) mod queries;
-pub(in crate::node) mod questions;
-pub(in crate::node) mod rejoin;
-pub(in crate::node) mod seeds;
-pub(in crate::node) mod status;
-pub(in crate::node) mod user_events;
+pub(super) mod commands;
+pub(super) mod conflict;
+pub(super) mod keys;
+pub(super) mod lost;
+pub(super) mod queries;
+pub(super) mod questions;
+pub(super) mod rejoin;
+pub(super) mod seeds;
+pub(super) mod status;
+pub(super) mod user_events;
 
 use self::keys::PersistingTable;
 use self::lost::LostMembers;
@@ -34,20 +34,20 @@ use crate::gossip::lamport::LamportClock;
 /// Serf's layer on top of the failure detector. Its per-member state is in the table of the
 /// [`Context`](crate::context::Context).
 #[derive(Debug)]
-pub(in crate::node) struct Serf {
+pub(super) struct Serf {
     /// The Lamport clock for intents.
-    pub(in crate::node) clock: LamportClock,
-    pub(in crate::node) user_events: UserEvents,
-    pub(in crate::node) queries: Queries,
-    pub(in crate::node) lost: LostMembers,
+    pub(super) clock: LamportClock,
+    pub(super) user_events: UserEvents,
+    pub(super) queries: Queries,
+    pub(super) lost: LostMembers,
     /// Keyring changes that have been applied, and are waiting to be persisted before the response
     /// is sent.
-    pub(in crate::node) persisting: PersistingTable,
+    pub(super) persisting: PersistingTable,
     next_persist: u64,
 }
 
 impl Serf {
-    pub(in crate::node) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
             clock: LamportClock::new(),
             user_events: UserEvents::new(config.event_buffer_size as u64),

@@ -19,6 +19,7 @@ mod download;
 #[cfg(test)]
 mod tests;
 
+use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -357,7 +358,7 @@ impl Follower {
     /// this cancels its requests and switches to a voter that is not marked. Both requests only
     /// read, so they are safe to repeat.
     pub(super) fn set_marks(&mut self, marks: Marks, now: Instant) {
-        let before = std::mem::replace(&mut self.marks, marks);
+        let before = mem::replace(&mut self.marks, marks);
         let Some(source) = self.source.as_deref() else {
             return;
         };
@@ -392,7 +393,7 @@ impl Follower {
     /// flight](Self::is_in_flight).
     pub(super) fn next(&mut self, now: Instant) -> Action {
         self.expire(now);
-        if std::mem::take(&mut self.wants_reconnect) {
+        if mem::take(&mut self.wants_reconnect) {
             return Action::Reconnect(self.voters.clone());
         }
         if let Some(until) = self.paused_until().filter(|until| now < *until) {
@@ -638,7 +639,7 @@ impl Follower {
             self.current_as_of = None;
             self.confirming = None;
             self.confirmed = None;
-            self.abandoned_revision = std::mem::take(&mut self.wanted_revision);
+            self.abandoned_revision = mem::take(&mut self.wanted_revision);
         }
         self.replica.install(store);
         self.end_poll(None, now);
@@ -817,7 +818,7 @@ impl Follower {
             return;
         }
         let rounds = self.failures.rounds.saturating_add(1);
-        let round = std::mem::replace(
+        let round = mem::replace(
             &mut self.failures,
             Failures {
                 rounds,

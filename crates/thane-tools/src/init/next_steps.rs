@@ -74,7 +74,8 @@ pub(super) fn describe(
                  therefore wins."
         ),
         "   Without systemd, run: thane agent -config-file=FILE".to_owned(),
-        "3. Open a tunnel to the first host, and check the cluster:\n".to_owned(),
+        "3. Open a tunnel to any running host, unless you have one, and check the cluster:\n"
+            .to_owned(),
         format!(
             "     ssh -fN -L 17373:127.0.0.1:7373 -L 18500:127.0.0.1:8500 root@{}",
             cluster.voters.first().map_or("HOST", String::as_str)

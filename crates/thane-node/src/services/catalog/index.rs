@@ -4,6 +4,7 @@ mod external;
 mod lookup;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -255,7 +256,7 @@ impl Index {
         for change in changes {
             self.apply_change(change, &mut touched);
         }
-        for owner in std::mem::take(&mut touched.to_reread) {
+        for owner in mem::take(&mut touched.to_reread) {
             if let Some(member) = self.failed.get(&owner).cloned() {
                 self.member_changed(&member, &mut touched);
             }
@@ -348,7 +349,7 @@ impl Index {
         if self.changed.len() < 2 * (self.names.len() + self.nodes.len()) + GONE_MAX {
             return;
         }
-        let mut changed = std::mem::take(&mut self.changed);
+        let mut changed = mem::take(&mut self.changed);
         changed.retain(|subject, at| {
             let is_there = match subject {
                 Subject::Service(name) => self.names.contains_key(name),
@@ -497,7 +498,7 @@ impl Index {
                 }
             }
             Record::Service(mut service) => {
-                let checks = std::mem::take(&mut service.checks);
+                let checks = mem::take(&mut service.checks);
                 service.checks = checks
                     .into_iter()
                     .map(|check| self.with_output(&key, &service.id, check))
