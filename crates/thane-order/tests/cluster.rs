@@ -746,9 +746,10 @@ async fn a_voter_with_a_log_from_before_a_recovery_is_never_added() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);
     let [a, b, c] = three(&net, &settings).await;
+    let keys = b.node.consistent_kv().await.unwrap();
+    keys.put("kept", "write").await.unwrap();
     a.takes_part().await;
     a.stop().await;
-    let keys = b.node.consistent_kv().await.unwrap();
     keys.put("lost", "write").await.unwrap();
     drop(keys);
     b.stop().await;
