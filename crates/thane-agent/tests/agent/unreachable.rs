@@ -81,6 +81,8 @@ fn the_mark_reaches_only_those_who_ask_for_it() {
             .is_empty()
     );
 
+    // Its outgoing connections come from 127.0.0.1, so the rules alone would not silence it.
+    third.signal("STOP");
     assert!(
         host.beside(first.id(), "nft")
             .arg(SILENCE)
@@ -119,6 +121,7 @@ fn the_mark_reaches_only_those_who_ask_for_it() {
             .unwrap()
             .success()
     );
+    third.signal("CONT");
     assert_eq!(next_event(&mut client), EventName::MemberReachable);
     assert_eq!(
         named.wait_for("member-reachable n3"),

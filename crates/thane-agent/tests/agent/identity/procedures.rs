@@ -46,8 +46,15 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         );
     }
     stop(retired, "web-4", &first);
-    site.run(&first, "force-leave -prune web-4");
     stop(rebooting, "web-3", &first);
+    // A peer's late gossip about web-4 can put it back on the list.
+    wait_for_member(&revoked, "web-4", "left");
+    wait_until("both members to forget web-4", || {
+        site.run(&first, "force-leave -prune web-4");
+        [&revoked, &first]
+            .iter()
+            .all(|agent| !site.run(agent, "members").contains("web-4"))
+    });
 
     let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
     let stay = format!("Would close token {token}. These members stay: web-1, web-3\n");
