@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::topics::authority::{Answer, Question, Voter, VoterStatus, service};
+use thane::topics::authority::{Voter, VoterStatus};
 use thane::{Node, State};
 use thane_api::quorum::distinct_voters;
 
@@ -78,21 +78,6 @@ fn failure_tolerance(status: &VoterStatus) -> Option<usize> {
         .checked_sub(voters().count() / 2 + 1)
 }
 
-async fn own_status(node: &Node, group: u32) -> Option<VoterStatus> {
-    let response = node
-        .call(
-            node.name(),
-            service(group),
-            Question::Status.encode(),
-            STATUS_TIMEOUT,
-        )
-        .await;
-    match Answer::decode(&response.ok()?) {
-        Ok(Answer::Status(status)) => Some(*status),
-        _ => None,
-    }
-}
-
 impl Raft {
     /// Returns `None` if the cluster has no voters, and none are configured.
     pub(super) async fn read(node: &Node) -> Option<Self> {
@@ -115,8 +100,10 @@ impl Raft {
         } else {
             0
         };
-        let read =
-            |group| async move { Group::new(group, node.name(), own_status(node, group).await) };
+        let read = |group| async move {
+            let status = node.voter_status(node.name(), group, STATUS_TIMEOUT).await;
+            Group::new(group, node.name(), status)
+        };
         Some(Self {
             voters: card.voters.len(),
             alive,

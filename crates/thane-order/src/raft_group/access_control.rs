@@ -13,12 +13,12 @@ use std::time::Duration;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use thane::CollectExt;
 use thane::sync::lock;
-use thane::topics::authority::{Answer, Question, VoterStatus, service};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::RaftGroup;
+use super::status::status_of;
 use super::superseded::is_superseded;
-use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug, known_card};
 use crate::types::VoterRequest;
 
@@ -135,34 +135,22 @@ pub(crate) async fn is_voter_elsewhere<M: Member>(
         .filter(|voter| voter != by && *voter != member.name())
     {
         let member = member.clone();
-        answers.spawn(async move {
-            let answer = member
-                .call(
-                    &voter,
-                    service(group),
-                    Question::Status.encode(),
-                    RPC_TIMEOUT,
-                )
-                .await;
-            match Answer::decode(&answer.ok()?) {
-                Ok(Answer::Status(status)) => Some(*status),
-                _ => None,
-            }
-        });
+        answers.spawn(async move { status_of(&member, group, &voter).await });
     }
     let mut is_unknown = false;
     while let Some(answer) = answers.join_next().await {
-        let Ok(Some(VoterStatus { leader, voters, .. })) = answer else {
+        let Ok(Some(status)) = answer else {
             continue;
         };
-        if voters
+        if status
+            .voters
             .iter()
             .any(|voter| voter.has_vote && voter.name == by)
         {
             return true;
         }
         // A voter without a leader may have been removed, in which case its configuration is stale.
-        is_unknown |= leader.is_some();
+        is_unknown |= status.leader.is_some();
     }
     if is_unknown {
         return false;

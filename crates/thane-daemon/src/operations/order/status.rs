@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::topics::authority::{Answer, Card, Question, Voter, VoterStatus, service};
+use thane::topics::authority::{Card, Voter, VoterStatus};
 use thane::{CollectExt, Node};
 use thane_api::quorum::{NEW_DISK, distinct_voters};
 use thane_wire::rpc::{OrderVoter, VoterState};
@@ -40,27 +40,12 @@ struct Reports {
 
 impl Reports {
     async fn collect(node: &Node, card: &Card, group: u32) -> Self {
-        let request = async |name: &String| {
-            let response = node
-                .call(
-                    name,
-                    service(group),
-                    Question::Status.encode(),
-                    STATUS_TIMEOUT,
-                )
-                .await;
-            let status = match response.map(|response| Answer::decode(&response)) {
-                Ok(Ok(Answer::Status(status))) => Some(*status),
-                _ => None,
-            };
-            (name.clone(), status)
-        };
-        Self::new(
-            join_all(card.voters.iter().map(request))
-                .await
-                .into_iter()
-                .collect_map(),
-        )
+        let voters = card.voters.iter();
+        let requests = voters
+            .clone()
+            .map(|name| node.voter_status(name, group, STATUS_TIMEOUT));
+        let statuses = join_all(requests).await;
+        Self::new(voters.cloned().zip(statuses).collect_map())
     }
 
     fn new(statuses: BTreeMap<String, Option<VoterStatus>>) -> Self {

@@ -33,7 +33,7 @@ impl Node {
     }
 
     async fn hand_over_group(&self, group: u32) {
-        let status = self.voter_status(self.name(), group).await;
+        let status = self.voter_status(self.name(), group, STATUS_TIMEOUT).await;
         let Some(VoterStatus { mut voters, .. }) =
             status.filter(|it| it.leader.as_deref() == Some(self.name()))
         else {
@@ -88,8 +88,11 @@ impl Node {
     }
 
     async fn voters_seen_by_leader(&self, group: u32) -> Option<Vec<Voter>> {
-        let leader = self.voter_status(self.name(), group).await?.leader?;
-        let status = self.voter_status(&leader, group).await?;
+        let leader = self
+            .voter_status(self.name(), group, STATUS_TIMEOUT)
+            .await?
+            .leader?;
+        let status = self.voter_status(&leader, group, STATUS_TIMEOUT).await?;
         (status.leader == Some(leader)).then_some(status.voters)
     }
 
@@ -100,14 +103,16 @@ impl Node {
             .map_or(0, |card| card.groups)
     }
 
-    async fn voter_status(&self, voter: &str, group: u32) -> Option<VoterStatus> {
+    /// Requests the status of a voter. Returns `None` if it does not respond.
+    #[doc(hidden)]
+    pub async fn voter_status(
+        &self,
+        voter: &str,
+        group: u32,
+        timeout: Duration,
+    ) -> Option<VoterStatus> {
         let response = self
-            .call(
-                voter,
-                service(group),
-                Question::Status.encode(),
-                STATUS_TIMEOUT,
-            )
+            .call(voter, service(group), Question::Status.encode(), timeout)
             .await
             .ok()?;
         if let Ok(Answer::Status(status)) = Answer::decode(&response) {
