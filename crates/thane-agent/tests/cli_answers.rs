@@ -294,6 +294,19 @@ fn two_answers(over: bool) -> String {
 }
 
 #[test]
+fn a_query_warns_of_an_invalid_expression() {
+    let address = two_answers(true);
+    let valid = ask(&address, &["query", "-tag=role=web.*", "load"]);
+    assert_eq!(valid.stderr, "");
+    let invalid = ask(&address, &["query", "-tag=role=*web", "load"]);
+    assert_eq!(invalid.exit_code, Some(0));
+    assert!(
+        invalid.stderr.contains(r#"invalid expression "*web""#),
+        "{invalid:?}"
+    );
+}
+
+#[test]
 fn sf_509_a_query_ends_with_the_first_answers_or_with_a_quorum() {
     let going_on = two_answers(false);
     for (flags, responses) in [

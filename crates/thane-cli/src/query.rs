@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thane::Pattern;
 use thane_api::client::RpcError;
 use thane_api::documents::queries::QueryAnswers;
 use thane_term::exit::Exit;
@@ -14,6 +15,7 @@ use super::encoding::FORMAT;
 use super::fan_out::{self, with_cells};
 use super::interrupt::when_interrupted;
 use super::progress::Progress;
+use super::signed_change::warn;
 use super::tags::tag_map;
 
 thane_term::flags! {
@@ -87,6 +89,14 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         }
     };
     let tags = tag_map(parsed, TAG)?;
+    // Serf sends such a query and succeeds, and scripts may depend on that.
+    for expression in tags.values() {
+        if let Err(error) = Pattern::new(expression) {
+            warn(&format!(
+                "the invalid expression {expression:?} matches no member: {error}"
+            ));
+        }
+    }
     let relay_factor = u8::try_from(parsed[RELAY_FACTOR]).map_err(|_out_of_range| {
         Failure::with_hint(
             "Relay factor must be between 0 and 255",

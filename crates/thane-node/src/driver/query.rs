@@ -69,6 +69,9 @@ impl Query {
     /// Restricts the query to members whose tag matches this regular expression (RE2 syntax,
     /// unanchored). If called several times, all expressions must match. A missing tag is treated
     /// as empty.
+    ///
+    /// As in Serf, an invalid expression matches no member. To reject one instead, check it with
+    /// [`Pattern::new`](crate::Pattern::new).
     pub fn to_tag(mut self, key: impl Into<String>, expression: impl Into<String>) -> Self {
         self.params
             .filter_tags
