@@ -57,6 +57,7 @@ echo "The stolen machine's hardware is replaced, and takes over from a dead vote
 on_day 400 a b
 rm -r hosts/e/lib/thane/*
 thane init -voters=e prod > steps
+grep 'ssh -fN .* root@e$' steps
 eval "$(grep 'scp prod/e.toml' steps)"
 eventually thane voters add e
 thane voters remove c

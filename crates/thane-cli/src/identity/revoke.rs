@@ -89,7 +89,7 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     output.line(&format!("{revoked} the key {}{name}.", format_key(&key)))?;
     if member.role == Role::Voter.as_str() {
         output.line(&format!(
-            "If it is one of the voters, run this on another voter: thane voters remove {}",
+            "If 'thane voters' still lists it, run this on another voter: thane voters remove {}",
             member.name
         ))?;
     }

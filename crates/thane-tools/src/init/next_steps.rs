@@ -68,6 +68,8 @@ pub(super) fn describe(
     let own_file = Some("zz-local.toml")
         .filter(is_last)
         .unwrap_or("~local.toml");
+    // An existing voter may be the one that is being replaced.
+    let started = hosts.iter().find(|host| host.kind == Kind::Voter);
     lines.extend([
         format!(
             "\n   Put a host's own settings in /etc/thane.d/{own_file}, which is read last and \
@@ -78,7 +80,7 @@ pub(super) fn describe(
             .to_owned(),
         format!(
             "     ssh -fN -L 17373:127.0.0.1:7373 -L 18500:127.0.0.1:8500 root@{}",
-            cluster.voters.first().map_or("HOST", String::as_str)
+            started.map_or("HOST", |host| &host.name)
         ),
         format!(
             "     . {} && export THANE_RPC_ADDR=127.0.0.1:17373",
