@@ -5,12 +5,12 @@ use std::path::Path;
 
 use thane_wire::wire;
 
-use crate::disk::{File, Store as _, Write};
+use crate::disk::{Store as _, Write};
 use crate::forms::encode;
 use crate::log::{PURGED, VOTE};
-use crate::recovery::{RECOVERED_TERM_MIN, sole_member};
+use crate::recovery::{RECOVERED_TERM_MIN, open_existing, sole_member};
 use crate::sequencer::Sequencer;
-use crate::service::{has_members, identity};
+use crate::service::has_members;
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote, leader_id};
 
@@ -27,16 +27,7 @@ const TERM: u64 = RECOVERED_TERM_MIN;
 /// # Errors
 /// If the voter still has a log, or the directory cannot be modified.
 pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String> {
-    if !folder.join(crate::disk::FILE).exists() {
-        return Err(format!(
-            "{} contains no voter data; start its agent once first",
-            folder.display()
-        ));
-    }
-    let mut file = File::open(folder)?;
-    let content = file.read()?;
-    let (own, groups) = identity(&content)?
-        .ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
+    let (mut file, content, (own, groups)) = open_existing(folder)?;
     if has_members(&content) {
         return Err(
             "this voter still has its Raft log; recover from that log by omitting -above"

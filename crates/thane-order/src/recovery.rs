@@ -31,6 +31,23 @@ pub struct Recovered {
     pub last: Vec<u64>,
 }
 
+/// Opens the disk of a stopped voter, and reads its content and its [`identity`].
+pub(crate) fn open_existing(folder: &Path) -> Result<(File, Content, (DiskId, u32)), String> {
+    let missing = format!(
+        "{} contains no voter data; check the path, or start the agent once if the directory is \
+         new",
+        folder.display()
+    );
+    // Opening a missing file would create it.
+    if !folder.join(crate::disk::FILE).exists() {
+        return Err(missing);
+    }
+    let mut file = File::open(folder)?;
+    let content = file.read()?;
+    let identity = identity(&content)?.ok_or(missing)?;
+    Ok((file, content, identity))
+}
+
 /// Makes the voter in this data directory the only voter of its groups. Its member must not be
 /// running. Entries that it does not have are lost.
 ///
@@ -40,13 +57,7 @@ pub struct Recovered {
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
 pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, String> {
-    if !folder.join(crate::disk::FILE).exists() {
-        return Err(format!("{} contains no voter data", folder.display()));
-    }
-    let mut file = File::open(folder)?;
-    let content = file.read()?;
-    let (own, groups) = identity(&content)?
-        .ok_or_else(|| format!("{} contains no voter data", folder.display()))?;
+    let (mut file, content, (own, groups)) = open_existing(folder)?;
     if lacks_snapshot(&content, groups).map_err(|error| format!("the data is damaged: {error}"))? {
         return Err(format!(
             "{} is missing some committed entries; recover from a different voter",
@@ -72,15 +83,7 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
 /// Returns the name under which the Raft log in this data directory lists its own voter. Returns
 /// `None` if the log does not list it, or cannot be read; [`recover`] reports why.
 pub fn voter_name(folder: &Path) -> Option<String> {
-    // Opening a missing file would create it.
-    let content = folder
-        .join(crate::disk::FILE)
-        .exists()
-        .then(|| File::open(folder))?
-        .ok()?
-        .read()
-        .ok()?;
-    let (own, _) = identity(&content).ok()??;
+    let (_, content, (own, _)) = open_existing(folder).ok()?;
     let name_in = |members: &Membership| Some(members.get_node(&own)?.addr.clone());
     let in_log =
         content

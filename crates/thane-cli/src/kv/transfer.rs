@@ -128,12 +128,12 @@ pub(super) fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     replace(client, to, writes)?;
     // Deleting keys that are still served would take them from templates and clients, and run their
     // handlers.
-    let objection = match (parsed[COPY], parsed[FORCE]) {
+    let reason_to_refuse = match (parsed[COPY], parsed[FORCE]) {
         (true, _) => Some("-copy was given".to_owned()),
         (_, true) => None,
         _ => still_served(client, from),
     };
-    if let Some(reason) = objection {
+    if let Some(reason) = reason_to_refuse {
         output.line(&format!("Copied {count} to {}.", to.noun()))?;
         complain(&format!(
             "The originals were kept, because {reason}. Do not change these keys until every agent \

@@ -116,9 +116,9 @@ impl Fleet {
     /// Returns whether a join requested by the cells layer is pending.
     pub(crate) fn is_joining(&self) -> bool {
         !self.joins.is_empty()
-            || self.layer_requests.iter().any(|errand| {
+            || self.layer_requests.iter().any(|request| {
                 matches!(
-                    errand,
+                    request,
                     LayerRequest::Join(..) | LayerRequest::JoinStranger(_)
                 )
             })

@@ -366,8 +366,8 @@ impl Node {
     // ---- requests from the cells layer ----
 
     pub(super) fn run_layer_requests(&mut self) {
-        for errand in std::mem::take(&mut self.cx.fleet.layer_requests) {
-            match errand {
+        for request in std::mem::take(&mut self.cx.fleet.layer_requests) {
+            match request {
                 LayerRequest::Exchange => self.push_pull_with_random_peer(),
                 LayerRequest::JoinStranger(addr) => {
                     if let Ok(op) = self.start_join(&[addr], Replay::Ignore) {

@@ -27,7 +27,7 @@ pub(super) const RESIGN_FIRST: &str = "Keep both keys in operator_public_keys, r
 
 /// Explains why a running agent must not switch to these keys, if that would invalidate identities
 /// or stop revocations from reaching the members that have missed them.
-pub(super) async fn objection(node: &Node, keys: &[OperatorPublicKey]) -> Option<String> {
+pub(super) async fn reason_to_refuse(node: &Node, keys: &[OperatorPublicKey]) -> Option<String> {
     // Removing all keys takes effect only after a restart.
     let known = node.access().filter(|_| !keys.is_empty())?.snapshot();
     let identities = node.identities();

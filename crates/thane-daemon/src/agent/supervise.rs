@@ -403,7 +403,7 @@ impl Supervisor<'_> {
         };
         let new = read_again(self.flags).await.inspect_err(report)?;
         if let Some(reason) =
-            operator_keys::objection(&self.running.agent.node, &new.operator_keys).await
+            operator_keys::reason_to_refuse(&self.running.agent.node, &new.operator_keys).await
         {
             return Err(anyhow!(reason)).inspect_err(report);
         }

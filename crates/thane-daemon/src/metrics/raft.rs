@@ -95,11 +95,7 @@ impl Raft {
             .flatten()
             .filter(|member| is_alive(member.state))
             .count();
-        let own_groups = if card.voters.iter().any(|name| name == node.name()) {
-            card.groups
-        } else {
-            0
-        };
+        let own_groups = node.groups_as_voter().await;
         let read = |group| async move {
             let status = node.voter_status(node.name(), group, STATUS_TIMEOUT).await;
             Group::new(group, node.name(), status)

@@ -37,7 +37,7 @@ wire! {
 impl Report {
     /// Checks a command against this cell's key list. If it is unsafe, returns the number of
     /// affected members and the reason.
-    fn objection(&self, command: &KeyCommand) -> Option<(u32, String)> {
+    fn reason_to_refuse(&self, command: &KeyCommand) -> Option<(u32, String)> {
         let holders = |counts: &BTreeMap<String, u32>, key: &Key| {
             counts.get(&key.to_base64()).copied().unwrap_or(0)
         };
@@ -125,7 +125,7 @@ impl Cells {
                     let silent = report.nodes.saturating_sub(report.responses);
                     let silent = (silent > 0)
                         .then(|| (0, format!("no response from {silent} of its members")));
-                    if let Some((errors, reason)) = report.objection(planned).or(silent) {
+                    if let Some((errors, reason)) = report.reason_to_refuse(planned).or(silent) {
                         all.errors += errors as usize;
                         all.messages.insert(cell.clone(), reason);
                     }

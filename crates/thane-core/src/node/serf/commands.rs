@@ -144,8 +144,8 @@ impl Node {
             if let Some(timer) = op.timer {
                 self.cx.timers.cancel(timer);
             }
-            let is_errand = self.cx.fleet.joins.remove(&id).is_some();
-            if is_errand || self.rejoin_finished(id, &outcome) {
+            let is_for_layer = self.cx.fleet.joins.remove(&id).is_some();
+            if is_for_layer || self.rejoin_finished(id, &outcome) {
                 return;
             }
             self.seeds_tried(&outcome);

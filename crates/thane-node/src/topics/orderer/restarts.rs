@@ -97,7 +97,8 @@ impl Node {
     }
 
     /// The number of groups, or 0 if this node is not a voter.
-    async fn groups_as_voter(&self) -> u32 {
+    #[doc(hidden)]
+    pub async fn groups_as_voter(&self) -> u32 {
         let card = self.authority().await.ok().flatten();
         card.filter(|card| card.voters.iter().any(|voter| voter == self.name()))
             .map_or(0, |card| card.groups)
