@@ -86,6 +86,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use self::disaster_recovery::begin_anew;
 use self::group_state::GroupState;
+pub use self::raft_group::superseded::has_obsolete_log;
 pub use self::recovery::{Recovered, recover, voter_name};
 use self::types::{Setup, VoterRequest, VoterResponse};
 

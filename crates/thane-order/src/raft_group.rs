@@ -17,7 +17,7 @@ mod restores;
 mod reverted;
 mod sessions;
 mod status;
-mod superseded;
+pub(crate) mod superseded;
 mod transfer;
 mod versions;
 

@@ -764,12 +764,15 @@ async fn a_voter_with_a_log_from_before_a_recovery_is_never_added() {
     for _ in 0..30 {
         let outcome = format!("{:?}", a.node.ask_authority(0, &add).await);
         assert!(outcome.contains("its log is obsolete"), "{outcome}");
+        assert!(thane_order::has_obsolete_log(&b.node).await);
+        assert!(!thane_order::has_obsolete_log(&a.node).await);
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
 
     b.stop().await;
     std::fs::remove_file(net.data_dir("b").join("order.redb")).unwrap();
-    let _b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    assert!(!thane_order::has_obsolete_log(&b.node).await);
     assert_eq!(a.node.ask_authority(0, &add).await, Ok(Answer::Done));
 }
 

@@ -457,3 +457,23 @@ fn a_recovery_under_another_name_must_be_deliberate() {
     assert!(recover(&["-node=aa", "-rename"]).0);
     assert!(recover(&["-node=a"]).1.contains("belongs to voter 'aa'"));
 }
+
+#[test]
+fn doctor_reports_a_log_from_before_a_recovery() {
+    let folders = Folders::new();
+    let mut a = folders.start("a", None);
+    let others = ["b", "c"].map(|name| folders.start(name, Some(&a)));
+    wait_until_said(&others[0], &["lock", "job", "--", "echo", "ran"], "ran\n");
+    wait_until_said(&a, &["lock", "job", "--", "echo", "ran"], "ran\n");
+    for mut other in others {
+        other.kill();
+    }
+    a.kill();
+    let (is_done, output) = said(&a, &["voters", "recover", "-node=a", &folders.of("a")]);
+    assert!(is_done, "{output}");
+
+    let a = folders.start("a", None);
+    let b = folders.start("b", Some(&a));
+    wait_until_said(&b, &["doctor"], "has an obsolete Raft log");
+    wait_until_said(&a, &["doctor", "-member=b"], "has an obsolete Raft log");
+}

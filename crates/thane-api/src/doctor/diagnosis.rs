@@ -301,6 +301,8 @@ wire_form! {
     struct Order as Section {
         /// Why total order is expected but unavailable.
         missing: Option<String>,
+        /// Set if this agent has a Raft log from before a recovery.
+        has_obsolete_log: Option<bool>,
     }
 }
 

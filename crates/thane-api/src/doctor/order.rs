@@ -107,6 +107,15 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             },
         ));
     }
+    if own.diagnosis.order.has_obsolete_log.is_some() {
+        findings.push(Finding::warning(
+            "order-obsolete-log",
+            own.name(),
+            "has an obsolete Raft log, because the voters were recovered without it",
+            "Stop its agent, delete order.redb from its data directory, and start it. To make it \
+             a voter again, then run 'thane voters add'.",
+        ));
+    }
     let unproven: Vec<_> = own.diagnosis.unproven.iter().map(String::as_str).collect();
     if has_voters && !unproven.is_empty() {
         findings.push(Finding::note(
@@ -166,11 +175,13 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             "order-voter",
             format!("is a voter, but is not participating: {problem}"),
             if (problem == NEW_DISK || problem == REVERTED_DISK) && outlook.works {
-"It copies the log and regains its vote automatically. Do not stop another voter until then."
-} else if problem == NEW_DISK || problem == REVERTED_DISK {
-"Only a quorum of the other voters can re-add it, so restart any that are down. If too few have \
- their disks, recover from one of those: see 'thane voters recover -h'."
-} else {
+                "It copies the log and regains its vote automatically. Do not stop another voter \
+                 until then."
+            } else if problem == NEW_DISK || problem == REVERTED_DISK {
+                "Only a quorum of the other voters can re-add it, so restart any that are down. If \
+                 too few have their disks, recover from one of those: see 'thane voters recover \
+                 -h'."
+            } else {
                 "Free space on its disk, or fix the reported error. The voter retries every ten \
                  seconds."
             },

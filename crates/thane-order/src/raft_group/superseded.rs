@@ -6,6 +6,7 @@
 //!
 //! A voter may also bring its log from another cluster, for example after it has run on its own.
 
+use thane::Node;
 use thane::topics::authority::VoterStatus;
 use tokio::task::JoinSet;
 
@@ -28,11 +29,48 @@ pub(super) fn obsolete_log(name: &str) -> String {
     )
 }
 
+/// Whether this node still has a log from before a recovery of the voters.
+#[doc(hidden)]
+pub async fn has_obsolete_log(node: &Node) -> bool {
+    let Some(own) = status_of(node, 0, node.name()).await else {
+        return false;
+    };
+    if own.leader.is_some() || own.voters.is_empty() {
+        return own.problem == Some(obsolete_log(node.name()));
+    }
+    // After each retry, such a voter runs for some seconds before it notices again.
+    let voters = known_card(node)
+        .await
+        .into_iter()
+        .flat_map(|card| card.voters);
+    let statuses = statuses(node, 0, voters).await;
+    statuses
+        .iter()
+        .any(|(_, status)| is_superseded(own.term, status.term))
+}
+
+/// Requests the status of these voters concurrently, and omits those that do not respond.
+async fn statuses(
+    member: &impl Member,
+    group: u32,
+    voters: impl Iterator<Item = String>,
+) -> Vec<(String, Box<VoterStatus>)> {
+    let mut statuses = JoinSet::new();
+    for name in voters {
+        let member = member.clone();
+        statuses.spawn(Box::pin(async move {
+            let status = status_of(&member, group, &name).await?;
+            Some((name, status))
+        }));
+    }
+    statuses.join_all().await.into_iter().flatten().collect()
+}
+
 impl<M: Member> RaftGroup<M> {
     /// Stops this voter if one of these voters has been recovered without it. Returns whether it
     /// did.
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
-        let statuses = self.statuses(voters).await;
+        let statuses = statuses(&self.member, self.group, voters).await;
         let own = self.metrics().current_term;
         let is_obsolete = statuses
             .iter()
@@ -65,8 +103,7 @@ impl<M: Member> RaftGroup<M> {
                 && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
                 && !is_superseded(theirs.term, metrics.current_term)
         };
-        let Some((_, rival)) = self
-            .statuses(card.voters.iter().cloned())
+        let Some((_, rival)) = statuses(&self.member, self.group, card.voters.iter().cloned())
             .await
             .into_iter()
             .find(is_rival)
@@ -91,22 +128,5 @@ impl<M: Member> RaftGroup<M> {
         tracing::error!(target: "thane::order", kind = "order_foreign_log", "this voter has stopped ordering writes: {problem}");
         self.member.suspend_publishing(Some(problem));
         true
-    }
-
-    /// The status of each of these voters that responds.
-    async fn statuses(
-        &self,
-        voters: impl Iterator<Item = String>,
-    ) -> Vec<(String, Box<VoterStatus>)> {
-        let mut statuses = JoinSet::new();
-        for name in voters {
-            let member = self.member.clone();
-            let group = self.group;
-            statuses.spawn(Box::pin(async move {
-                let status = status_of(&member, group, &name).await?;
-                Some((name, status))
-            }));
-        }
-        statuses.join_all().await.into_iter().flatten().collect()
     }
 }
