@@ -133,6 +133,7 @@ Usage: cargo xtask TASK [OPTIONS]
              locks               how soon a waiter gets a lock whose holder has died
              queue               log entries while 100 waiters pass one lock along, compared with etcd
              delete              CPU time to delete a tree of keys, at three sizes, compared with Consul
+             large               restart time, longest write and memory with many or large keys, compared with etcd
              replicas            bytes that the voters send while 8 new replicas load 20 MB; same requirements as chaos
              failover            how long publishers wait when the leader is killed
              spread              how soon 50 members have a message

@@ -7,17 +7,24 @@ use std::{fs, process::Command, time::Duration};
 /// The proportional set size of a process in KiB: its private memory, plus its share of shared
 /// memory.
 pub(crate) fn pss_kib(pid: u32) -> Result<u64> {
-    let path = format!("/proc/{pid}/smaps_rollup");
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    kib_in(&text, "Pss:").with_context(|| format!("no Pss in {path}"))
+    read_kib(pid, "smaps_rollup", "Pss:")
 }
 
 /// The anonymous memory of a process in KiB. This excludes its code, which the kernel can reload
 /// from disk.
 pub(crate) fn own_memory_kib(pid: u32) -> Result<u64> {
-    let path = format!("/proc/{pid}/smaps_rollup");
+    read_kib(pid, "smaps_rollup", "Pss_Anon:")
+}
+
+/// The highest resident set size that a process has had, in KiB.
+pub(crate) fn peak_rss_kib(pid: u32) -> Result<u64> {
+    read_kib(pid, "status", "VmHWM:")
+}
+
+fn read_kib(pid: u32, file: &str, field: &str) -> Result<u64> {
+    let path = format!("/proc/{pid}/{file}");
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    kib_in(&text, "Pss_Anon:").with_context(|| format!("no Pss_Anon in {path}"))
+    kib_in(&text, field).with_context(|| format!("{path} has no line `{field}`"))
 }
 
 /// The CPU time that these processes have used so far.
@@ -34,7 +41,7 @@ pub(crate) fn cpu_time(pids: impl Iterator<Item = u32>) -> Result<Duration> {
     Ok(Duration::from_millis(ticks * 1000 / per_second))
 }
 
-/// Reads one field of `/proc/PID/smaps_rollup`.
+/// Reads one field of `/proc/PID/smaps_rollup` or `status`.
 fn kib_in(text: &str, name: &str) -> Option<u64> {
     text.lines()
         .find_map(|line| line.strip_prefix(name))?

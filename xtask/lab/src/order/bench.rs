@@ -4,6 +4,7 @@
 mod clients;
 mod cluster;
 mod delete;
+mod large;
 mod queue;
 mod reads;
 mod replicas;
@@ -35,8 +36,9 @@ const BACKLOG: u64 = 1_000_000;
 /// Maximum time for a herd to form a cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const PARTS: [&str; 9] = [
-    "rate", "reads", "locks", "queue", "delete", "replicas", "failover", "spread", "backlog",
+const PARTS: [&str; 10] = [
+    "rate", "reads", "locks", "queue", "delete", "large", "replicas", "failover", "spread",
+    "backlog",
 ];
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -77,6 +79,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     if wants("delete") {
         runtime.block_on(delete::run(&program, keys))?;
+    }
+    if wants("large") {
+        runtime.block_on(large::run(&program))?;
     }
     if wants("failover") {
         runtime.block_on(failover(&program, rounds))?;

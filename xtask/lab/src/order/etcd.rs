@@ -128,6 +128,25 @@ impl Etcd {
         let put = [field(1, key.as_bytes()), field(2, value.as_bytes())].concat();
         self.call("etcdserverpb.KV/Put", &put).await.map(drop)
     }
+
+    /// Writes the same value to several keys in one transaction.
+    pub(super) async fn put_all(&mut self, keys: &[String], value: &[u8]) -> Result<()> {
+        let mut request = Vec::new();
+        for key in keys {
+            let put = [field(1, key.as_bytes()), field(2, value)].concat();
+            request.extend(field(2, &field(2, &put)));
+        }
+        let response = self.call("etcdserverpb.KV/Txn", &request).await?;
+        ensure!(!response.is_empty(), "etcd rejected the transaction");
+        Ok(())
+    }
+
+    /// Whether a linearizable read finds this key.
+    pub(super) async fn has(&mut self, key: &str) -> Result<bool> {
+        let key = field(1, key.as_bytes());
+        let response = self.call("etcdserverpb.KV/Range", &key).await?;
+        Ok(response.windows(key.len()).any(|bytes| bytes == key))
+    }
 }
 
 /// A bytes field in a Protocol Buffers message.
