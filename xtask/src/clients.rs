@@ -298,6 +298,7 @@ fn install_python(packages: &[&str], folder: &Path) -> Result<bool> {
         "--quiet",
         "--disable-pip-version-check",
         "--no-deps",
+        "--no-compile",
         "--target",
     ]);
     pip.arg(folder).args(packages);

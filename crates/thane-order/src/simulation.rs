@@ -563,6 +563,7 @@ fn a_leader_that_was_cut_off_under_load_leads_again() {
     }
 }
 
+/// Bugs that random faults rarely expose have their own scenarios, such as those in [`doubt`].
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn planted_bugs_are_caught() {
@@ -570,7 +571,6 @@ fn planted_bugs_are_caught() {
         (Bug::NoFlush, "is lost"),
         (Bug::TwoVotes, ""),
         (Bug::RepeatsCount, "appears twice"),
-        (Bug::ForgetsDoubt, "never published"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
         (
