@@ -178,7 +178,8 @@ fn hint(address: &str, error: &ConnectError) -> String {
         ),
         ConnectError::Lost(RpcError::Closed) => format!(
             "'{address}' closed the connection: the agent has too many RPC clients or is stopping, \
-             or this is not an agent. Check the agent's log, or set -rpc-addr."
+             or this is not an agent. If it is a tunnel, the agent behind it may be down. Check \
+             the agent's log, or set -rpc-addr."
         ),
         ConnectError::Lost(_) => {
             format!(

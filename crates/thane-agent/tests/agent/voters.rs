@@ -475,5 +475,5 @@ fn doctor_reports_a_log_from_before_a_recovery() {
     let a = folders.start("a", None);
     let b = folders.start("b", Some(&a));
     wait_until_said(&b, &["doctor"], "has an obsolete Raft log");
-    wait_until_said(&a, &["doctor", "-member=b"], "has an obsolete Raft log");
+    wait_until_said(&a, &["doctor"], "b: has an obsolete Raft log");
 }

@@ -80,6 +80,8 @@ wire_form! {
         http_kv: Texts,
         hidden_keys: Option<HiddenKeys>,
         survey: SurveyGaps,
+        /// This agent and the surveyed members, if they have a Raft log from before a recovery.
+        obsolete_logs: Names,
         /// The Thane version of each surveyed member.
         versions: Texts,
         acl: AclPolicies,
@@ -301,8 +303,6 @@ wire_form! {
     struct Order as Section {
         /// Why total order is expected but unavailable.
         missing: Option<String>,
-        /// Set if this agent has a Raft log from before a recovery.
-        has_obsolete_log: Option<bool>,
     }
 }
 

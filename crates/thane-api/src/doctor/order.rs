@@ -107,10 +107,10 @@ pub(super) fn beginnings(own: &View, has_voters: bool) -> Vec<Finding> {
             },
         ));
     }
-    if own.diagnosis.order.has_obsolete_log.is_some() {
+    for member in &own.diagnosis.obsolete_logs {
         findings.push(Finding::warning(
             "order-obsolete-log",
-            own.name(),
+            member,
             "has an obsolete Raft log, because the voters were recovered without it",
             "Stop its agent, delete order.redb from its data directory, and start it. To make it \
              a voter again, then run 'thane voters add'.",
@@ -165,8 +165,8 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
                  firewalls and routes between this host and the voter, in both directions."
             } else if outlook.works {
                 // Only a majority can change the voters.
-                "Restart its agent. If the host is permanently gone, remove the voter with 'thane \
-                 voters remove' and add another with 'thane voters add'."
+                "Restart its agent. If the host is permanently gone, add another voter with 'thane \
+                 voters add', and then remove this one with 'thane voters remove'."
             } else {
                 "Restart its agent."
             },

@@ -516,8 +516,8 @@ fn topics(view: &View) -> Vec<Finding> {
             "has a signing key that this agent does not trust, so the agent drops its messages on \
              topics with token=ed25519",
             if super::identity::is_required(view) {
-                format!("The key is trusted once the identity of {member} has signed it. If that \
-                         does not happen, restart {member}.")
+                format!("The key is trusted once the identity of {member} has signed it, which \
+                         takes a few seconds after it joins. If this persists, restart {member}.")
             } else if (0..authority::GROUPS_MAX).any(|group| authority::name(group) == *member) {
                 format!(
                     "If you have started the voters over with empty disks, run \"thane topics \
@@ -744,11 +744,11 @@ fn streams(view: &View) -> Option<Finding> {
             remedy,
         ));
     }
-    let remedy = "No member has failed, so UDP works. Unless agents were just restarted, the \
-                  gossip port (7946 by default) is probably blocked for TCP. Joins and state \
-                  exchanges need TCP: open the port between all hosts, in both directions. The \
-                  agent's log shows the address and error for each failure. An address that is not \
-                  a member's is a health check or a port scan.";
+    let remedy = "Unless seeds or voters are down, or agents were just restarted, the gossip port \
+                  (7946 by default) is probably blocked for TCP. Joins and state exchanges need \
+                  TCP: open the port between all hosts, in both directions. The agent's log shows \
+                  the address and error for each failure. An unknown address is a health check or \
+                  a port scan.";
     Some(Finding::warning(
         "streams-failed",
         view.name(),

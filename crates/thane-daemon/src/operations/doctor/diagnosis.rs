@@ -74,6 +74,7 @@ impl Backend {
         operator::add(node, &survey, &mut diagnosis);
         diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
+        diagnosis.obsolete_logs = survey.obsolete_logs;
         diagnosis.exposure = agent
             .exposures()
             .await
@@ -175,8 +176,6 @@ impl Diagnostics {
             node.disk_write_time().as_millis() as u64,
         );
         diagnosis.order.missing = node.missing_authority().await;
-        diagnosis.order.has_obsolete_log =
-            thane_order::has_obsolete_log(node).await.then_some(true);
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;
         add_topics(node, &mut diagnosis).await;

@@ -18,6 +18,7 @@ use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::sync::lock;
 use thane::{CollectExt, Freshness, Node, State, Status};
 use thane_api::key_space::KeySpace;
+use thane_order::has_obsolete_log;
 use thane_term::local_time::unix_ms;
 
 use super::AskForKeys;
@@ -51,6 +52,7 @@ struct Response {
     consistent: Option<ConsistentUsage>,
     enforces_acl: bool,
     is_identity_optional: bool,
+    has_obsolete_log: bool,
     /// The trusted operator keys, separated by spaces.
     operator_keys: String,
     /// The agent's wall clock, in milliseconds since 1970.
@@ -89,6 +91,8 @@ pub(super) struct Survey {
     pub(super) acl: BTreeMap<String, Enforcement>,
     /// The members that are known to have `identity = "optional"`.
     pub(super) identity_optional: Vec<String>,
+    /// The members with a Raft log from before a recovery, including this one.
+    pub(super) obsolete_logs: BTreeSet<String>,
     /// The operator keys that each member trusts.
     pub(super) operator_keys: BTreeMap<String, String>,
     /// The hosts that the other agents have recently refused.
@@ -150,7 +154,6 @@ impl Survey {
     pub(super) async fn take(node: &Node) -> Self {
         let voters = voter_names(node).await;
         let others = live_peers(node).await;
-        let others: Vec<_> = others.iter().map(String::as_str).collect();
         let mut survey = Self {
             skipped: others.len(),
             ..Self::default()
@@ -162,7 +165,7 @@ impl Survey {
                 .map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT)),
         )
         .await;
-        for (name, response) in asked.into_iter().zip(responses) {
+        for (name, response) in asked.iter().zip(responses) {
             match response.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(response)) => survey.add(name, response),
                 // This member does not respond to surveys, so it has no ACLs: ACLs require a data
@@ -173,22 +176,22 @@ impl Survey {
                 _ => {}
             }
         }
+        if has_obsolete_log(node).await {
+            survey.obsolete_logs.insert(node.name().to_owned());
+        }
         survey
     }
 
     fn add(&mut self, name: &str, response: Response) {
-        let Response {
-            http_kv,
-            consistent,
-            enforces_acl,
-            is_identity_optional,
-            ..
-        } = response;
-        self.identity_optional
-            .extend(is_identity_optional.then(|| name.to_owned()));
+        if response.is_identity_optional {
+            self.identity_optional.push(name.to_owned());
+        }
+        if response.has_obsolete_log {
+            self.obsolete_logs.insert(name.to_owned());
+        }
         self.acl.insert(
             name.to_owned(),
-            if enforces_acl {
+            if response.enforces_acl {
                 Enforcement::Enforced
             } else {
                 Enforcement::Open
@@ -207,13 +210,14 @@ impl Survey {
             response.version.unwrap_or_else(|| "0.1.0".to_owned()),
         );
         self.skipped -= 1;
-        self.unset += usize::from(http_kv.is_none());
-        self.http_kv
-            .extend(http_kv.map(|setting| (name.to_owned(), setting)));
+        match response.http_kv {
+            Some(setting) => _ = self.http_kv.insert(name.to_owned(), setting),
+            None => self.unset += 1,
+        }
         self.consistent = self
             .consistent
             .into_iter()
-            .chain(consistent)
+            .chain(response.consistent)
             .max_by_key(|usage| usage.revision);
     }
 }
@@ -252,8 +256,7 @@ pub(super) async fn clocks_elsewhere(node: &Node, count: usize) -> Vec<u64> {
 pub(crate) async fn some_peers(node: &Node, count: usize) -> Vec<String> {
     let others = live_peers(node).await;
     let voters = voter_names(node).await;
-    let chosen = sample(others.iter().map(String::as_str).collect(), &voters);
-    chosen.into_iter().take(count).map(str::to_owned).collect()
+    sample(others, &voters).into_iter().take(count).collect()
 }
 
 async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
@@ -318,14 +321,9 @@ async fn absent_here(
 
 /// Picks the voters plus a random sample of other members, so that a disagreement with the voters
 /// is always detected.
-fn sample<'a>(mut members: Vec<&'a str>, voters: &[String]) -> Vec<&'a str> {
+fn sample(mut members: Vec<String>, voters: &[String]) -> Vec<String> {
     let random = RandomState::new();
-    members.sort_by_cached_key(|name| {
-        (
-            !voters.iter().any(|voter| voter == name),
-            random.hash_one(name),
-        )
-    });
+    members.sort_by_cached_key(|name| (!voters.contains(name), random.hash_one(name)));
     members.truncate(SURVEYED_MAX);
     members
 }
@@ -346,8 +344,6 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
     while let Some(call) = calls.next().await {
         let is_current = node.consistent_freshness() == Some(Freshness::Current);
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);
-        let enforces_acl = agent.authorizer.is_enforcing();
-        let is_identity_optional = super::identity::is_optional(&agent);
         let (mut absent, mut refused_hosts) = Default::default();
         if let Some(identities) = node.identities()
             && let Ok(report) = identities.report().await
@@ -359,8 +355,9 @@ pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             http_kv: http_kv(&agent),
             consistent,
-            enforces_acl,
-            is_identity_optional,
+            enforces_acl: agent.authorizer.is_enforcing(),
+            is_identity_optional: super::identity::is_optional(&agent),
+            has_obsolete_log: has_obsolete_log(node).await,
             operator_keys: super::operator::trusted_keys(node),
             clock_ms: Some(unix_ms()),
             absent,
@@ -386,10 +383,10 @@ mod tests {
     fn a_large_cluster_is_sampled_and_the_voters_are_always_asked() {
         let names: Vec<String> = (0..1000).map(|number| format!("node-{number}")).collect();
         let voters = [7, 500, 999].map(|number| names[number].clone());
-        let asked = sample(names.iter().map(String::as_str).collect(), &voters);
+        let asked = sample(names, &voters);
         assert_eq!(asked.len(), SURVEYED_MAX);
         assert!(
-            voters.iter().all(|voter| asked.contains(&voter.as_str())),
+            voters.iter().all(|voter| asked.contains(voter)),
             "{asked:?}"
         );
     }
