@@ -138,7 +138,7 @@ const WATCHED: &[Watched] = &[
         counter: |count| count.member_flaps,
         severity: Severity::Warning,
         kind: "flapping",
-        what: "times a member failed or left and quickly came back",
+        what: "times a member rejoined shortly after failing or leaving",
         remedy: "This is expected when members are restarted. Otherwise, check for agents in a \
                  restart loop and for packet loss.",
     },

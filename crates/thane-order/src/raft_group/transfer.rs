@@ -38,7 +38,9 @@ impl<M: Member> RaftGroup<M> {
             term: self.metrics().current_term,
         };
         if !self.agrees(name, successor, &heartbeat).await {
-            return Err(Error::in_doubt(format!("{name} does not respond")));
+            return Err(Error::in_doubt(format!(
+                "{name} does not respond, or is still recovering its log"
+            )));
         }
         if self.shared.replica.revision() > 0 {
             // Without a confirmation, a successor that has just restarted would pause writes to
