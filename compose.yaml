@@ -1,4 +1,4 @@
-# Three members that find each other by name: docs/operations/docker.md tells what to do with them.
+# Three members that find each other by name. See docs/operations/docker.md.
 x-member: &member
   image: ${THANE_IMAGE:-thane:latest}
   build: .
@@ -11,7 +11,7 @@ x-member: &member
 services:
   node1:
     <<: *member
-    # Without it a member is called by the number of its container, which is another one each time that it is made anew.
+    # Otherwise, the member is named after its container's ID, which changes whenever the container is re-created.
     hostname: node1
     volumes: ["node1:/var/lib/thane"]
   node2:

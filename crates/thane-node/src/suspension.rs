@@ -1,8 +1,8 @@
 //! Time that includes the suspension of the machine, for leases.
 //!
-//! The monotonic clock stands still while a laptop sleeps or a VM is paused, but a lease runs out
-//! on the voters all the same. Timers stand still too, so whoever waits for the end of a lease
-//! reads the clock every [`CHECK_INTERVAL`].
+//! The monotonic clock stops while a laptop sleeps or a VM is paused, but the voters still expire
+//! the lease. Timers stop too, so a task that waits for a lease to expire reads the clock every
+//! [`CHECK_INTERVAL`].
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
