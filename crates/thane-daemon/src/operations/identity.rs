@@ -106,7 +106,7 @@ async fn add_unlisted(
         .collect_set();
     let remembered = agent
         .roster
-        .unlisted()
+        .unlisted(report)
         .into_iter()
         .filter(|it| tokens.contains(&it.token));
     let mut unlisted: Vec<_> = remembered.map(|it| (it, Status::Left, VALID)).collect();

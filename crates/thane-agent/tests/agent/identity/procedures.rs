@@ -34,10 +34,10 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         &site.words(retire).join(" "),
         "no records to forget",
     );
-    let [rebooting, retired] =
+    let [rebooting, wiped] =
         ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
-    site.run(&retired, "topics create -token=ed25519 deploys");
-    site.run(&retired, "publish deploys farewell");
+    site.run(&wiped, "topics create -token=ed25519 deploys");
+    site.run(&wiped, "publish deploys farewell");
     for agent in [&first, &revoked] {
         wait_for(
             agent,
@@ -45,19 +45,23 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
             "farewell",
         );
     }
-    stop(retired, "web-4", &first);
-    stop(rebooting, "web-3", &first);
-    // A peer's late gossip about web-4 can put it back on the list.
+    // With a new key for web-4, only the message still depends on the previous one.
+    stop(wiped, "web-4", &first);
     wait_for_member(&revoked, "web-4", "left");
-    wait_until("both members to forget web-4", || {
-        site.run(&first, "force-leave -prune web-4");
-        [&revoked, &first]
-            .iter()
-            .all(|agent| !site.run(agent, "members").contains("web-4"))
+    fs::remove_dir_all(site.path("web-4")).unwrap();
+    let _reinstalled = site.start("web-4", "web", Some(&first), "");
+    wait_for_member(&first, "web-4", "alive");
+
+    // A member keeps its place from the moment that the member list forgets it.
+    wait_until("web-3 to be on the roster", || {
+        fs::read_to_string(site.path("web-1/admitted-members.json"))
+            .is_ok_and(|roster| roster.contains("web-3"))
     });
+    stop(rebooting, "web-3", &first);
+    site.run(&first, "force-leave -prune web-3");
 
     let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
-    let stay = format!("Would close token {token}. These members stay: web-1, web-3\n");
+    let stay = format!("Would close token {token}. These members stay: web-1, web-3, web-4\n");
     for expected in [
         "Would revoke",
         "autoscaling",

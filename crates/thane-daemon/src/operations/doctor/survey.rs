@@ -305,7 +305,7 @@ async fn absent_here(
         .map(|it| (it.name, it.key));
     let remembered = agent
         .roster
-        .unlisted()
+        .unlisted(report)
         .into_iter()
         .filter(|it| it.token == wanted);
     let remembered = remembered.map(|it| (it.name, it.key));

@@ -51,12 +51,17 @@ struct State {
 }
 
 impl Roster {
-    /// Returns the members that the member list does not have.
-    pub(crate) fn unlisted(&self) -> Vec<Admitted> {
+    /// Returns the members that the report does not have. The roster's own copy of the member list
+    /// lags behind, so it would hide a member that has just been reaped.
+    pub(crate) fn unlisted(&self, report: &IdentityReport) -> Vec<Admitted> {
+        let names = listed(report)
+            .into_iter()
+            .map(|(member, _)| member.name)
+            .collect_set();
         let state = lock(&self.0);
         let members = state.members.values().map(|entry| &entry.member);
         members
-            .filter(|member| !state.listed.contains_key(&member.name))
+            .filter(|member| !names.contains(&member.name))
             .cloned()
             .collect()
     }
@@ -291,6 +296,12 @@ mod tests {
         );
         drop(state);
         roster.import(members.to_vec(), &known);
-        assert_eq!(roster.unlisted(), members[..1]);
+        assert_eq!(
+            roster.lasting(),
+            [
+                member("away", 1, laptops.id()),
+                member("wiped", 5, laptops.id())
+            ]
+        );
     }
 }
