@@ -160,8 +160,7 @@ fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
             let third = cluster.agent(kind).joining(&first).start();
             wait_for_direct_answer(cluster, &first, third.name());
             wait_for_direct_answer(cluster, &second, third.name());
-            // It keeps accusing the others, and they refute each accusation, usually before it
-            // declares them failed.
+            // It keeps accusing the others, and they refute the accusations that reach them.
             let accuses = if kind == Kind::Serf {
                 "Suspect"
             } else {
@@ -169,7 +168,11 @@ fn sf_256_a_member_that_knows_no_networks_is_served_by_those_that_do() {
             };
             for member in [&first, &second] {
                 let accusation = format!("{accuses} {}", member.name());
+                // Gossip to the advertised addresses is lost, and an accusation travels with an ack
+                // only by chance. A state exchange always carries it.
+                let join = ["join", &third.gossip_address()];
                 cluster.wait_for("an accusation and its refutation", || {
+                    member.cli(Kind::Thane, &join);
                     let log = third.log();
                     let answers = member.log();
                     let is_refuted =
