@@ -47,7 +47,12 @@ pub enum Source {
     Unpacked(&'static [&'static str]),
 }
 
-const CLIENTS: [Client; 13] = [
+const CLIENTS: [Client; 14] = [
+    // First, because the test of the completion script does not wait for the installer.
+    Client {
+        name: "zsh",
+        source: Source::Debian("zsh"),
+    },
     Client {
         name: "serfclient",
         source: Source::Python(&["serfclient==1.2.0", "msgpack==1.2.0"]),
