@@ -296,10 +296,9 @@ fn restart(view: &View) -> Option<Finding> {
     if view.refuted_at_start == 0 || view.uptime() > view.window() {
         return None;
     }
-    let uptime = view.uptime().max(Duration::from_secs(1));
     let what = format!(
         "started {} ago, after other members had marked its previous run as gone",
-        span(uptime)
+        span(view.uptime())
     );
     let remedy = "No action is needed if the restart was intended. Otherwise, check the previous \
                   run's log to see why it stopped.";

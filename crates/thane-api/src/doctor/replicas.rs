@@ -184,7 +184,7 @@ pub(super) fn freshness(view: &View) -> impl Iterator<Item = Finding> {
                 } else {
                     Severity::Warning
                 };
-                let uptime = span(view.uptime().max(Duration::from_secs(1)));
+                let uptime = span(view.uptime());
                 (
                     replica.loading,
                     severity,

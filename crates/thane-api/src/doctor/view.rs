@@ -101,11 +101,11 @@ impl View {
 
     /// Returns the period that the recent counters cover.
     pub(super) fn window(&self) -> Duration {
-        Duration::from_secs(self.recent.window_seconds)
+        Duration::from_secs(self.recent.window_seconds.max(1))
     }
 
     pub(super) fn uptime(&self) -> Duration {
-        Duration::from_secs(self.diagnosis.agent.uptime_seconds)
+        Duration::from_secs(self.diagnosis.agent.uptime_seconds.max(1))
     }
 }
 

@@ -88,7 +88,6 @@ pub(crate) enum Placing {
 impl Context {
     /// Whether a seed may still lead to other members, or this node is alone because none has
     /// responded.
-    #[cfg(feature = "layers")]
     pub(crate) fn misses_seeds(&self) -> bool {
         match self.search.seeds {
             Attempt::Pending { deadline } if self.now < deadline => true,

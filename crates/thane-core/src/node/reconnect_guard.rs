@@ -135,9 +135,13 @@ impl Node {
             return self.join_exchange_finished(op, peer, Err(ExchangeError::Resolving));
         }
         let reason = format!("it belongs to another cluster: {difference}");
-        self.cx.counters.reconnects_refused += 1;
+        let is_visit = op.is_some_and(|op| self.is_visit(op));
+        // A lone seed may be about to join. Until it does, it is listed as a foreign seed.
+        if !is_visit || remote.header.nodes > 1 {
+            self.cx.counters.reconnects_refused += 1;
+        }
         // A visit logs each seed only once.
-        if !op.is_some_and(|op| self.is_visit(op)) {
+        if !is_visit {
             self.cx
                 .notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
                     format!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use thane_core::{Config, Output, Status, Time};
+use thane_core::{Config, Output, Replay, Status, Time, kv};
 use thane_sim::{Crash, HostId, Observer, ProcessId, Quality, World};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -232,6 +232,44 @@ fn a_seed_that_has_left_is_not_pulled_back() {
         Status::Left
     );
     assert!(site.foreign_seeds(hosts[2])[0].contains("has left"));
+}
+
+#[test]
+fn a_seed_that_is_about_to_join_does_not_count_as_another_cluster() {
+    // Serf members and agents without layers do not announce their first join.
+    for announces_join in [true, false] {
+        let mut site = Site::new(1);
+        let early = site.add("early", 2);
+        let late = site.world.add_host(Config {
+            kv: true,
+            ..Config::lan("late", site.world.next_addr())
+        });
+        let all = [early[0], early[1], late];
+        site.start(&early, &all);
+        site.run(5);
+        site.world.start(late);
+        if announces_join {
+            site.world.command(late, |node, now| {
+                node.command_layer(now, kv::NUMBER, &kv::expect_join(120 * SECOND))
+                    .unwrap()
+            });
+        }
+        site.run(60);
+        let reasons = site.foreign_seeds(early[0]);
+        assert_eq!(reasons.is_empty(), announces_join, "{reasons:?}");
+
+        let seed = site.world.addr(early[1]);
+        site.world.command(late, |node, now| {
+            node.join(now, &[seed], Replay::Ignore).unwrap()
+        });
+        site.run(5);
+        site.assert_cluster(&all);
+        for host in early {
+            assert_eq!(site.foreign_seeds(host), [""; 0]);
+            let counters = site.world.node(host).unwrap().counters();
+            assert_eq!(counters.reconnects_refused, 0);
+        }
+    }
 }
 
 #[test]

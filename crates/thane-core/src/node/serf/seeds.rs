@@ -176,7 +176,9 @@ impl Node {
     /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a
     /// lookup.
     pub(in crate::node) fn refresh_seeds(&mut self) -> Option<Vec<SocketAddr>> {
-        if !self.cx.has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
+        // An agent passes its seeds to the node only after its first join.
+        let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
+        if !has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
             return Some(Vec::new());
         }
         let current = self
