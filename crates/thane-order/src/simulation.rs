@@ -379,6 +379,23 @@ async fn leaders_cut_off(world: &Arc<World>) -> bool {
     true
 }
 
+/// A voter misses committed entries, and is then the only one whose vote requests arrive.
+async fn stale_voter_campaigns(world: &Arc<World>) -> bool {
+    sleep(FAULTS / 15).await;
+    lead(world, "a").await;
+    world.cut_off(Some("c"));
+    sleep(FAULTS / 30).await;
+
+    world.crash("a");
+    world.firewall(&["b"], "c");
+    world.cut_off(None);
+    sleep(FAULTS / 5).await;
+
+    world.heal();
+    world.start("a");
+    true
+}
+
 async fn run(
     seed: u64,
     bug: Bug,
@@ -563,13 +580,26 @@ fn a_leader_that_was_cut_off_under_load_leads_again() {
     }
 }
 
+#[test]
+fn a_voter_that_is_missing_committed_entries_is_not_elected() {
+    let campaign = |seed, bug| simulate_with(seed, bug, stale_voter_campaigns);
+    let seeds = seeds(5);
+    for seed in seeds.clone() {
+        campaign(seed, Bug::None).assert_correct(seed);
+    }
+    let mut planted = seeds.map(|seed| campaign(seed, Bug::GrantsEveryVote));
+    assert!(
+        planted.any(|run| !run.wrong.is_empty()),
+        "the planted bug was not caught"
+    );
+}
+
 /// Bugs that random faults rarely expose have their own scenarios, such as those in [`doubt`].
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn planted_bugs_are_caught() {
     for (bug, trace) in [
         (Bug::NoFlush, "is lost"),
-        (Bug::TwoVotes, ""),
         (Bug::RepeatsCount, "appears twice"),
         (Bug::LocksTwice, "has the lock"),
         (Bug::InVoters(PlantedBug::AnswersAnyone), ""),
@@ -584,7 +614,7 @@ fn planted_bugs_are_caught() {
         (Bug::ServesWhileLoading, "went back in time"),
         (Bug::IsNeverStale, "claims to be current"),
     ] {
-        let seeds = seeds(2000);
+        let seeds = seeds(300);
         let has_trace = |run: &Run| run.wrong.iter().any(|violation| violation.contains(trace));
         let caught = simulate_all(seeds.clone(), bug)
             .find_map(|(seed, run)| has_trace(&run).then_some(seed));

@@ -40,8 +40,8 @@ pub(super) enum Bug {
     None,
     /// The disk reports writes as durable before it has flushed them.
     NoFlush,
-    /// Voters grant every vote, even to a second candidate in the same term.
-    TwoVotes,
+    /// Voters grant every vote, whatever the candidate's log and their earlier votes.
+    GrantsEveryVote,
     /// A retry counts as a new proposal.
     RepeatsCount,
     /// A member lets only its last attempt decide whether a write is in doubt.
@@ -429,7 +429,7 @@ impl World {
                 // Real members also respond "busy" when a service drops a call.
                 return back.send(None).ok();
             };
-            let answer = if world.bug == Bug::TwoVotes {
+            let answer = if world.bug == Bug::GrantsEveryVote {
                 yes_to_all(&said, answer)
             } else {
                 answer
