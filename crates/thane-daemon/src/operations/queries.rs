@@ -65,9 +65,11 @@ fn to_query(request: rpc::Query) -> Result<Option<Query>, Error> {
     };
     let mut query = Query::new(request.name)
         .payload(payload)
-        .to_nodes(request.filter_nodes.unwrap_or_default())
         .relay_factor(request.relay_factor)
         .timeout(Duration::from_nanos(timeout));
+    for name in request.filter_nodes.unwrap_or_default() {
+        query = query.to_nodes([name]);
+    }
     for (tag, expression) in request.filter_tags.unwrap_or_default() {
         query = query.to_tag(tag, expression);
     }

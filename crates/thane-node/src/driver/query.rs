@@ -55,6 +55,9 @@ impl Query {
     }
 
     /// Restricts the query to members with these names. Repeated calls add to the list.
+    ///
+    /// As in Serf, **an empty list does not restrict the query**. That is rarely intended when the
+    /// list was computed, so it logs a warning.
     pub fn to_nodes<I>(mut self, names: I) -> Self
     where
         I: IntoIterator,
@@ -63,6 +66,9 @@ impl Query {
         self.params
             .filter_nodes
             .extend(names.into_iter().map(Into::into));
+        if self.params.filter_nodes.is_empty() {
+            tracing::warn!(target: "thane::serf", "a query names no members, so all receive it");
+        }
         self
     }
 
