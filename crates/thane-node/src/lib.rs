@@ -110,8 +110,8 @@ pub use thane_core::{
     Coordinate, Counters, Delegate, Detector, Error, ErrorCode, ErrorKind, Evidence, Freshness,
     Key, KeyCommand, KeyError, KeyReport, KeyUse, Keyring, LastAnswer, LifeState, Measure,
     Measurement, Measurements, Member, NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, Path,
-    ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags, TcpProbe, Time,
-    USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
+    Pattern, PatternError, ProbeFailure, Prune, Relay, Replay, State, Stats, Status, Tags,
+    TcpProbe, Time, USER_EVENT_BYTES_MAX, UserEvent, Versions, Veto,
 };
 
 // These items exist for the agent.
@@ -134,8 +134,8 @@ pub use secure::fuzz_datagram;
 )]
 pub use thane_core::{
     CoalesceConfig, Comparison, DroppedPacket, ExchangeError, JoinFailure, Layer, Level,
-    MemberEventKind, Notice, Pattern, PatternError, Periods, StopReason, Subsystem,
-    UnknownDetector, announced_tags, shared_network,
+    MemberEventKind, Notice, Periods, StopReason, Subsystem, UnknownDetector, announced_tags,
+    shared_network,
 };
 #[doc(hidden)]
 pub use thane_core::{milliseconds, nanoseconds, signed_nanoseconds, sync};

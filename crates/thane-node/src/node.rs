@@ -376,9 +376,9 @@ impl Node {
     /// cluster is sending more than members can absorb, and concurrent callers take turns. Once
     /// sent, an event reaches every live member.
     ///
-    /// A node that has just started first waits up to 10 s for its [seeds](crate::Builder::seeds).
-    /// If none responds, it is the only member that it knows of. To require a cluster, await
-    /// [`Node::joined`] first.
+    /// A node that has just started waits up to 10 s for its first attempt to reach its
+    /// [seeds](crate::Builder::seeds). If that fails, it is the only member that it knows of. To
+    /// require a cluster, await [`Node::joined`] first.
     ///
     /// If the future is dropped, the event may or may not be sent.
     ///
