@@ -130,17 +130,9 @@ fn decode_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextErr
 
 /// The line and column just after this text, starting at 1 as in editors.
 fn position(before: &[u8]) -> (usize, usize) {
-    let line_start = before
-        .iter()
-        .rposition(|byte| *byte == b'\n')
-        .map_or(0, |newline| newline + 1);
-    (
-        before.split(|byte| *byte == b'\n').count(),
-        String::from_utf8_lossy(&before[line_start..])
-            .chars()
-            .count()
-            + 1,
-    )
+    let mut lines = before.split(|byte| *byte == b'\n');
+    let last = String::from_utf8_lossy(lines.next_back().unwrap_or_default());
+    (lines.count() + 1, last.chars().count() + 1)
 }
 
 #[cfg(test)]

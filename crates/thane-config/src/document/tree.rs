@@ -100,17 +100,9 @@ impl fmt::Display for Value {
 /// The line and column of a byte offset, starting at 1 as in editors.
 pub fn position(text: &[u8], at: usize) -> (usize, usize) {
     let before = &text[..at.min(text.len())];
-    let line_start = before
-        .iter()
-        .rposition(|byte| *byte == b'\n')
-        .map_or(0, |newline| newline + 1);
-    (
-        before.split(|byte| *byte == b'\n').count(),
-        String::from_utf8_lossy(&before[line_start..])
-            .chars()
-            .count()
-            + 1,
-    )
+    let mut lines = before.split(|byte| *byte == b'\n');
+    let last = String::from_utf8_lossy(lines.next_back().unwrap_or_default());
+    (lines.count() + 1, last.chars().count() + 1)
 }
 
 #[cfg(test)]
