@@ -293,3 +293,32 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
         "does not trust this operator key",
     );
 }
+
+#[test]
+fn an_absent_voter_with_a_new_key_is_not_reported_as_revoked() {
+    let site = Site::new();
+    for name in ["db-1", "db-2"] {
+        site.token(name, "voter", name);
+    }
+    let first = site.start("db-1", "db-1", None, "-voters=db-1");
+    let stolen = site.start("db-2", "db-2", Some(&first), "-voters=db-1");
+    wait_for_member(&first, "db-2", "alive");
+    let revoke = "identity revoke -operator-key=@key -keep-token db-2";
+    site.run(&first, revoke);
+    drop(stolen);
+    let roster = site.path("db-1/admitted-members.json");
+    let is_on_roster = || fs::read_to_string(&roster).is_ok_and(|text| text.contains("db-2"));
+    wait_until("the old key to leave the roster", || !is_on_roster());
+
+    fs::remove_dir_all(site.path("db-2")).unwrap();
+    let reinstalled = site.start("db-2", "db-2", Some(&first), "-voters=db-1");
+    wait_until("the new key to be on the roster", is_on_roster);
+    wait_for(&first, "voters add db-2", "Added");
+    stop(reinstalled, "db-2", &first);
+    site.run(&first, "force-leave -prune db-2");
+
+    let report = wait_for(&first, "doctor -format=json", "order-");
+    assert!(!report.contains("identity-voter-revoked"), "{report}");
+    site.run(&first, revoke);
+    wait_for(&first, "doctor -format=json", "identity-voter-revoked");
+}

@@ -85,7 +85,7 @@ pub(super) async fn add(agent: &Agent, survey: &Survey, diagnosis: &mut Diagnosi
         .collect_set();
     let revoked = voters
         .iter()
-        .filter(|it| is_revoked(&report, it) && !roles.contains_key(it.as_str()));
+        .filter(|it| is_revoked(agent, &report, it) && !roles.contains_key(it.as_str()));
     diagnosis.identity_revoked_voters = revoked.cloned().collect_set();
     let lacks_locks = |name: &String| is_below(name, Role::Locks);
     diagnosis.identity_needs_locks = users_of_locks(agent, survey)
@@ -143,8 +143,16 @@ fn roles(report: &IdentityReport) -> BTreeMap<&str, Role> {
     valid.collect_map()
 }
 
-fn is_revoked(report: &IdentityReport, name: &str) -> bool {
-    report.revoked.iter().any(|revoked| revoked.name == name)
+/// Whether a key with this name was revoked, and no absent member has the name with a new key.
+fn is_revoked(agent: &Agent, report: &IdentityReport, name: &str) -> bool {
+    let revoked = report.revoked.iter().filter(|it| it.name == name);
+    let keys = revoked.map(|it| it.key).collect_set();
+    !keys.is_empty()
+        && agent
+            .roster
+            .unlisted(report)
+            .iter()
+            .all(|member| member.name != name || keys.contains(&member.key))
 }
 
 /// The members that serve the consistent keys over HTTP, or have a session.
