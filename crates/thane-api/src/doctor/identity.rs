@@ -216,7 +216,8 @@ fn of_refused_hosts(view: &View) -> impl Iterator<Item = Finding> {
         );
         let remedy = "If they should be members, correct their settings or give them a token from \
                       'thane identity token', and restart them. For an autoscaling group, also \
-                      update its template.";
+                      update its template. If they belong to another cluster, remove this \
+                      cluster's addresses from their seeds instead.";
         Finding::warning("identity-hosts-refused", "cluster", what, remedy)
     })
 }
