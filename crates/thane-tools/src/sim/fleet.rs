@@ -34,7 +34,7 @@ const DRILLED: Shape = Shape {
 };
 /// A member's memory use: a base amount, plus an amount per member of its cell, plus an amount per
 /// cell once the directory changes.
-const MEMBER_BYTES: u64 = 20_000;
+const MEMBER_BYTES: u64 = 40_000;
 const PEER_BYTES: u64 = 100;
 const SUMMARY_BYTES: u64 = 1_200;
 
@@ -44,7 +44,7 @@ pub(super) fn flags() -> FlagSet {
         "Simulate 100,000 members in cells, idle or with faults",
         "Simulates a fleet of cells, with 100,000 members by default: an idle minute, an event to \
          all members, and a search\n\
-         by name. This needs 4 GiB of memory and takes a few minutes. Round trips between cells \
+         by name. This needs 6 GiB of memory and up to 20 minutes. Round trips between cells \
          take 20 to 120 ms. All\n\
          guarantees of cells are checked throughout the run.",
     )
