@@ -11,7 +11,8 @@ use support::fake_agent::{Reply, agent, ask, member, with_members};
 use support::program;
 use support::terminal::OnTerminal;
 use thane_wire::rpc::{
-    KeyReply, Member, QueryRecord, QueryRecordKind, Record, Request, ResponseBody,
+    KeyReply, Member, OrderStatus, OrderVoter, QueryRecord, QueryRecordKind, Record, Request,
+    ResponseBody,
 };
 
 /// Runs a command on a terminal until it exits.
@@ -300,9 +301,42 @@ fn trusting_a_key_says_what_is_left_to_do() {
     assert_eq!(exit_code, Some(0), "{text}");
 }
 
+/// Starts a mock agent that accepts every change, and always lists these voters.
+fn agent_with_voters(names: &'static [&str]) -> String {
+    agent("", move |seq, request| {
+        if request.command().name() != "order-status" {
+            return Reply::new(seq, "", None);
+        }
+        let voters = names.iter().map(|&name| OrderVoter {
+            member: name.to_owned(),
+            state: "follows".to_owned(),
+            ..OrderVoter::default()
+        });
+        Reply::to::<OrderStatus>(seq, &voters.collect())
+    })
+}
+
+#[test]
+fn removing_a_voter_reports_when_no_failure_can_be_tolerated() {
+    for (listed, is_fragile) in [
+        (&["a"][..], true),
+        (&["a", "b", "c"], true),
+        (&["a", "c", "d"], false),
+    ] {
+        let address = agent_with_voters(listed);
+        let (exit_code, text) = shown(&address, 200, &[], &["voters", "remove", "b"]);
+        assert_eq!(exit_code, Some(0), "{text}");
+        assert_eq!(
+            text.contains("cannot tolerate"),
+            is_fragile,
+            "{listed:?}: {text}"
+        );
+    }
+}
+
 #[test]
 fn a_change_of_voters_asks_to_update_the_setting() {
-    let address = agent("", |seq, _request| Reply::new(seq, "", None));
+    let address = agent_with_voters(&["a", "b", "c"]);
     for change in ["add", "remove"] {
         let (exit_code, text) = shown(&address, 200, &[], &["voters", change, "b"]);
         assert!(

@@ -12,7 +12,7 @@ use thane_api::client::RpcError;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
 use thane_term::goflags::{FlagSet, Parsed};
-use thane_term::output::{CommandResult, Failure, Output};
+use thane_term::output::{CommandResult, Failure, Output, advise};
 use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus, OrderVoter, SessionEntry};
 
 use self::directory::Change;
@@ -233,6 +233,16 @@ pub(super) fn remove_flags() -> FlagSet {
 pub(super) fn remove(parsed: &Parsed, output: &mut Output) -> CommandResult {
     change(parsed, output, "remove", "Removed voter '{}'.")?;
     directory::update(parsed, Change::Removed);
+    if let Ok(mut voters) = call(parsed, "getting the voters' status", &OrderStatus) {
+        // This agent may not have seen the change yet.
+        voters.retain(|voter| !parsed.args().contains(&voter.member));
+        if Outlook::of(&voters).voters < 3 {
+            advise(
+                "with fewer than three voters, the cluster cannot tolerate a voter failure. To add \
+                 one, run: thane voters add MEMBER",
+            );
+        }
+    }
     Ok(())
 }
 

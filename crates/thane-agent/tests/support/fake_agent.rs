@@ -5,7 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
-use thane_wire::rpc::{Member, Request, RequestDecoder, Response, ResponseBody, error_text};
+use thane_wire::rpc::{
+    Member, Request, RequestDecoder, Response, ResponseBody, RpcCommand, error_text,
+};
 
 use super::{Answer, thane};
 
@@ -32,6 +34,13 @@ impl Reply {
             bytes,
             ..Self::default()
         }
+    }
+
+    /// A successful response to a Thane-only command.
+    pub(crate) fn to<C: RpcCommand>(seq: u64, answer: &C::Answer) -> Self {
+        let mut reply = Self::new(seq, "", None);
+        C::encode_answer(answer, &mut reply.bytes);
+        reply
     }
 }
 
