@@ -453,8 +453,7 @@ fn received(browser: &mut Browser) -> u64 {
         .sum()
 }
 
-/// `cargo test --release -p thane-agent --test clients -- --ignored --nocapture page::` prints the
-/// web UI's resource usage.
+/// Prints the web UI's resource usage. Set `THANE_PROGRAM` to an optimized binary.
 #[test]
 #[ignore = "a benchmark that takes minutes"]
 fn what_the_page_costs() {

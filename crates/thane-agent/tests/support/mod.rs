@@ -42,8 +42,10 @@ pub(crate) struct Answer {
 }
 
 /// Builds a command for the binary, isolated from the environment of the test run.
+/// `THANE_PROGRAM` selects another build, so that benchmarks can measure the released binary.
 pub(crate) fn program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+    let path = std::env::var_os("THANE_PROGRAM");
+    let mut command = Command::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_thane").into()));
     for variable in [
         "SERF_RPC_ADDR",
         "SERF_RPC_AUTH",
