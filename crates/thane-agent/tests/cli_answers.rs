@@ -4,11 +4,14 @@
 
 mod support;
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use support::fake_agent::{Reply, agent, ask, member, with_members};
 use support::{check_stderr, goldens, tell_compat, thane};
+use thane::access::{NewToken, OperatorKey, Snapshot};
 use thane_wire::rpc::{
-    EventName, MemberEvent, QueryEvent, QueryRecord, QueryRecordKind, Record, Request,
-    ResponseBody, UserEvent,
+    EventName, ListOperatorRecords, MemberEvent, OperatorRecordPage, QueryEvent, QueryRecord,
+    QueryRecordKind, ReadTokenClock, Record, Request, ResponseBody, UserEvent,
 };
 
 #[test]
@@ -369,6 +372,51 @@ fn sf_509_a_missed_quorum_fails_but_prints_all_responses() {
                 .stdout
                 .ends_with("Total Acks: 2\nTotal Responses: 2\n"),
             "{flags:?}: {answer:?}"
+        );
+    }
+}
+
+#[test]
+fn the_agents_clock_decides_which_tokens_are_listed_as_expired() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let key = OperatorKey::generate().unwrap();
+    let known = Snapshot::new(vec![key.public_key()], Vec::new());
+    let mut token = NewToken::generate("web", ["discovery"]).unwrap();
+    token.ttl = Some(DAY / 2);
+
+    let now = SystemTime::now();
+    for (case, created, agent_time, is_expired) in [
+        ("client ahead", now - DAY, Some(now - DAY), false),
+        ("client behind", now, Some(now + DAY), true),
+        ("older agent, old token", now - DAY, None, true),
+        ("older agent, new token", now, None, false),
+    ] {
+        let record = key.create_token(&known, &token, created).unwrap();
+        let page = OperatorRecordPage {
+            keys: vec![key.public_key().to_string()],
+            records: vec![record.as_bytes().to_vec()],
+            ..OperatorRecordPage::default()
+        };
+        let address = agent("", move |seq, request| {
+            match (request.command().name(), agent_time) {
+                ("operator-records", _) => Reply::to::<ListOperatorRecords>(seq, &page),
+                ("token-clock", Some(time)) => {
+                    let elapsed = time.duration_since(UNIX_EPOCH).unwrap();
+                    Reply::to::<ReadTokenClock>(seq, &(elapsed.as_millis() as u64))
+                }
+                _ => Reply {
+                    hangs_up: true,
+                    ..Reply::new(seq, "Unsupported command", None)
+                },
+            }
+        });
+
+        let listed = ask(&address, &["acl", "list"]);
+        assert_eq!(listed.exit_code, Some(0), "{case}: {listed:?}");
+        assert_eq!(
+            listed.stdout.contains("expired"),
+            is_expired,
+            "{case}: {listed:?}"
         );
     }
 }

@@ -3,14 +3,15 @@
 mod policy;
 mod token;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane_api::documents::operator::{AclDocument, TokenEntry};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::output::{CommandResult, Output};
+use thane_wire::rpc::ReadTokenClock;
 
 use super::Command;
-use super::connection::{connect, with_connection};
+use super::connection::{call, connect, with_connection};
 use super::encoding::{Format, with_format};
 use super::signed_change::fetch;
 
@@ -47,7 +48,7 @@ fn list_flags() -> FlagSet {
 fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let known = fetch(&mut connect(parsed)?, "listing policies and tokens")?;
-    let document = AclDocument::of(&known, SystemTime::now());
+    let document = AclDocument::of(&known, token_clock(parsed));
     if format == Format::Json {
         return output.json(&document);
     }
@@ -78,6 +79,16 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
         .chain(document.tokens.iter().map(token_row))
         .collect();
     Ok(output.plain_table(&rows, 2)?)
+}
+
+/// Returns the time by which the agent expires tokens, or the local time if it does not report one.
+///
+/// This uses a separate connection, because an older agent closes it after an unknown command.
+fn token_clock(parsed: &Parsed) -> SystemTime {
+    call(parsed, "reading the agent's clock", &ReadTokenClock)
+        .ok()
+        .and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)))
+        .unwrap_or_else(SystemTime::now)
 }
 
 fn token_row(token: &TokenEntry<'_>) -> [String; 5] {

@@ -91,7 +91,7 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
-    let now = SystemTime::now();
+    let now = super::token_clock(parsed);
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
     let users: Vec<_> = valid
         .filter(|token| token.policies.iter().any(|policy| policy == name))
@@ -101,7 +101,9 @@ fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
         .filter_map(|token| gain(&change.known, token, name))
         .collect();
     let users = users.len();
-    let signed = change.key.delete_policy(&change.known, name, now);
+    let signed = change
+        .key
+        .delete_policy(&change.known, name, SystemTime::now());
     if signed.is_ok() && !gains.is_empty() && !parsed[FORCE] {
         gains.sort_unstable();
         refuse_on_terminal(

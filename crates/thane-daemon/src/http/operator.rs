@@ -1,7 +1,5 @@
 //! Policies and tokens, and the signed records that define them.
 
-use std::time::SystemTime;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -117,8 +115,8 @@ pub(super) fn page() -> Schema {
 }
 
 async fn acl(mut caller: Caller) -> Reply {
-    let snapshot = caller.call(ReadAcl).await?;
-    document(&AclDocument::of(&snapshot, SystemTime::now()))
+    let (snapshot, now) = caller.call(ReadAcl).await?;
+    document(&AclDocument::of(&snapshot, now))
 }
 
 #[derive(Serialize)]

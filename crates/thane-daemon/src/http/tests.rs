@@ -66,6 +66,10 @@ const COUNTERPARTS: &[(&str, Counterpart)] = &[
         "operator-coverage",
         Exempt("only the command that signs checkpoints needs it"),
     ),
+    (
+        "token-clock",
+        Exempt("over HTTP, the agent itself reports which tokens have expired"),
+    ),
     ("consistent-import", Consul(&["PUT /v1/kv/x"])),
     (
         "migration-read",

@@ -2,7 +2,7 @@
 //! itself.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane::access::limits::PAGE_RECORDS_MAX;
 use thane::access::{Access, Kind, Level, Need, Record, Snapshot, Token};
@@ -11,7 +11,7 @@ use thane::{Error, Freshness, Node};
 use thane_term::format::span;
 use thane_wire::rpc::{
     ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission,
-    ReadOperatorCoverage, SubmitOperatorRecords,
+    ReadOperatorCoverage, ReadTokenClock, SubmitOperatorRecords,
 };
 use tracing::info;
 
@@ -29,17 +29,29 @@ pub(super) fn access(node: &Node) -> Result<Access, Error> {
     })
 }
 
-/// Returns all policies and tokens.
+/// Returns all policies and tokens, and the time by which tokens expire.
 #[derive(Debug)]
 pub(crate) struct ReadAcl;
 
 impl Operation for ReadAcl {
-    type Output = Arc<Snapshot>;
+    type Output = (Arc<Snapshot>, SystemTime);
     const VIEW: View = View::OperatorRecords;
     const PERMISSION: Option<(Kind, Level)> = Some((Kind::Acl, Level::Read));
 
-    async fn run(self, cx: Context<'_>) -> Result<Arc<Snapshot>, Error> {
-        Ok(access(cx.node())?.snapshot())
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let access = access(cx.node())?;
+        Ok((access.snapshot(), access.now()))
+    }
+}
+
+impl Operation for ReadTokenClock {
+    type Output = u64;
+    const VIEW: View = View::OperatorRecords;
+    const PERMISSION: Option<(Kind, Level)> = Some((Kind::Acl, Level::Read));
+
+    async fn run(self, cx: Context<'_>) -> Result<u64, Error> {
+        let elapsed = access(cx.node())?.now().duration_since(UNIX_EPOCH);
+        Ok(elapsed.unwrap_or_default().as_millis() as u64)
     }
 }
 

@@ -63,6 +63,10 @@ pub struct OperatorCoverage {
     pub gaps: Vec<String>,
 }
 
+/// Reads the time by which the agent expires tokens, in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ReadTokenClock;
+
 wire! {
     map OperatorCoverage { gaps: "Gaps", until_ms: "Until" }
     map ListOperatorRecords { from: "From" }

@@ -27,7 +27,7 @@ use super::member_keys::{
 use super::migration::{MigratedEntry, ReadMigrated, ReplaceKeys, WriteMigrated};
 use super::operator::{
     ListOperatorRecords, OperatorCoverage, OperatorRecordPage, OperatorSubmission,
-    ReadOperatorCoverage, SubmitOperatorRecords,
+    ReadOperatorCoverage, ReadTokenClock, SubmitOperatorRecords,
 };
 use super::order::{ChangeOrder, OrderStatus, OrderVoter};
 use super::page::PageAddress;
@@ -293,6 +293,7 @@ commands! {
     "list-tagged"         ListTagged        -> Vec<ServiceEntry> as "Services" => Allowed;
     "examine-member"      ExamineMember     -> MemberFindings, Endless => Allowed;
     "check-key-change"    CheckKeyChange    -> (), Long;
+    "token-clock"         ReadTokenClock    -> u64 as "Now";
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
@@ -322,7 +323,7 @@ macro_rules! nothing {
 }
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
-nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange }
+nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange, ReadTokenClock }
 
 /// Maps the [`Request`] variants that predate the table to their request types. External code
 /// constructs and matches these variants.
