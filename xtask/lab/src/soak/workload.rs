@@ -235,16 +235,15 @@ pub(super) fn wait_until_loaded(visitor: &Agent) -> Result<()> {
 
 /// Gives a visitor time to pass on its writes. If it does not, the ledger reports them as lost.
 fn wait_until_replicated(visitor: &Agent, witness: &Agent) {
-    let count = |agent: &Agent| {
-        Ok::<_, anyhow::Error>(agent.api(Method::GET, COUNTER, "")?["counter"].as_u64())
-    };
     let name = &visitor.name;
-    let counted = count(visitor).unwrap_or_default();
     _ = wait_for(PATIENCE / 3, || {
         witness.api(Method::GET, &format!("kv/{KEPT}{name}"), "")?;
-        ensure!(
-            count(witness)? >= counted && super::ledger::messages(witness, PLAIN)?.contains(name)
-        );
+        // The total proves nothing, because other visitors raise it too. Equal versions mean equal
+        // sets of increments.
+        let written = visitor.api(Method::GET, COUNTER, "")?;
+        let received = witness.api(Method::GET, COUNTER, "")?;
+        ensure!(received["version"].is_string() && received["version"] == written["version"]);
+        ensure!(super::ledger::messages(witness, PLAIN)?.contains(name));
         Ok(())
     });
 }
