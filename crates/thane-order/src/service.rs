@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::BasicNode;
-use thane::topics::authority::{Answer, GROUPS_MAX, Question, Reply, Request, VoterStatus};
+use thane::topics::authority::{
+    Answer, GROUPS_MAX, LOST_LOG, Question, Reply, Request, VoterStatus,
+};
 use thane::{CollectExt, Host};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -301,12 +303,13 @@ const UNHEARD_MAX: u64 = 1_000_000;
 /// whether one of the disks still exists.
 fn recovery_advice(name: &str, highest: u64) -> String {
     format!(
-        "the voters have lost their disks, and with them the cluster's Raft log. Ordering is \
-         suspended so that no message or sequence number is lost. If a voter's old -data-dir still \
-         exists, start the voter with it. If all are permanently lost, choose one voter, stop its \
-         agent, run 'thane voters recover -node={name} -above={} DIR' on its -data-dir, and start \
-         it again. The same applies if two groups of agents were started with different -voters: \
-         give all of them the same list first",
+        "{LOST_LOG}. Ordering is suspended so that no message or sequence number is lost. If a \
+         voter's old -data-dir still exists, start the voter with it. If all are permanently lost, \
+         choose only one voter, stop its agent, run 'thane voters recover -node={name} -above={} \
+         DIR' on its -data-dir, and start it again. If 'thane backup inspect' shows a higher \
+         revision for your latest backup, use that number, or indexes can become too long for Lua \
+         clients. If two groups of agents were started with different -voters, give all of them \
+         the same list first",
         (highest / UNHEARD_MAX + 2) * UNHEARD_MAX
     )
 }

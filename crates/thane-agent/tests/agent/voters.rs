@@ -339,6 +339,24 @@ fn messages_get_their_place_while_another_voter_is_elected() {
 
 #[test]
 fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
+    let fence = recover_lost_disk("-above=2000000");
+    assert!(
+        fence > 10_u64.pow(15),
+        "the lost tokens may have had 16 digits: {fence}"
+    );
+}
+
+#[test]
+fn a_recovery_above_a_backups_revision_keeps_fencing_tokens_short() {
+    let fence = recover_lost_disk("-above=20000000000000");
+    assert!(
+        (20_000_000_000_001..10_u64.pow(14)).contains(&fence),
+        "{fence}"
+    );
+}
+
+/// Recovers a cluster whose only voter has lost its disk, and returns the next fencing token.
+fn recover_lost_disk(above: &str) -> u64 {
     let folders = Folders::new();
     let voter = |seed: Option<&Agent>| {
         agent(
@@ -389,10 +407,7 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
 
     a.kill();
     let folder = folders.of("a");
-    let (is_done, all) = said(
-        &b,
-        &["order", "recover", "-node=a", "-above=2000000", &folder],
-    );
+    let (is_done, all) = said(&b, &["order", "recover", "-node=a", above, &folder]);
     assert!(
         is_done && all.contains("thane topics trust \"(order)\""),
         "{all}"
@@ -429,6 +444,11 @@ fn losing_the_only_voters_disk_needs_an_operator_and_numbers_keep_increasing() {
         !said(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
         "total order is available now"
     );
+    let (_, fence) = thane(
+        &a,
+        &["lock", "-wait=30s", "job", "--", "printenv", "THANE_FENCE"],
+    );
+    fence.trim().parse().unwrap()
 }
 
 #[test]

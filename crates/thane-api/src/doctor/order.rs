@@ -8,7 +8,7 @@ use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 use super::finding::Finding;
 use super::view::View;
 use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
-use thane::topics::authority::REVERTED_DISK;
+use thane::topics::authority::{LOST_LOG, REVERTED_DISK};
 
 /// Maximum acceptable disk write latency in microseconds. A slower disk delays all publishers.
 const SLOW: u64 = 50_000;
@@ -35,6 +35,18 @@ pub(super) fn check(voters: &[OrderVoter], members: &[Member]) -> Vec<Finding> {
         .into_iter()
         .map(|voter| (voter.member.as_str(), voter))
         .collect_map();
+    if let Some(voter) = voters.first()
+        && voters.iter().all(|it| it.problem.starts_with(LOST_LOG))
+    {
+        // Each voter's advice names that voter, but only one of them may be recovered.
+        return vec![Finding::error(
+            "order-stopped",
+            "order",
+            &voter.problem,
+            "Follow these steps on one voter, add the others with 'thane voters add', and restore \
+             a backup.",
+        )];
+    }
     match outlook {
         Outlook { works: true, .. } | Outlook { voters: 0, .. } => {}
         Outlook { there, needed, .. } if there >= needed => findings.push(Finding::error(
@@ -181,6 +193,8 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
                 "Only a quorum of the other voters can re-add it, so restart any that are down. If \
                  too few have their disks, recover from one of those: see 'thane voters recover \
                  -h'."
+            } else if problem.starts_with(LOST_LOG) {
+                "Check the other voters first, because one of them may still have the log."
             } else {
                 "Free space on its disk, or fix the reported error. The voter retries every ten \
                  seconds."
@@ -253,6 +267,25 @@ mod tests {
             state: state.into(),
             ..OrderVoter::default()
         }
+    }
+
+    #[test]
+    fn a_lost_log_gets_one_recovery_command_once_all_voters_confirm_it() {
+        let mut voters = ["a", "b", "c"].map(|name| OrderVoter {
+            problem: format!("{LOST_LOG}. Recover with -node={name}"),
+            ..voter(name, "rests")
+        });
+        let findings = check(&voters, &[]);
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert_eq!(findings[0].kind, "order-stopped");
+        assert!(findings[0].what.ends_with("-node=a"), "{findings:?}");
+
+        voters[2] = voter("c", "unreachable");
+        let findings = check(&voters, &[]);
+        assert!(
+            findings[1].remedy.contains("may still have the log"),
+            "{findings:?}"
+        );
     }
 
     #[test]

@@ -28,6 +28,11 @@ use crate::node::Node;
 pub const REVERTED_DISK: &str =
     "its disk was restored from an older copy, so it is waiting for the other voters to re-add it";
 
+/// How a voter's [problem](VoterStatus::problem) begins if members remember a log that no voter
+/// has. Older voters send the same text.
+#[doc(hidden)]
+pub const LOST_LOG: &str = "the voters have lost their disks, and with them the cluster's Raft log";
+
 /// The service number of the first group. The other groups are numbered consecutively.
 pub const SERVICE: u8 = calls::AUTHORITY_SERVICE;
 
