@@ -152,8 +152,9 @@ fn ensure_quorum_survives(parsed: &Parsed, name: &str, cell: Option<String>) -> 
             }
         ),
         format!(
-            "First repair or add a voter (see 'thane voters status'), or run 'thane voters remove \
-             {name}'. To revoke it anyway, add -force, and see 'thane voters recover'."
+            "First repair or add a voter (see 'thane voters status'). Or remove any voters that \
+             are down, and then run 'thane voters remove {name}'. To revoke it anyway, add -force, \
+             and see 'thane voters recover'."
         ),
     ))
 }

@@ -26,8 +26,9 @@ pub(super) enum Change {
 /// The voters have already changed, so a failure is only a warning.
 pub(super) fn update(parsed: &Parsed, change: Change) {
     advise(
-        "update the 'voters' setting on every host. Agents read it only when their data directory \
-         is empty, so reinstalled hosts with the old list could start a second Raft log.",
+        "update the 'voters' setting on every host where it differs. Agents read it only when \
+         their data directory is empty, so reinstalled hosts with an old list could start a second \
+         Raft log.",
     );
     let Some(directory) = InitDirectory::find(parsed) else {
         return;

@@ -58,7 +58,7 @@ impl Node {
                  voter"
             ))),
             None => Err(Error::unreachable(format!(
-                "no member named {member} has a valid identity"
+                "this member has not reached {member}, or {member} has no valid identity"
             ))),
         }
     }
