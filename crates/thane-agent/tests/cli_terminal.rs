@@ -6,13 +6,15 @@
 mod support;
 
 use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, SystemTime};
 
 use support::fake_agent::{Reply, agent, ask, member, with_members};
 use support::program;
 use support::terminal::OnTerminal;
+use thane::access::{Grant, Kind, NewToken, OperatorKey, Rules, Scope, Snapshot};
 use thane_wire::rpc::{
-    KeyReply, Member, OrderStatus, OrderVoter, QueryRecord, QueryRecordKind, Record, Request,
-    ResponseBody,
+    KeyReply, ListOperatorRecords, Member, OperatorRecordPage, OrderStatus, OrderVoter,
+    QueryRecord, QueryRecordKind, Record, Request, ResponseBody,
 };
 
 /// Runs a command on a terminal until it exits.
@@ -356,6 +358,48 @@ fn a_subscriber_that_loses_its_agent_learns_of_reconnect() {
     let (exit_code, text) = shown(&address, 200, &[], &["subscribe", "deploys"]);
     assert!(
         exit_code == Some(1) && text.contains("Add -reconnect"),
+        "{text}"
+    );
+}
+
+#[test]
+fn the_local_clock_cannot_waive_the_check_before_a_policy_is_deleted() {
+    let key = OperatorKey::generate().unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, key.to_secret_text()).unwrap();
+    let known = Snapshot::new(vec![key.public_key()], Vec::new());
+    let yesterday = SystemTime::now() - Duration::from_secs(86_400);
+    let all = Rules::default().with(Kind::Key, Scope::Prefix, "", Grant::Write);
+    let limit = Rules::default().with(Kind::Key, Scope::Prefix, "secret/", Grant::Deny);
+    let mut token = NewToken::generate("web", ["all", "limit"]).unwrap();
+    token.ttl = Some(Duration::from_secs(3600));
+    let records = [
+        key.set_policy(&known, "all", &all, yesterday),
+        key.set_policy(&known, "limit", &limit, yesterday),
+        key.create_token(&known, &token, yesterday),
+    ];
+    let page = OperatorRecordPage {
+        keys: vec![key.public_key().to_string()],
+        records: records.map(|it| it.unwrap().as_bytes().to_vec()).into(),
+        ..OperatorRecordPage::default()
+    };
+    let older_agent = agent("", move |seq, request| match request.command().name() {
+        "operator-records" => Reply::to::<ListOperatorRecords>(seq, &page),
+        _ => Reply {
+            hangs_up: true,
+            ..Reply::new(seq, "Unsupported command", None)
+        },
+    });
+
+    let variables = [("THANE_OPERATOR_KEY", file.path().to_str().unwrap())];
+    let (exit_code, text) = shown(
+        &older_agent,
+        200,
+        &variables,
+        &["acl", "policy", "delete", "limit"],
+    );
+    assert!(
+        exit_code == Some(1) && text.contains("gives tokens more access"),
         "{text}"
     );
 }

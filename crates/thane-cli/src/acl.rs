@@ -48,7 +48,8 @@ fn list_flags() -> FlagSet {
 fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let known = fetch(&mut connect(parsed)?, "listing policies and tokens")?;
-    let document = AclDocument::of(&known, token_clock(parsed));
+    let now = token_clock(parsed).unwrap_or_else(SystemTime::now);
+    let document = AclDocument::of(&known, now);
     if format == Format::Json {
         return output.json(&document);
     }
@@ -81,14 +82,12 @@ fn list(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(output.plain_table(&rows, 2)?)
 }
 
-/// Returns the time by which the agent expires tokens, or the local time if it does not report one.
+/// Returns the time by which the agent expires tokens, if it reports one.
 ///
 /// This uses a separate connection, because an older agent closes it after an unknown command.
-fn token_clock(parsed: &Parsed) -> SystemTime {
-    call(parsed, "reading the agent's clock", &ReadTokenClock)
-        .ok()
-        .and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)))
-        .unwrap_or_else(SystemTime::now)
+fn token_clock(parsed: &Parsed) -> Option<SystemTime> {
+    let ms = call(parsed, "reading the agent's clock", &ReadTokenClock).ok()?;
+    UNIX_EPOCH.checked_add(Duration::from_millis(ms))
 }
 
 fn token_row(token: &TokenEntry<'_>) -> [String; 5] {

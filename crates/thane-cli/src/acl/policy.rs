@@ -91,7 +91,8 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
-    let now = super::token_clock(parsed);
+    // The local clock may be ahead, so without the agent's clock, every token may still be valid.
+    let now = super::token_clock(parsed).unwrap_or(SystemTime::UNIX_EPOCH);
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
     let users: Vec<_> = valid
         .filter(|token| token.policies.iter().any(|policy| policy == name))
