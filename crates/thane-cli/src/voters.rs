@@ -30,6 +30,9 @@ thane_term::flags! {
     ABOVE: i64 = "above",
 }
 
+/// The lowest number with as many digits as a revision.
+const REVISION_MIN: u64 = 10_u64.pow(13);
+
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
     Command::new(add_flags, add),
@@ -315,6 +318,13 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
         };
         thane_order::begin_anew(Path::new(folder), name, taken)
             .map_err(|problem| Failure::new(format!("Cannot start a new log: {problem}")))?;
+        if taken < REVISION_MIN {
+            advise(
+                "unless a running member remembers a revision, indexes will have 16 digits, which \
+                 Lua clients cannot use. To avoid that, delete order.redb now, start and stop the \
+                 agent, and repeat this command with the revision from 'thane backup inspect'.",
+            );
+        }
         return Ok(output.line(&format!(
             "'{name}' will begin a new log above {taken} when its agent starts. It has a new \
              signing key. Unless identities are required, run this on each member:\n    thane \

@@ -70,6 +70,12 @@ fn try_update(parsed: &Parsed, directory: &InitDirectory, change: Change) -> Com
         .and_then(|record| record.as_ref()?.as_ref());
     directory.update_voters(&Vec::from_iter(voters), record);
     closing?;
+    if change == Change::Added && directory.file_of(member).is_none() {
+        advise(&format!(
+            "the directory has no file with which to reinstall '{member}'. 'thane init \
+             -voters={member}' writes one."
+        ));
+    }
     if let Some((file, _)) = retired {
         let renamed = file.with_extension("toml.removed");
         fs::rename(file, &renamed)
