@@ -437,7 +437,7 @@ fn a_directory_of_the_first_version_is_still_extended_and_started() {
         )
         .unwrap();
     }
-    let host = loopback::own_host(3);
+    let host = loopback::own_host(5);
     assert_eq!(directory.init(&["-group=web"]).exit_code, Some(0));
     for file in ["member.toml", "web.toml"] {
         let _agent = directory.start(file, &host, &["-node=m"]);
