@@ -15,9 +15,16 @@ use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
 use crate::util::member_id::MemberId;
 
-/// Returns a signature that proves this member's identity to `member`, or empty bytes if none is
-/// available.
+/// The proof of a caller that TLS has authenticated. It is not empty, because voters consult only
+/// the callers that have sent a proof before they start a new log.
+const PROVEN_BY_TLS: Bytes = Bytes::from_static(&[0]);
+
+/// Returns a proof of this member's identity for `member`, or empty bytes if none is available.
 pub(super) fn prove_to(cx: &mut LayerContext<'_>, member: &str) -> Bytes {
+    // A signature comes with this member's key, which every member would then copy and verify.
+    if cx.requires_identities() {
+        return PROVEN_BY_TLS;
+    }
     match ask_topics(cx, Request::Prove(member.to_owned())) {
         Some(Reply::Proof(proof)) => proof,
         _ => Bytes::new(),

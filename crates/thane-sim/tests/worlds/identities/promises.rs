@@ -315,6 +315,26 @@ fn a_member_cannot_call_as_another() {
     });
 }
 
+#[test]
+fn a_call_spreads_a_signing_key_only_if_identities_are_not_required() {
+    for (modes, expected) in [
+        ([Mode::Off; 3], 1),
+        ([Mode::Optional; 3], 1),
+        ([Mode::Required; 3], 0),
+        ([Mode::Optional, Mode::Required, Mode::Optional], 0),
+    ] {
+        let mut cluster = Cluster::new(&modes, with_topics);
+        let (caller, _role) = call(&mut cluster, VICTIM, 1).unwrap();
+        assert_eq!(caller, name(VICTIM));
+
+        cluster.world.run_for(60 * SECOND);
+        let TopicAnswer::Keys(keys) = cluster.topics(2, TopicCommand::Keys) else {
+            panic!("expected a list of keys");
+        };
+        assert_eq!(keys.len(), expected, "{modes:?}");
+    }
+}
+
 /// The voters enforce roles, so this test applies their rule to what the core reports.
 #[test]
 fn a_member_cannot_use_the_services_of_a_higher_role() {
