@@ -207,9 +207,9 @@ async fn ensure_signed_by_now(node: &Node, records: &[Record]) -> Result<(), Err
     let known = access(node)?.snapshot();
     let submitted = Snapshot::new(known.keys().to_vec(), records.to_vec());
     let is_new = |token: &Token| {
-        !known
-            .tokens()
-            .any(|it| it.id == token.id && it.expires == token.expires)
+        // The lookup must find expired tokens too.
+        let stored = known.token_by_id(&token.id, UNIX_EPOCH);
+        stored.is_none_or(|stored| stored.expires != token.expires)
     };
     let expiring = submitted
         .tokens()
