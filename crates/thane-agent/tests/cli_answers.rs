@@ -420,3 +420,21 @@ fn the_agents_clock_decides_which_tokens_are_listed_as_expired() {
         );
     }
 }
+
+#[test]
+fn tokens_are_not_listed_if_the_agent_fails_to_report_its_clock() {
+    let address = agent("", |seq, request| match request.command().name() {
+        "operator-records" => Reply::to::<ListOperatorRecords>(seq, &OperatorRecordPage::default()),
+        _ => Reply {
+            hangs_up: true,
+            ..Reply::new(seq, "the agent is stopping", None)
+        },
+    });
+
+    let listed = ask(&address, &["acl", "list"]);
+    assert_eq!(listed.exit_code, Some(1), "{listed:?}");
+    assert!(
+        format!("{listed:?}").contains("reading the agent's clock"),
+        "{listed:?}"
+    );
+}

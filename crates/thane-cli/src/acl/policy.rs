@@ -91,8 +91,9 @@ fn show(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
 
 fn delete(parsed: &Parsed, name: &str, output: &mut Output) -> CommandResult {
     let change = SignedChange::begin_edit(parsed, "deleting the policy")?;
-    // The local clock may be ahead, so without the agent's clock, every token may still be valid.
-    let now = super::token_clock(parsed).unwrap_or(SystemTime::UNIX_EPOCH);
+    // Either clock may be ahead, so a token counts as expired only if both agree.
+    let agent_time = super::token_clock(parsed)?.unwrap_or(SystemTime::UNIX_EPOCH);
+    let now = agent_time.min(SystemTime::now());
     let valid = change.known.tokens().filter(|token| !token.is_expired(now));
     let users: Vec<_> = valid
         .filter(|token| token.policies.iter().any(|policy| policy == name))
