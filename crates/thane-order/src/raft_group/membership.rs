@@ -283,7 +283,8 @@ impl<M: Member> RaftGroup<M> {
         if reached <= voters.len() / 2 {
             // Without a quorum the change could not even be undone.
             return Err(Error::unavailable(format!(
-                "only {reached} of the {} voters that would remain can be reached",
+                "only {reached} of the {} voters that would remain can be reached; first start or \
+                 remove those that 'thane voters' lists as unreachable",
                 voters.len()
             )));
         }
