@@ -46,6 +46,8 @@ pub use thane_core::topics::GapReason as Why;
 pub use thane_core::topics::SequencedBy as Placed;
 use thane_core::topics::View;
 #[doc(hidden)]
+pub use thane_core::topics::command::RESTORED;
+#[doc(hidden)]
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};

@@ -175,6 +175,49 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
 }
 
 #[test]
+fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
+    let folders = Folders::new();
+    let file = folders.of("backup");
+    let data_dir = format!("-data-dir={}", folders.of("away"));
+    let history = |topic| ["subscribe", topic, "-from=oldest", "-until-now"];
+    let old = voter(&folders, "a");
+    let away = agent("away", Some(&old), &[&data_dir]);
+    for command in [
+        "topics create ledger -order=total",
+        // A topic that was created twice has a higher version than a new one.
+        "topics create jobs",
+        "topics delete jobs",
+        "topics create jobs -order=total",
+        "publish ledger saved",
+        &format!("backup save {file}"),
+        "publish ledger unsaved",
+    ] {
+        run(&old, command);
+    }
+    wait_until_said(&away, &history("ledger"), "unsaved");
+    // This returns once everything before it is on disk.
+    run(&away, "topics create synced");
+    drop((away, old));
+    fs::remove_dir_all(folders.of("a")).unwrap();
+
+    let new = voter(&folders, "a");
+    run(&new, &format!("backup restore {file}"));
+    run(&new, "publish jobs rebuilt");
+    let returned = agent("away", Some(&new), &[&data_dir]);
+    wait_until_said(&returned, &["topics", "list"], "ledger.old1");
+    wait_until_said(&new, &["topics", "list"], "synced");
+
+    run(&new, "publish ledger later");
+    let ledger = run(&new, &history("ledger").join(" "));
+    assert!(
+        ledger.contains("later") && !ledger.contains("unsaved"),
+        "{ledger}"
+    );
+    wait_until_said(&new, &history("jobs"), "rebuilt");
+    wait_until_said(&returned, &history("ledger.old1"), "unsaved");
+}
+
+#[test]
 fn a_backup_that_cannot_be_restored_changes_nothing() {
     let folders = Folders::new();
     let a = voter(&folders, "a");

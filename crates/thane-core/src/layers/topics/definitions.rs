@@ -99,7 +99,10 @@ impl Topics {
                     )
                 });
             }
-            let archives = is_draft || matches!(change, Change::Replaced(_));
+            let is_restored = before
+                .as_ref()
+                .is_some_and(|previous| winner.may_be_restored_over(previous));
+            let archives = is_draft || is_restored || matches!(change, Change::Replaced(_));
             self.apply(cx, &winner, before.as_ref(), archives);
             self.retry_unresolved(cx);
         }

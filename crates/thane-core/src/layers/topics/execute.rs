@@ -6,7 +6,7 @@ use thane_wire::SortExt;
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
 use super::command::{
-    Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand,
+    Cursor, Moved, OVERLAP, REDEFINED, RESTORED, StartAt, Summary, TopicAnswer, TopicCommand,
 };
 use super::forgetting::Compared;
 use super::generations::{self, Generations};
@@ -41,7 +41,7 @@ impl Topics {
         command: TopicCommand,
     ) -> Result<TopicAnswer, Error> {
         Ok(match command {
-            TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
+            TopicCommand::Create { name, settings } => self.create(cx, name, settings)?,
             TopicCommand::Delete { name } => self.delete(cx, &name)?,
             TopicCommand::List => TopicAnswer::Topics(self.list(cx.now())),
             TopicCommand::Keys => TopicAnswer::Keys(self.list_keys(cx)),
@@ -106,14 +106,15 @@ impl Topics {
         &mut self,
         cx: &mut LayerContext<'_>,
         name: String,
-        words: &Words,
+        mut words: Words,
     ) -> Result<TopicAnswer, Error> {
         if !is_topic_name(&name) || name == authority::NAME {
             return Err(Error::invalid(format!(
                 "{name:?} is not a valid topic name: it must have 1 to 128 bytes and no spaces"
             )));
         }
-        let settings = Settings::from_words(words).map_err(Error::invalid)?;
+        let is_restored = words.remove(RESTORED).is_some();
+        let settings = Settings::from_words(&words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
             return Err(Error::invalid(
                 "token=hmac requires an encrypted cluster; use token=hash, or start the members \
@@ -153,7 +154,10 @@ impl Topics {
                 super::limits::TOPICS_MAX
             )));
         }
-        let version = known.map_or(1, |definition| definition.version + 1);
+        let mut version = known.map_or(1, |definition| definition.version + 1);
+        if is_restored {
+            version = version.max(Definition::restored_version(self.clock(cx.now())));
+        }
         let by = cx.own_name().to_string();
         let definition = Definition {
             name,

@@ -28,6 +28,10 @@ const NUMBERS: [&str; 3] = ["keep", "keep-bytes", "keep-seconds"];
 const ZEROS_MAX: usize = 32;
 /// The tombstone setting that holds the time of deletion, in milliseconds since the Unix epoch.
 const DELETED: &str = "deleted";
+/// The range of versions with which a restored topic begins. Deleting and creating a topic never
+/// reaches the minimum, and there is room for both above the maximum.
+const RESTORED_VERSION_MIN: u32 = 1 << 24;
+const RESTORED_VERSION_MAX: u32 = u32::MAX / 2 - RESTORED_VERSION_MIN;
 
 /// The definition of a topic, or its tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +57,19 @@ impl Definition {
             is_deleted: true,
             settings,
         }
+    }
+
+    /// The version of a topic that is restored at this time. A rebuilt cluster does not know the
+    /// versions that absent members have, so only the clock can put it above an earlier restore.
+    pub(crate) fn restored_version(unix_ms: u64) -> u32 {
+        // Steps of two seconds last beyond the year 2100.
+        let steps = u32::try_from(unix_ms / 2000).unwrap_or(u32::MAX);
+        steps.clamp(RESTORED_VERSION_MIN, RESTORED_VERSION_MAX)
+    }
+
+    /// Returns whether a restore, and not a deletion, may have replaced `previous` with this topic.
+    pub(crate) fn may_be_restored_over(&self, previous: &Self) -> bool {
+        self.version >= RESTORED_VERSION_MIN && self.version > previous.version + 2
     }
 
     /// The topic's ID in messages. A re-created topic gets a different ID.

@@ -5,7 +5,7 @@
 //! cannot be undone, so a restore never removes or repeats a message.
 
 use bytes::Bytes;
-use thane::topics::{Delivery, Order, Settings, Summary, Topic};
+use thane::topics::{Delivery, Order, RESTORED, Settings, Summary, Topic};
 use thane::{Error, ErrorCode, Node};
 use thane_api::backup::{Message, TopicHistory};
 use thane_term::local_time::unix_ms;
@@ -112,8 +112,7 @@ pub(super) async fn restore(
         show(format!("Restoring topic {number} of {}", topics.len()));
         let missing = match summary(node, &topic.name).await? {
             None => {
-                node.create_topic(&topic.name, topic.settings.clone())
-                    .await?;
+                create(node, topic).await?;
                 Some(&topic.messages[..])
             }
             Some(existing) if existing.settings == topic.settings => {
@@ -135,6 +134,15 @@ pub(super) async fn restore(
     report.topics = Some(restored);
     report.messages = Some(published);
     Ok(())
+}
+
+async fn create(node: &Node, topic: &TopicHistory) -> Result<(), Error> {
+    let mut words = topic.settings.clone();
+    // New voters reuse the old numbers, so an absent member's messages must never merge with these.
+    if settings(topic)?.order == Order::Total && has_voters(node).await? {
+        words.insert(RESTORED.to_owned(), String::new());
+    }
+    Ok(node.create_topic(&topic.name, words).await?)
 }
 
 /// Returns the saved messages to append to an existing topic, or `None` if the topic has changed
