@@ -334,6 +334,8 @@ systemctl() {
     esac
 }
 anonymous() { command curl --noproxy '*' -s -o /dev/null -w 'anonymous %{http_code}\n' "$HOST:8500/v1/kv/web/color"; }
+# The agent writes its audit log in the background.
+grep() { until command grep "$@"; do command sleep 0.1; done; }
 mkdir -p var/lib/thane
 start
 thane kv put web/color blue
