@@ -46,11 +46,11 @@ pub use thane_core::topics::GapReason as Why;
 pub use thane_core::topics::SequencedBy as Placed;
 use thane_core::topics::View;
 #[doc(hidden)]
-pub use thane_core::topics::command::RESTORED;
-#[doc(hidden)]
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
+#[doc(hidden)]
+pub use thane_core::topics::command::{ORIGINAL_NAME, RESTORED};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
 pub use thane_core::topics::settings::{

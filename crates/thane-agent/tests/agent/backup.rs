@@ -215,6 +215,13 @@ fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
     );
     wait_until_said(&new, &history("jobs"), "rebuilt");
     wait_until_said(&returned, &history("ledger.old1"), "unsaved");
+    fails(&returned, "publish ledger.old1 more", "archived");
+
+    let file = folders.of("with-archive");
+    run(&returned, &format!("backup save -stale {file}"));
+    let other = voter(&folders, "other");
+    run(&other, &format!("backup restore -only=topics {file}"));
+    wait_until_said(&other, &history("ledger.old1"), "unsaved");
 }
 
 #[test]

@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use super::command::ORIGINAL_NAME;
 use super::limits::{ARCHIVED_MAX, NAME_BYTES_MAX};
 use super::registry::Definition;
-
-/// The setting that holds an archived topic's original name.
-pub(crate) const WAS: &str = "was";
 
 #[derive(Debug, Default)]
 pub(super) struct Archive(BTreeMap<String, Definition>);
@@ -31,7 +29,7 @@ impl Archive {
             return None;
         }
         let mut settings = topic.normalized_settings();
-        settings.insert(WAS.to_owned(), topic.name.clone());
+        settings.insert(ORIGINAL_NAME.to_owned(), topic.name.clone());
         let mut names = (1_u32..).map(|number| {
             let end = format!(".old{number}");
             let room = NAME_BYTES_MAX - end.len();

@@ -361,6 +361,8 @@ impl Topics {
         }
         match self.id_to_use(name) {
             Err(problem) => Route::None(problem.to_string()),
+            // The voters know nothing of this member's archives.
+            Ok(id) if self.by_id.get(&id).is_some_and(|topic| topic.is_archived) => Route::Direct,
             Ok(id) => match self.by_id.get(&id).map(|topic| topic.settings) {
                 Some(Settings {
                     order: Order::Total,

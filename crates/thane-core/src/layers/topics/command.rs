@@ -22,6 +22,10 @@ pub use self::TopicAnswer as Answer;
 #[deprecated(note = "renamed to TopicCommand")]
 pub use self::TopicCommand as Command;
 
+/// The setting that holds an archived topic's original name.
+#[doc(hidden)]
+pub const ORIGINAL_NAME: &str = "was";
+
 /// A word that marks [`TopicCommand::Create`] as part of a restore, and is not stored as a setting.
 /// The new topic supersedes one of the same name that an absent member still has.
 #[doc(hidden)]

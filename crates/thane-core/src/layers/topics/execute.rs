@@ -303,7 +303,8 @@ impl Topics {
     }
 
     fn order_of(&self, name: &str) -> Option<Order> {
-        self.topic(name).map(|topic| topic.settings.order)
+        let shared = self.topic(name).filter(|topic| !topic.is_archived);
+        shared.map(|topic| topic.settings.order)
     }
 
     fn publish(

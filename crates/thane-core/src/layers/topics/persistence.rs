@@ -9,13 +9,13 @@ use bytes::Bytes;
 use thane_wire::wire::{Reader, Wire};
 use thane_wire::{DecodeError, Error};
 
-use super::command::ON_DISK;
+use super::command::{ON_DISK, ORIGINAL_NAME};
 use super::keys::OwnKey;
 use super::limits::TOPICS_MAX;
 use super::log::disk::{self, ENTRY, ERA, FORGOTTEN, LogRow, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
-use super::{Topic, Topics, archive};
+use super::{Topic, Topics};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
@@ -274,7 +274,7 @@ impl Topics {
 
     fn restore_archived(&mut self, cx: &mut LayerContext<'_>, definition: Definition) {
         let mut settings = definition.settings.clone();
-        settings.remove(archive::WAS);
+        settings.remove(ORIGINAL_NAME);
         // The settings were valid when they were written.
         let Ok(settings) = Settings::from_words(&settings) else {
             return;

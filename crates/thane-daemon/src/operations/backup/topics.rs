@@ -5,7 +5,7 @@
 //! cannot be undone, so a restore never removes or repeats a message.
 
 use bytes::Bytes;
-use thane::topics::{Delivery, Order, RESTORED, Settings, Summary, Topic};
+use thane::topics::{Delivery, ORIGINAL_NAME, Order, RESTORED, Settings, Summary, Topic, Words};
 use thane::{Error, ErrorCode, Node};
 use thane_api::backup::{Message, TopicHistory};
 use thane_term::local_time::unix_ms;
@@ -78,8 +78,15 @@ async fn summary(node: &Node, name: &str) -> Result<Option<Summary>, Error> {
         .find(|summary| summary.name == name))
 }
 
+/// The settings to restore. One member's archive becomes a topic that all members share.
+fn words(topic: &TopicHistory) -> Words {
+    let mut words = topic.settings.clone();
+    words.remove(ORIGINAL_NAME);
+    words
+}
+
 fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
-    Settings::from_words(&topic.settings)
+    Settings::from_words(&words(topic))
         .map_err(|reason| unsupported(&format!("the topic {:?}", topic.name), &reason))
 }
 
@@ -115,7 +122,7 @@ pub(super) async fn restore(
                 create(node, topic).await?;
                 Some(&topic.messages[..])
             }
-            Some(existing) if existing.settings == topic.settings => {
+            Some(existing) if existing.settings == words(topic) => {
                 let present = history(node, &topic.name, Consistency::Linearizable).await?;
                 let expired_before =
                     unix_ms().saturating_sub(settings(topic)?.keep.age.as_millis() as u64);
@@ -137,9 +144,11 @@ pub(super) async fn restore(
 }
 
 async fn create(node: &Node, topic: &TopicHistory) -> Result<(), Error> {
-    let mut words = topic.settings.clone();
+    let mut words = words(topic);
     // New voters reuse the old numbers, so an absent member's messages must never merge with these.
-    if settings(topic)?.order == Order::Total && has_voters(node).await? {
+    let is_numbered = settings(topic)?.order == Order::Total && has_voters(node).await?;
+    // A topic with the ID of an archive would overwrite it.
+    if is_numbered || topic.settings.contains_key(ORIGINAL_NAME) {
         words.insert(RESTORED.to_owned(), String::new());
     }
     Ok(node.create_topic(&topic.name, words).await?)

@@ -346,9 +346,12 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
     }
     // Listing fails if topics are disabled.
     let topics = node.topics().await.unwrap_or_default();
-    let aside = topics
-        .iter()
-        .filter_map(|topic| Some((topic.name.clone(), topic.settings.get("was")?.clone())));
+    let aside = topics.iter().filter_map(|topic| {
+        Some((
+            topic.name.clone(),
+            topic.settings.get(thane::topics::ORIGINAL_NAME)?.clone(),
+        ))
+    });
     diagnosis.topics_set_aside = aside.collect_map();
     diagnosis.key_doubted_by = node
         .key_distrusted_by()
