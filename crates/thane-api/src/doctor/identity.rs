@@ -10,10 +10,11 @@ use super::diagnosis::{Diagnosis, Identity};
 use super::finding::{Finding, Severity, some_of};
 use super::view::View;
 
-const NEW_TOKEN: &str = "If it was revoked or its token was closed, create a token with 'thane identity token', and \
-     restart the agent with it in join_token_file. If the machine was compromised, delete its data \
-     directory first. If an operator key is not trusted, give all agents the same \
-     operator_public_keys.";
+const NEW_TOKEN: &str = "\
+    If it was revoked or its token was closed, restart the agent with a new file from \
+    'thane init', or with a token from 'thane identity token' in join_token_file. If the machine \
+    was compromised, delete its data directory first. If an operator key is not trusted, give all \
+    agents the same operator_public_keys.";
 
 /// A section that lists members, and the finding for it.
 struct Listing {
