@@ -129,6 +129,12 @@ impl Manifest {
             stale: false,
         }
     }
+
+    /// When the backup was taken, in milliseconds since the Unix epoch, or 0 if that is unknown.
+    pub fn created_ms(&self) -> u64 {
+        let created = self.created.parse().map(jiff::Timestamp::as_millisecond);
+        u64::try_from(created.unwrap_or_default()).unwrap_or_default()
+    }
 }
 
 impl Backup {

@@ -65,7 +65,7 @@ pub use self::queue::{LockStatus, Waiter, has_waiters, is_queue_entry, locks, wa
 #[doc(hidden)]
 pub use self::replica::Replica;
 #[doc(hidden)]
-pub use self::restore::{RestoreReply, RestoreStep};
+pub use self::restore::{REVISION_MARGIN, RestoreReply, RestoreStep};
 pub use self::scopes::{Changes, Scope};
 #[doc(hidden)]
 pub use self::unchanged::IdenticalCas;

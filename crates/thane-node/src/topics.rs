@@ -44,18 +44,18 @@ pub use thane_core::topics::GapReason as Why;
 #[doc(hidden)]
 #[deprecated(note = "renamed to SequencedBy")]
 pub use thane_core::topics::SequencedBy as Placed;
-use thane_core::topics::View;
+#[doc(hidden)]
+pub use thane_core::topics::command::ORIGINAL_NAME;
 #[doc(hidden)]
 #[deprecated(note = "renamed to StartAt")]
 pub use thane_core::topics::command::StartAt as From;
 pub use thane_core::topics::command::{Cursor, Moved, OVERLAP, StartAt, Summary};
-#[doc(hidden)]
-pub use thane_core::topics::command::{ORIGINAL_NAME, RESTORED};
 use thane_core::topics::command::{TopicAnswer, TopicCommand};
 pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
 pub use thane_core::topics::settings::{
     Authority, Keep, Order, Settings, Shard, Start, Token, Words,
 };
+use thane_core::topics::{BEGIN_REBUILD, NUMBER, View};
 pub use thane_core::topics::{
     Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
 };
@@ -103,7 +103,7 @@ pub(crate) fn register(registry: &mut Registry, view: View, has_storage: bool) {
     registry.state(Orderer::default());
     let notifier = Notifier::default();
     registry.state(notifier.subscribe(has_storage, Arc::clone(&registry.pacer)));
-    registry.layer(thane_core::topics::NUMBER, Arc::new(notifier));
+    registry.layer(NUMBER, Arc::new(notifier));
 }
 
 /// The error of [`Topic::try_publish`] for a topic with a total order.
@@ -214,6 +214,18 @@ impl Node {
         })
         .await
         .map(drop)
+    }
+
+    /// Prepares for the restore of another cluster's backup, which was taken at this Unix time in
+    /// milliseconds. Topics that are created afterward supersede those of absent members.
+    ///
+    /// # Errors
+    /// See [`Node::create_topic`].
+    #[doc(hidden)]
+    pub async fn begin_rebuild(&self, backup_time: u64) -> Result<(), CommandError> {
+        let command = [BEGIN_REBUILD, &backup_time.to_be_bytes()].concat();
+        self.command_layer(NUMBER, command).await?;
+        self.commit_topics("the restore was announced").await
     }
 
     /// Deletes a topic and its messages, on all members.

@@ -150,7 +150,11 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
 
     let new = voter(&folders, "new");
     assert_eq!(json(&new, &format!("backup restore {file}"))["messages"], 2);
-    assert!(fencing_token(&new) > last_token);
+    let rebuilt_token = fencing_token(&new);
+    assert!(rebuilt_token > last_token);
+    let rebuilt_again = voter(&folders, "again");
+    run(&rebuilt_again, &format!("backup restore {file}"));
+    assert!(fencing_token(&rebuilt_again) > rebuilt_token);
     assert_eq!(
         [
             run(&new, "kv -consistent get limit"),
@@ -175,7 +179,7 @@ fn a_new_cluster_gets_all_sections_and_higher_fencing_tokens_than_a_clock_would_
 }
 
 #[test]
-fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
+fn a_member_that_missed_a_rebuild_archives_its_topics() {
     let folders = Folders::new();
     let file = folders.of("backup");
     let data_dir = format!("-data-dir={}", folders.of("away"));
@@ -187,14 +191,19 @@ fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
         // A topic that was created twice has a higher version than a new one.
         "topics create jobs",
         "topics delete jobs",
-        "topics create jobs -order=total",
+        "topics create jobs",
+        "topics create alerts",
         "publish ledger saved",
         &format!("backup save {file}"),
+        "topics delete alerts",
+        "topics create late -order=total",
+        "publish late unsaved",
         "publish ledger unsaved",
     ] {
         run(&old, command);
     }
     wait_until_said(&away, &history("ledger"), "unsaved");
+    wait_until_said(&away, &history("late"), "unsaved");
     // This returns once everything before it is on disk.
     run(&away, "topics create synced");
     drop((away, old));
@@ -203,6 +212,7 @@ fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
     let new = voter(&folders, "a");
     run(&new, &format!("backup restore {file}"));
     run(&new, "publish jobs rebuilt");
+    run(&new, "publish alerts rebuilt");
     let returned = agent("away", Some(&new), &[&data_dir]);
     wait_until_said(&returned, &["topics", "list"], "ledger.old1");
     wait_until_said(&new, &["topics", "list"], "synced");
@@ -214,7 +224,9 @@ fn a_member_that_missed_a_rebuild_archives_its_ordered_topics() {
         "{ledger}"
     );
     wait_until_said(&new, &history("jobs"), "rebuilt");
+    wait_until_said(&returned, &history("alerts"), "rebuilt");
     wait_until_said(&returned, &history("ledger.old1"), "unsaved");
+    wait_until_said(&returned, &history("late.old1"), "unsaved");
     fails(&returned, "publish ledger.old1 more", "archived");
 
     let file = folders.of("with-archive");

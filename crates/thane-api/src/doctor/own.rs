@@ -540,12 +540,12 @@ fn topics(view: &View) -> Vec<Finding> {
             format!("topic {topic}"),
             format!(
                 "holds the messages of a conflicting topic named {was}, which was created \
-                 separately from the one that the cluster now uses"
+                 separately from the cluster's, or before a backup was restored"
             ),
             format!(
-                "Read them with 'thane subscribe {topic} -from=oldest', and republish any that \
-                 other members need. Then run 'thane topics delete {topic}' to delete them from \
-                 this agent."
+                "Read them before they expire, with 'thane subscribe {topic} -from=oldest \
+                 -until-now', and republish any that {was} is missing. Then run 'thane topics \
+                 delete {topic}' to delete them from this agent."
             ),
         )
     });

@@ -38,6 +38,7 @@ mod log;
 mod messages;
 mod optimistic;
 mod persistence;
+mod rebuild;
 mod registry;
 mod relocation;
 mod rollback;
@@ -75,6 +76,8 @@ pub use self::log::{Delivery, GapReason, SequencedBy};
 use self::messages::{Packet, Part, SyncMessage};
 use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
+#[doc(hidden)]
+pub use self::rebuild::BEGIN_REBUILD;
 use self::registry::{Definition, Registry};
 pub(crate) use self::relocation::{
     persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
@@ -372,7 +375,9 @@ impl Layer for Topics {
     ) -> Heard {
         let heard = match Packet::read(&Bytes::copy_from_slice(message)) {
             Err(_malformed) => Heard::Malformed,
-            Ok(Packet::Definition(definition)) if self.define(cx, &definition, false) => {
+            Ok(Packet::Definition(definition))
+                if self.receive_definition(cx, &definition, false) =>
+            {
                 Heard::News
             }
             Ok(Packet::Definition(_)) => Heard::Again,
@@ -423,6 +428,11 @@ impl Layer for Topics {
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         if command == TRACK_FRESHNESS {
             self.judge.get_or_insert_default();
+            return Ok(Bytes::new());
+        }
+        if let Some(Ok(time)) = command.strip_prefix(BEGIN_REBUILD).map(TryInto::try_into) {
+            self.begin_rebuild(cx, u64::from_be_bytes(time));
+            self.persist_and_notify(cx);
             return Ok(Bytes::new());
         }
         execute_judged::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())

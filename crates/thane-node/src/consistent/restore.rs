@@ -26,7 +26,8 @@ const RETRY: Duration = Duration::from_millis(100);
 /// When a backup is restored into a different cluster, revisions continue this far above the
 /// backup's revision. The original cluster kept issuing fencing tokens after the backup. If its
 /// revisions were ahead of the clock, only this margin keeps those tokens from being reissued.
-const REVISION_MARGIN: u64 = 1_000_000_000;
+#[doc(hidden)]
+pub const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// A request to the leader during a restore. Repeating one is harmless.
 ///

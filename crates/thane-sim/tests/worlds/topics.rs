@@ -4,6 +4,7 @@ mod aging;
 mod cluster;
 mod cursors;
 mod definitions;
+mod rebuild;
 
 use std::time::Duration;
 

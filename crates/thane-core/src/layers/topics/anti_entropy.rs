@@ -278,7 +278,7 @@ impl Topics {
                 .iter()
                 .flatten()
                 .any(|(topic, digest)| *topic == id && *digest != 0);
-            if self.define(cx, definition, is_used) {
+            if self.receive_definition(cx, definition, is_used) {
                 _ = cx.spread(&super::Packet::definition(definition));
             }
         }

@@ -29,7 +29,9 @@ impl Archive {
             return None;
         }
         let mut settings = topic.normalized_settings();
-        settings.insert(ORIGINAL_NAME.to_owned(), topic.name.clone());
+        settings
+            .entry(ORIGINAL_NAME.to_owned())
+            .or_insert_with(|| topic.name.clone());
         let mut names = (1_u32..).map(|number| {
             let end = format!(".old{number}");
             let room = NAME_BYTES_MAX - end.len();

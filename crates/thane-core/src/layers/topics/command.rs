@@ -26,11 +26,6 @@ pub use self::TopicCommand as Command;
 #[doc(hidden)]
 pub const ORIGINAL_NAME: &str = "was";
 
-/// A word that marks [`TopicCommand::Create`] as part of a restore, and is not stored as a setting.
-/// The new topic supersedes one of the same name that an absent member still has.
-#[doc(hidden)]
-pub const RESTORED: &str = "(restored)";
-
 /// A command from the application to the topics layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicCommand {

@@ -7,11 +7,34 @@ use super::log::Log;
 use super::messages::Packet;
 use super::registry::{Change, Definition, Used};
 use super::settings::Settings;
-use super::{Topic, Topics, authority};
+use super::{Topic, Topics, authority, rebuild};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 
 impl Topics {
+    /// Like [`Topics::define`], but for a definition from another member.
+    pub(super) fn receive_definition(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        definition: &Definition,
+        is_used: bool,
+    ) -> bool {
+        // Other members do not know which names this member's archives have.
+        if !definition.is_deleted
+            && let Some(archived) = self.archive.remove(&definition.name)
+            && let Some(topic) = self.by_id.remove(&archived.id())
+        {
+            self.persistence.topic_deleted(archived.id());
+            self.persistence.definition_changed(&archived.name);
+            self.archive_topic(cx, &archived, topic);
+        }
+        let is_new = self.define(cx, definition, is_used);
+        if is_new && definition.name == rebuild::NAME {
+            self.retire_ordered_topics(cx);
+        }
+        is_new
+    }
+
     /// Merges a definition into the registry. `is_used` means that its topic has messages
     /// elsewhere. Returns whether the definition should be spread.
     pub(super) fn define(
@@ -99,11 +122,15 @@ impl Topics {
                     )
                 });
             }
-            let is_restored = before
-                .as_ref()
-                .is_some_and(|previous| winner.may_be_restored_over(previous));
-            let archives = is_draft || is_restored || matches!(change, Change::Replaced(_));
-            self.apply(cx, &winner, before.as_ref(), archives);
+            if let Some((old, before)) = self.apply(cx, &winner, before.as_ref()).zip(before) {
+                let is_adopted = is_draft && self.adopt_draft(cx, &old, &winner);
+                let is_conflict = is_draft
+                    || matches!(change, Change::Replaced(_))
+                    || self.floor().separates(&before, &winner);
+                if is_conflict && !is_adopted {
+                    self.archive_topic(cx, &before, old);
+                }
+            }
             self.retry_unresolved(cx);
         }
         if winner == *definition {
@@ -115,18 +142,16 @@ impl Topics {
         false
     }
 
-    /// Applies a new definition. `archives` means that the old topic was not deleted, so its
-    /// messages are archived.
+    /// Applies a new definition. Returns the old topic, unless the new one has its messages.
     fn apply(
         &mut self,
         cx: &mut LayerContext<'_>,
         new: &Definition,
         before: Option<&Definition>,
-        archives: bool,
-    ) {
+    ) -> Option<Topic> {
         let name = &new.name;
         let id = new.id();
-        let old = before.and_then(|previous| Some((previous, self.by_id.remove(&previous.id())?)));
+        let old = before.and_then(|previous| self.by_id.remove(&previous.id()));
         if let Some(before) = before.filter(|previous| previous.id() != id) {
             self.persistence.topic_deleted(before.id());
         }
@@ -140,42 +165,38 @@ impl Topics {
                 && topic.settings.token == settings.token
         };
         match (settings, old) {
-            (Some(Ok(settings)), Some((_, mut topic)))
+            (Some(Ok(settings)), Some(mut topic))
                 if same(&topic, &settings) && topic.settings.order == settings.order =>
             {
                 topic.log.set_retention(settings.keep);
                 self.by_id.insert(id, Topic { settings, ..topic });
+                None
             }
-            (Some(Ok(settings)), old) => {
+            (Some(Ok(settings)), mut old) => {
                 // The disk may hold its messages in a different order.
                 self.persistence.topic_deleted(id);
-                if old.as_ref().is_some_and(|(_, old)| same(old, &settings)) {
+                let reordered = old.take_if(|old| same(old, &settings));
+                if reordered.is_some() {
                     // The messages get new positions, which invalidates all cursors.
                     self.generations.forget();
                     self.begin_generation(cx);
                 }
                 let mut topic = self.new_topic(cx, name, settings);
-                match old {
-                    Some((_, old)) if same(&old, &settings) => {
-                        topic.next = old.next;
-                        topic.last = old.last;
-                        for batch in old.log.into_batches() {
-                            topic.log.insert(&batch, cx.now());
-                        }
-                        self.persistence.topic_changed(id);
+                if let Some(old) = reordered {
+                    topic.next = old.next;
+                    topic.last = old.last;
+                    for batch in old.log.into_batches() {
+                        topic.log.insert(&batch, cx.now());
                     }
-                    Some((before, old)) if archives => self.archive_topic(cx, before, old),
-                    _ => {}
+                    self.persistence.topic_changed(id);
                 }
                 self.by_id.insert(id, topic);
                 self.notify_subscribers(id);
                 self.claim_key(cx);
+                old
             }
             (settings, old) => {
                 self.persistence.topic_deleted(id);
-                if let Some((before, old)) = old.filter(|_| archives && !new.is_deleted) {
-                    self.archive_topic(cx, before, old);
-                }
                 if let Some(Err(problem)) = settings {
                     cx.counters().topic_posts_undelivered += 1;
                     cx.notice(Level::Warn, "topic_not_understood", || {
@@ -184,6 +205,7 @@ impl Topics {
                 }
                 // Wake any subscribers that are waiting for messages.
                 cx.tell(name.as_bytes());
+                old
             }
         }
     }
@@ -221,9 +243,9 @@ impl Topics {
         cx.notice(Level::Warn, "topic_set_aside", || {
             format!(
                 "{messages} messages of a conflicting topic {name:?} were archived here as \
-                     {new_name:?}, because another member's topic has that name; read them with \
-                     'thane subscribe {new_name} -from=oldest', and delete them with 'thane topics \
-                     delete {new_name}'"
+                     {new_name:?}, because another member's topic has that name, or a backup was \
+                     restored; read them with 'thane subscribe {new_name} -from=oldest', and \
+                     delete them with 'thane topics delete {new_name}'"
             )
         });
         if self.persistence.is_on() {

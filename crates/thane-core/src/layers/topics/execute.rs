@@ -6,7 +6,7 @@ use thane_wire::SortExt;
 use super::authority::{self};
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_topic_name};
 use super::command::{
-    Cursor, Moved, OVERLAP, REDEFINED, RESTORED, StartAt, Summary, TopicAnswer, TopicCommand,
+    Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand,
 };
 use super::forgetting::Compared;
 use super::generations::{self, Generations};
@@ -16,7 +16,7 @@ use super::log::{Delivery, Log, WITHOUT_HISTORY};
 use super::registry::Definition;
 use super::settings::{Order, Settings, Token, Words};
 use super::version_vector::PortableCursor;
-use super::{Packet, Topic, Topics};
+use super::{Packet, Topic, Topics, rebuild};
 use crate::api::measure::Measure;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
@@ -106,14 +106,13 @@ impl Topics {
         &mut self,
         cx: &mut LayerContext<'_>,
         name: String,
-        mut words: Words,
+        words: Words,
     ) -> Result<TopicAnswer, Error> {
-        if !is_topic_name(&name) || name == authority::NAME {
+        if !is_topic_name(&name) || name == authority::NAME || name == rebuild::NAME {
             return Err(Error::invalid(format!(
                 "{name:?} is not a valid topic name: it must have 1 to 128 bytes and no spaces"
             )));
         }
-        let is_restored = words.remove(RESTORED).is_some();
         let settings = Settings::from_words(&words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
             return Err(Error::invalid(
@@ -154,10 +153,8 @@ impl Topics {
                 super::limits::TOPICS_MAX
             )));
         }
-        let mut version = known.map_or(1, |definition| definition.version + 1);
-        if is_restored {
-            version = version.max(Definition::restored_version(self.clock(cx.now())));
-        }
+        let previous = known.map_or(0, |definition| definition.version);
+        let version = previous.max(self.floor().version) + 1;
         let by = cx.own_name().to_string();
         let definition = Definition {
             name,

@@ -5,8 +5,9 @@ use std::time::Duration;
 /// Maximum number of topics in a cluster, including the tombstones of deleted topics. The oldest
 /// tombstones are evicted first.
 pub const TOPICS_MAX: usize = 1024;
-/// Maximum number of archived topics on one member.
-pub const ARCHIVED_MAX: usize = 64;
+/// Maximum number of archived topics on one member. A member that has missed a rebuild of its
+/// cluster may have to archive every topic.
+pub const ARCHIVED_MAX: usize = 2 * TOPICS_MAX;
 /// Maximum length of a topic's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
 /// Maximum size of an encoded definition, in bytes. All definitions together fit in one

@@ -296,6 +296,15 @@ impl Log {
         !self.senders.is_empty() || self.era() > 0
     }
 
+    /// Returns whether no member has published, as opposed to the history not having arrived yet.
+    pub(crate) fn is_certainly_unused(&self) -> bool {
+        self.has_history && !self.is_used()
+    }
+
+    pub(crate) fn delivered_batches(&self) -> impl Iterator<Item = &MessageBatch> {
+        self.entries.iter().filter_map(Entry::delivered)
+    }
+
     /// Delivers all waiting batches, since nothing more will arrive.
     pub(crate) fn close(&mut self, now: Time) {
         self.give_up_all(now);

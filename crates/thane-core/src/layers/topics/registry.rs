@@ -28,10 +28,6 @@ const NUMBERS: [&str; 3] = ["keep", "keep-bytes", "keep-seconds"];
 const ZEROS_MAX: usize = 32;
 /// The tombstone setting that holds the time of deletion, in milliseconds since the Unix epoch.
 const DELETED: &str = "deleted";
-/// The range of versions with which a restored topic begins. Deleting and creating a topic never
-/// reaches the minimum, and there is room for both above the maximum.
-const RESTORED_VERSION_MIN: u32 = 1 << 24;
-const RESTORED_VERSION_MAX: u32 = u32::MAX / 2 - RESTORED_VERSION_MIN;
 
 /// The definition of a topic, or its tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,29 +43,19 @@ pub(crate) struct Definition {
 }
 
 impl Definition {
-    /// The tombstone of this topic.
-    pub(crate) fn deleted(&self, by: String, time: u64) -> Self {
-        let settings = [(DELETED.to_owned(), time.to_string())].into();
+    pub(crate) fn tombstone(name: String, version: u32, by: String, time: u64) -> Self {
         Self {
-            name: self.name.clone(),
-            version: self.version + 1,
+            name,
+            version,
             by,
             is_deleted: true,
-            settings,
+            settings: [(DELETED.to_owned(), time.to_string())].into(),
         }
     }
 
-    /// The version of a topic that is restored at this time. A rebuilt cluster does not know the
-    /// versions that absent members have, so only the clock can put it above an earlier restore.
-    pub(crate) fn restored_version(unix_ms: u64) -> u32 {
-        // Steps of two seconds last beyond the year 2100.
-        let steps = u32::try_from(unix_ms / 2000).unwrap_or(u32::MAX);
-        steps.clamp(RESTORED_VERSION_MIN, RESTORED_VERSION_MAX)
-    }
-
-    /// Returns whether a restore, and not a deletion, may have replaced `previous` with this topic.
-    pub(crate) fn may_be_restored_over(&self, previous: &Self) -> bool {
-        self.version >= RESTORED_VERSION_MIN && self.version > previous.version + 2
+    /// The tombstone of this topic.
+    pub(crate) fn deleted(&self, by: String, time: u64) -> Self {
+        Self::tombstone(self.name.clone(), self.version + 1, by, time)
     }
 
     /// The topic's ID in messages. A re-created topic gets a different ID.
@@ -136,7 +122,7 @@ impl Definition {
     }
 
     /// When the topic was deleted, or 0 if an older release deleted it.
-    fn deleted_at(&self) -> u64 {
+    pub(crate) fn deleted_at(&self) -> u64 {
         self.settings
             .get(DELETED)
             .and_then(|time| time.parse().ok())

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use thane::access::{Access, Level, Need, Record};
-use thane::consistent::{ConsistentKv, KeysBackup};
+use thane::consistent::{ConsistentKv, KeysBackup, Position, REVISION_MARGIN};
 use thane::identity::Admitted;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
 use thane::{Error, ErrorKind, Node};
 use thane_api::backup::{self, Backup, TopicHistory};
 use thane_api::documents::deletions::Deletions;
+use thane_term::local_time::unix_ms;
 use thane_wire::rpc::{RestoreBackup, RestoreReport, RestoreStatus};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
@@ -94,6 +95,8 @@ impl Restore {
 struct Plan {
     consistent: Option<(ConsistentKv, KeysBackup)>,
     above: u64,
+    /// The node and the backup's time, if the cluster may have been rebuilt since the backup.
+    rebuild: Option<(Node, u64)>,
     /// The system store, if the restore rolls back data that may have been copied from Consul.
     migrated: Option<Kv>,
     store: Option<Section>,
@@ -141,6 +144,8 @@ impl Caller {
     ) -> Result<Restore, Error> {
         let slot = self.call(Reserve::Restore).await?;
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
+        let position = backup.consistent.as_ref().map(|keys| keys.position);
+        let created = backup.manifest.created_ms();
         select(&mut backup, &options.only)?;
         store::limit_lifetimes(&mut backup);
         if options.only.is_empty() {
@@ -150,12 +155,20 @@ impl Caller {
             "the backup that {:?} took at {:?}",
             backup.manifest.member, backup.manifest.created
         );
-        let plan = Plan {
+        let mut plan = Plan {
             above: options.above,
             ..self.plan(backup).await?
         };
-        if options.only.is_empty() {
+        let may_rebuild = plan.consistent.is_some() || plan.topics.is_some();
+        let is_own = may_rebuild && Box::pin(self.has_history(position)).await?;
+        if options.only.is_empty() && !is_own {
             plan.ensure_same_cluster()?;
+        }
+        if may_rebuild && !is_own {
+            let revision = position.unwrap_or_default().revision;
+            let age = unix_ms().saturating_sub(created);
+            plan.above = plan.above.max(rebuilt_revision(revision, age));
+            plan.rebuild = Some((self.call(OpenNode).await?, created));
         }
 
         let (show, activity) = watch::channel(String::new());
@@ -170,6 +183,21 @@ impl Caller {
             result
         });
         Ok(Restore { activity, task })
+    }
+
+    /// Returns whether the voters recognize a backup's position as part of their own log.
+    async fn has_history(&mut self, position: Option<Position>) -> Result<bool, Error> {
+        let Some(position) = position.filter(|position| position.epoch != 0) else {
+            return Ok(false);
+        };
+        if !has_voters(&self.call(OpenNode).await?).await? {
+            return Ok(false);
+        }
+        // Topics can be restored without a quorum.
+        let keys = self
+            .call(OpenConsistentKeys(Consistency::Linearizable))
+            .await;
+        Ok(keys.is_ok_and(|kv| kv.read(|store| store.includes(position))))
     }
 
     /// If the cluster does not have a section's feature, the section is skipped if it is empty, and
@@ -297,6 +325,15 @@ impl Caller {
     }
 }
 
+/// The revision above which a rebuilt cluster continues. It grows with the backup's age, so that a
+/// second rebuild from one backup does not repeat the fencing tokens of the first.
+fn rebuilt_revision(saved: u64, age_ms: u64) -> u64 {
+    // Revisions follow the clock at twice this rate, so the clock has taken over at the maximum age.
+    const REVISIONS_PER_MS: u64 = 50;
+    const AGE_MS_MAX: u64 = REVISION_MARGIN / REVISIONS_PER_MS;
+    saved.saturating_add(REVISION_MARGIN + age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS)
+}
+
 /// Rejects the backup of another cell, which is more often a mix-up of files or addresses than a
 /// migration.
 fn ensure_same_cell(node: &Node, backup: &Backup) -> Result<(), Error> {
@@ -367,15 +404,12 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
 }
 
 impl Plan {
-    /// Rejects a backup that would delete every key of the cluster, unless the voters recognize it
-    /// as their own. Clusters have no ID, so this is the sign of a mix-up.
+    /// Rejects a backup that would delete every key of the cluster. Clusters have no ID, so this is
+    /// the sign of a mix-up.
     fn ensure_same_cluster(&self) -> Result<(), Error> {
         let mut present = Vec::new();
         let mut saved = BTreeSet::new();
         if let Some((kv, keys)) = &self.consistent {
-            if keys.position.epoch != 0 && kv.read(|store| store.includes(keys.position)) {
-                return Ok(());
-            }
             present.extend(kv.backup().pairs.into_iter().map(|pair| pair.key));
             saved.extend(keys.pairs.iter().map(|pair| &*pair.key));
         }
@@ -425,6 +459,12 @@ impl Plan {
         show: &(dyn Fn(String) + Sync),
     ) -> Result<(), Error> {
         let mut deletions = Deletions::default();
+        // An agent that is cut off may not know all topics, and would have the others archived.
+        if let Some((node, backup_time)) = &self.rebuild
+            && node.topics_freshness() == thane::Freshness::Current
+        {
+            node.begin_rebuild(*backup_time).await?;
+        }
         if let Some(system) = &self.migrated {
             migration::record_restore(system).await?;
         }

@@ -163,14 +163,7 @@ pub(super) async fn restore(
 /// Moves expiry times back if the backup seems to be from the future, so that no key gets more time
 /// than it had left.
 pub(super) fn limit_lifetimes(backup: &mut Backup) {
-    let created = backup
-        .manifest
-        .created
-        .parse()
-        .map_or(0, jiff::Timestamp::as_millisecond);
-    let ahead = u64::try_from(created)
-        .unwrap_or_default()
-        .saturating_sub(unix_ms());
+    let ahead = backup.manifest.created_ms().saturating_sub(unix_ms());
     for at in backup
         .store
         .iter_mut()

@@ -5,7 +5,7 @@
 //! cannot be undone, so a restore never removes or repeats a message.
 
 use bytes::Bytes;
-use thane::topics::{Delivery, ORIGINAL_NAME, Order, RESTORED, Settings, Summary, Topic, Words};
+use thane::topics::{Delivery, ORIGINAL_NAME, Order, Settings, Summary, Topic, Words};
 use thane::{Error, ErrorCode, Node};
 use thane_api::backup::{Message, TopicHistory};
 use thane_term::local_time::unix_ms;
@@ -119,7 +119,7 @@ pub(super) async fn restore(
         show(format!("Restoring topic {number} of {}", topics.len()));
         let missing = match summary(node, &topic.name).await? {
             None => {
-                create(node, topic).await?;
+                node.create_topic(&topic.name, words(topic)).await?;
                 Some(&topic.messages[..])
             }
             Some(existing) if existing.settings == words(topic) => {
@@ -141,17 +141,6 @@ pub(super) async fn restore(
     report.topics = Some(restored);
     report.messages = Some(published);
     Ok(())
-}
-
-async fn create(node: &Node, topic: &TopicHistory) -> Result<(), Error> {
-    let mut words = words(topic);
-    // New voters reuse the old numbers, so an absent member's messages must never merge with these.
-    let is_numbered = settings(topic)?.order == Order::Total && has_voters(node).await?;
-    // A topic with the ID of an archive would overwrite it.
-    if is_numbered || topic.settings.contains_key(ORIGINAL_NAME) {
-        words.insert(RESTORED.to_owned(), String::new());
-    }
-    Ok(node.create_topic(&topic.name, words).await?)
 }
 
 /// Returns the saved messages to append to an existing topic, or `None` if the topic has changed
