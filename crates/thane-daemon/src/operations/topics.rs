@@ -215,7 +215,11 @@ impl Operation for ReadTopic {
         };
         let mut answer = Vec::new();
         for (item, behind) in items {
+            let had_vector = cursor.read.is_some();
             cursor.advance(&item, behind);
+            if had_vector && cursor.read.is_none() {
+                note = why_moved(Moved::OtherTopic);
+            }
             answer.push(message(item, cursor.to_string()));
         }
         Ok(TopicPart {

@@ -50,6 +50,10 @@ fn mark(topic: u64) -> u64 {
     (mix(topic) % MARKS + 1) << POSITION_BITS
 }
 
+fn mark_of(cursor: &Cursor) -> u64 {
+    cursor.position & !(POSITION | WITHOUT_HISTORY)
+}
+
 /// Returns the number that identifies a generation and topic in cursors.
 fn log(number: u32, topic: u64) -> u32 {
     mix(topic ^ u64::from(number)) as u32
@@ -114,13 +118,18 @@ impl Generations {
     /// Returns whether a cursor could belong to this topic. Cursors in the first format do not
     /// identify their topic.
     pub(super) fn is_of(cursor: &Cursor, topic: u64) -> bool {
-        let theirs = cursor.position & !(POSITION | WITHOUT_HISTORY);
+        let theirs = mark_of(cursor);
         theirs == 0 || theirs == mark(topic)
+    }
+
+    /// Returns whether two cursors could belong to the same topic.
+    pub(super) fn share_topic(one: &Cursor, other: &Cursor) -> bool {
+        mark_of(one) == 0 || mark_of(one) == mark_of(other)
     }
 
     /// Returns the local generation that issued a cursor.
     pub(super) fn generation_of(&self, cursor: &Cursor, topic: u64) -> Option<u32> {
-        let is_first_format = cursor.position & !(POSITION | WITHOUT_HISTORY) == 0;
+        let is_first_format = mark_of(cursor) == 0;
         let in_cursor = |number| {
             if is_first_format {
                 number

@@ -13,6 +13,7 @@ use thane_wire::wire::{Reader, Wire, Writer};
 
 use super::batch::Sender;
 use super::command::Cursor;
+use super::generations::Generations;
 use super::log::{Delivery, SequencedBy};
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
 
@@ -257,6 +258,10 @@ impl From<Cursor> for PortableCursor {
 impl PortableCursor {
     /// Advances past an item that was read. `cursor` is the position after the item.
     pub fn advance(&mut self, item: &Delivery, cursor: Cursor) {
+        // A topic that was created again reuses the numbers in the vector.
+        if !Generations::share_topic(&self.cursor, &cursor) {
+            self.read = None;
+        }
         self.cursor = cursor;
         let (
             Delivery::Message {
