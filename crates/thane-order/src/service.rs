@@ -301,11 +301,11 @@ const UNHEARD_MAX: u64 = 1_000_000;
 
 /// Advice for the operator when all voters have lost their disks. Only the operator can know
 /// whether one of the disks still exists.
-fn recovery_advice(name: &str, highest: u64) -> String {
+fn recovery_advice(highest: u64) -> String {
     format!(
         "{LOST_LOG}. Ordering is suspended so that no message or sequence number is lost. If a \
          voter's old -data-dir still exists, start the voter with it. If all are permanently lost, \
-         choose only one voter, stop its agent, run 'thane voters recover -node={name} -above={} \
+         choose only one voter, stop its agent, run 'thane voters recover -node=NAME -above={} \
          DIR' on its -data-dir, and start it again. If 'thane backup inspect' shows a higher \
          revision for your latest backup, use that number, or indexes can become too long for Lua \
          clients. If two groups of agents were started with different -voters, give all of them \
@@ -406,7 +406,7 @@ async fn bootstrap<M: Member>(
                         "the cluster's voters are now {voters}, so this member does not start a \
                          new log; set -voters={voters} and restart it"
                     ),
-                    None => recovery_advice(&member.name(), highest),
+                    None => recovery_advice(highest),
                 });
             }
             // One voter initializes Raft, and replicates the configuration to the others.

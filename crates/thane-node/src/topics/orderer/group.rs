@@ -182,8 +182,8 @@ impl Client {
                 format!(
                     "the voters assigned number {first}, which an earlier message already has: \
                      their log has lost messages that this member has, so subscribers will not \
-                     receive this one; publish it again, and if all voters lost their disks, run \
-                     'thane voters recover -above' first"
+                     receive this one; publish it again, and if this repeats, save the topic's \
+                     messages, and delete and re-create it"
                 )
             } else if distrusts_key
                 && item.topic != KEYS_TOPIC
