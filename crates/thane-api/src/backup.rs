@@ -117,6 +117,9 @@ struct Meta {
     thane: Option<Manifest>,
 }
 
+/// Precedes a warning in the last activity that an agent reports for a restore.
+pub const RESTORE_WARNING: &str = "Warning: ";
+
 impl Manifest {
     /// Creates the manifest for a backup that `node` is taking now.
     pub fn now(node: &thane::Node) -> Self {

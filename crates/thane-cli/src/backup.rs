@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
 use std::path::Path;
 
-use thane_api::backup::Summary;
+use thane_api::backup::{RESTORE_WARNING, Summary};
 use thane_api::client::{Client, RpcError};
 use thane_api::documents::backup::RestoreDocument;
 use thane_api::documents::deletions::Deletions;
@@ -223,12 +223,17 @@ fn restore(parsed: &Parsed, output: &mut Output) -> CommandResult {
         }
     };
     drop(progress);
+    let mut parts = activity.splitn(2, RESTORE_WARNING);
+    let summary = parts.next().unwrap_or_default().trim_end();
+    if let Some(warning) = parts.next() {
+        warn(warning);
+    }
     match format {
         Format::Json => output.json(&RestoreDocument::of(report)),
         Format::Text => {
             report::restored(&report, output)?;
-            if Deletions::is_summary(&activity) {
-                output.line(&activity)?;
+            if Deletions::is_summary(summary) {
+                output.line(summary)?;
             }
             Ok(())
         }

@@ -55,10 +55,10 @@ pub use thane_core::topics::keys::{MemberKey, PublicKey, Trust};
 pub use thane_core::topics::settings::{
     Authority, Keep, Order, Settings, Shard, Start, Token, Words,
 };
-use thane_core::topics::{BEGIN_REBUILD, NUMBER, View};
 pub use thane_core::topics::{
     Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
 };
+use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
 use tokio::sync::{Mutex, watch};
@@ -218,14 +218,20 @@ impl Node {
 
     /// Prepares for the restore of another cluster's backup, which was taken at this Unix time in
     /// milliseconds. Topics that are created afterward supersede those of absent members.
+    /// Returns the existing topics that do not.
     ///
     /// # Errors
     /// See [`Node::create_topic`].
     #[doc(hidden)]
-    pub async fn begin_rebuild(&self, backup_time: u64) -> Result<(), CommandError> {
-        let command = [BEGIN_REBUILD, &backup_time.to_be_bytes()].concat();
-        self.command_layer(NUMBER, command).await?;
-        self.commit_topics("the restore was announced").await
+    pub async fn begin_rebuild(
+        &self,
+        backup_time: u64,
+        names: Vec<String>,
+    ) -> Result<Vec<String>, CommandError> {
+        let command = thane_wire::wire::encode(&RebuildCommand::Begin { backup_time, names });
+        let response = self.command_layer(NUMBER, command).await?;
+        self.commit_topics("the restore was announced").await?;
+        thane_wire::wire::decode(&response).map_err(|error| unexpected(&error))
     }
 
     /// Deletes a topic and its messages, on all members.

@@ -232,7 +232,11 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
     let file = folders.of("with-archive");
     run(&returned, &format!("backup save -stale {file}"));
     let other = voter(&folders, "other");
-    run(&other, &format!("backup restore -only=topics {file}"));
+    run(&other, "topics create early");
+    run(&other, "publish early first");
+    let restore = output_of(&other, &["backup", "restore", "-only=topics", &file]);
+    let warning = String::from_utf8_lossy(&restore.stderr);
+    assert!(warning.contains("before the restore: early."), "{warning}");
     wait_until_said(&other, &history("ledger.old1"), "unsaved");
 }
 

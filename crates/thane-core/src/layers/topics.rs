@@ -77,7 +77,7 @@ use self::messages::{Packet, Part, SyncMessage};
 use self::optimistic::EarlyBatches;
 use self::persistence::Persistence;
 #[doc(hidden)]
-pub use self::rebuild::BEGIN_REBUILD;
+pub use self::rebuild::RebuildCommand;
 use self::registry::{Definition, Registry};
 pub(crate) use self::relocation::{
     persisted_members, persisted_voters, remove_all_but_own_key, remove_authority,
@@ -430,10 +430,12 @@ impl Layer for Topics {
             self.judge.get_or_insert_default();
             return Ok(Bytes::new());
         }
-        if let Some(Ok(time)) = command.strip_prefix(BEGIN_REBUILD).map(TryInto::try_into) {
-            self.begin_rebuild(cx, u64::from_be_bytes(time));
+        if let Ok(RebuildCommand::Begin { backup_time, names }) =
+            wire::decode(&Bytes::copy_from_slice(command))
+        {
+            let unprotected = self.begin_rebuild(cx, backup_time, names);
             self.persist_and_notify(cx);
-            return Ok(Bytes::new());
+            return Ok(wire::encode(&unprotected).into());
         }
         execute_judged::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())
     }

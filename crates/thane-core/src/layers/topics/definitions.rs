@@ -123,7 +123,12 @@ impl Topics {
                 });
             }
             if let Some((old, before)) = self.apply(cx, &winner, before.as_ref()).zip(before) {
-                let is_adopted = is_draft && self.adopt_draft(cx, &old, &winner);
+                let is_adopted = if is_draft {
+                    self.republish(cx, &old, &winner, 0)
+                } else {
+                    self.republish_unsaved(cx, &old, &winner);
+                    false
+                };
                 let is_conflict = is_draft
                     || matches!(change, Change::Replaced(_))
                     || self.floor().separates(&before, &winner);

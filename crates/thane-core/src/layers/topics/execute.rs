@@ -41,7 +41,7 @@ impl Topics {
         command: TopicCommand,
     ) -> Result<TopicAnswer, Error> {
         Ok(match command {
-            TopicCommand::Create { name, settings } => self.create(cx, name, settings)?,
+            TopicCommand::Create { name, settings } => self.create(cx, name, &settings)?,
             TopicCommand::Delete { name } => self.delete(cx, &name)?,
             TopicCommand::List => TopicAnswer::Topics(self.list(cx.now())),
             TopicCommand::Keys => TopicAnswer::Keys(self.list_keys(cx)),
@@ -106,14 +106,14 @@ impl Topics {
         &mut self,
         cx: &mut LayerContext<'_>,
         name: String,
-        words: Words,
+        words: &Words,
     ) -> Result<TopicAnswer, Error> {
-        if !is_topic_name(&name) || name == authority::NAME || name == rebuild::NAME {
+        if !is_creatable(&name) {
             return Err(Error::invalid(format!(
                 "{name:?} is not a valid topic name: it must have 1 to 128 bytes and no spaces"
             )));
         }
-        let settings = Settings::from_words(&words).map_err(Error::invalid)?;
+        let settings = Settings::from_words(words).map_err(Error::invalid)?;
         if settings.token == Token::Hmac && cx.keyring().is_empty() {
             return Err(Error::invalid(
                 "token=hmac requires an encrypted cluster; use token=hash, or start the members \
@@ -153,8 +153,7 @@ impl Topics {
                 super::limits::TOPICS_MAX
             )));
         }
-        let previous = known.map_or(0, |definition| definition.version);
-        let version = previous.max(self.floor().version) + 1;
+        let version = self.floor().next_version(known);
         let by = cx.own_name().to_string();
         let definition = Definition {
             name,
@@ -632,6 +631,11 @@ fn find_position(
         log.position_of_time(cursor.time.saturating_sub(OVERLAP)),
         Some(Moved::OtherMember),
     )
+}
+
+/// Returns whether a name is valid, and not reserved.
+pub(super) fn is_creatable(name: &str) -> bool {
+    is_topic_name(name) && name != authority::NAME && name != rebuild::NAME
 }
 
 pub(super) fn unknown_topic(name: &str) -> Error {

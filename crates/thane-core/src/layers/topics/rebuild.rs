@@ -7,21 +7,38 @@
 
 use std::cmp::max;
 
+use thane_wire::wire::wire;
+
 use super::authority::GROUPS_MAX;
 use super::batch::Sender;
+use super::execute::is_creatable;
 use super::registry::Definition;
 use super::settings::{Order, Words};
 use super::{Topic, Topics};
 use crate::layer::LayerContext;
 
-/// The start of an encoded command that precedes a restore from another cluster's backup. The
-/// backup's time follows, as eight big-endian bytes of milliseconds since the Unix epoch.
+/// An encoded command for the agent's restore. Its tag differs from those of all other commands.
 #[doc(hidden)]
-pub const BEGIN_REBUILD: &[u8] = &[66];
+#[derive(Debug)]
+pub enum RebuildCommand {
+    /// Prepares for the restore of another cluster's backup. The response lists the topics that
+    /// the floor cannot protect, because they are already in use.
+    Begin {
+        /// When the backup was taken, in milliseconds since the Unix epoch.
+        backup_time: u64,
+        /// The topics that the restore will create if they are missing.
+        names: Vec<String>,
+    },
+}
+
+wire! {
+    enum RebuildCommand { 66 Begin { backup_time, names } }
+}
 
 /// The name of the [`Floor`] among the topic definitions.
 pub(super) const NAME: &str = "(rebuilt)";
 const TIME: &str = "time";
+const BACKUP_TIME: &str = "backup-time";
 const ORDERED_FROM: &str = "ordered-from";
 /// The setting of a tombstone whose topic no application has deleted.
 const RETIRED: &str = "retired";
@@ -32,16 +49,19 @@ const FLOOR_MIN: u32 = 1 << 24;
 const FLOOR_MAX: u32 = u32::MAX / 2 - FLOOR_MIN;
 /// With this step, floors keep rising beyond the year 2100.
 const MS_PER_VERSION: u64 = 2000;
-/// A version that is further ahead than this implies a floor, which gossip may deliver later.
-const VERSION_STEP_MAX: u32 = 256;
+/// How far below the floor a name is reserved, so that the topic of a concurrent restore wins.
+const RESERVATION_OFFSET: u32 = 4;
+/// A backup's time is rounded down to a multiple of this.
+const BACKUP_TIME_PRECISION_MS: u64 = 1000;
 
 /// The latest rebuild. It travels as a tombstone, which older releases forward but do not list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Floor {
     /// Lower versions may come from the previous cluster.
-    pub(super) version: u32,
+    version: u32,
     /// When the restore began, in milliseconds since the Unix epoch.
     time: u64,
+    backup_time: u64,
     /// The cluster had no totally ordered topic with a lower version.
     ordered_from: u32,
 }
@@ -51,6 +71,7 @@ impl Floor {
         Some(Self {
             version: definition.version,
             time: definition.settings.get(TIME)?.parse().ok()?,
+            backup_time: definition.settings.get(BACKUP_TIME)?.parse().ok()?,
             ordered_from: definition.settings.get(ORDERED_FROM)?.parse().ok()?,
         })
     }
@@ -60,18 +81,37 @@ impl Floor {
         let mut definition = Definition::tombstone(NAME.to_owned(), self.version, by, u64::MAX);
         definition.settings.extend(Words::from([
             (TIME.to_owned(), self.time.to_string()),
+            (BACKUP_TIME.to_owned(), self.backup_time.to_string()),
             (ORDERED_FROM.to_owned(), self.ordered_from.to_string()),
         ]));
         definition
     }
 
+    /// The version of a new topic. The one directly above the floor implies that no application has
+    /// deleted a topic of this name.
+    pub(super) fn next_version(self, tombstone: Option<&Definition>) -> u32 {
+        let previous = tombstone.map_or(self.version, |tombstone| {
+            let was_deleted = !tombstone.settings.contains_key(RETIRED);
+            max(tombstone.version, self.version + u32::from(was_deleted))
+        });
+        previous + 1
+    }
+
     /// Returns whether `new` may replace `previous` although no application has deleted `previous`.
     pub(super) fn separates(self, previous: &Definition, new: &Definition) -> bool {
         let is_deleted_since = new.version == previous.version + 1 && new.deleted_at() >= self.time;
+        // Gossip can deliver a definition before its floor.
+        let successor = previous.version + if new.is_deleted { 1 } else { 2 };
+        let may_have_higher_floor = new.version > FLOOR_MIN && new.version != successor;
         new.settings.contains_key(RETIRED)
             || previous.version < self.version && !is_deleted_since
-            || new.version > max(FLOOR_MIN, previous.version + VERSION_STEP_MAX)
+            || may_have_higher_floor
     }
+}
+
+fn retired(mut tombstone: Definition) -> Definition {
+    tombstone.settings.insert(RETIRED.to_owned(), String::new());
+    tombstone
 }
 
 impl Topic {
@@ -96,10 +136,15 @@ impl Topics {
     }
 
     /// Announces a new floor. Only the time can put it above the floor of a lost cluster.
-    pub(super) fn begin_rebuild(&mut self, cx: &mut LayerContext<'_>, backup_time: u64) {
+    pub(super) fn begin_rebuild(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        backup_time: u64,
+        names: Vec<String>,
+    ) -> Vec<String> {
         // Older releases allow a topic with this name.
         if self.topic(NAME).is_some() {
-            return;
+            return Vec::new();
         }
         let time = max(self.clock(cx.now()), backup_time);
         let steps = u32::try_from(time / MS_PER_VERSION).unwrap_or(u32::MAX);
@@ -119,9 +164,23 @@ impl Topics {
         let floor = Floor {
             version,
             time: self.clock(cx.now()),
+            backup_time,
             ordered_from: versions.fold(version, u32::min),
         };
-        self.announce(cx, &floor.to_definition(cx.own_name().to_string()));
+        let by = cx.own_name().to_string();
+        self.announce(cx, &floor.to_definition(by.clone()));
+
+        // A member that returns during the restore must not be the first to supply a topic.
+        for name in names {
+            if is_creatable(&name) && self.definition(&name).is_none() {
+                let reserved = version - RESERVATION_OFFSET;
+                let tombstone = Definition::tombstone(name, reserved, by.clone(), floor.time);
+                self.announce(cx, &retired(tombstone));
+            }
+        }
+        let existing = self.definitions_where(|_| true).into_iter();
+        let unprotected = existing.filter(|topic| topic.version < FLOOR_MIN);
+        unprotected.map(|topic| topic.name).collect()
     }
 
     /// Archives the topics that the previous cluster's voters have ordered, and frees their names.
@@ -130,52 +189,95 @@ impl Topics {
         let floor = self.floor();
         for topic in self.definitions_where(Topic::has_ordered_messages) {
             if topic.version < floor.ordered_from {
-                let mut tombstone = topic.deleted(topic.by.clone(), floor.time);
-                tombstone.settings.insert(RETIRED.to_owned(), String::new());
+                let tombstone = topic.deleted(topic.by.clone(), floor.time);
                 self.registry.release_draft(&topic.name);
-                self.announce(cx, &tombstone);
+                self.announce(cx, &retired(tombstone));
             }
         }
     }
 
-    /// Publishes the messages of a draft to the topic that has replaced it, and returns whether it
-    /// did. Without the floor, both would have had the same ID, and would have merged.
-    pub(super) fn adopt_draft(
+    /// Adds the messages that this member has published since the backup to the restored topic.
+    pub(super) fn republish_unsaved(
         &mut self,
         cx: &mut LayerContext<'_>,
-        draft: &Topic,
+        old: &Topic,
         new: &Definition,
+    ) {
+        let floor = self.floor();
+        // A higher version means that an application has deleted the topic since.
+        if new.version <= floor.version + 1 {
+            let since = floor.backup_time.saturating_add(BACKUP_TIME_PRECISION_MS);
+            self.republish(cx, old, new, since);
+        }
+    }
+
+    /// Publishes this member's messages again in the topic that has replaced `old`, if the two
+    /// would have merged without a floor. Returns whether that included every message.
+    pub(super) fn republish(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        old: &Topic,
+        new: &Definition,
+        since: u64,
     ) -> bool {
         let is_same_topic = new.version > FLOOR_MIN
-            && draft.settings.order != Order::Total
-            && draft.settings.to_words() == new.normalized_settings();
-        is_same_topic
-            && draft.log.delivered_batches().all(|batch| {
-                let sender = self.sender(cx);
-                let payloads = batch.payloads.clone();
-                self.send(cx, &sender, new.id(), batch.time, Vec::new(), payloads)
-                    .is_ok()
-            })
+            && old.settings.order != Order::Total
+            && old.settings.to_words() == new.normalized_settings();
+        if !is_same_topic {
+            return false;
+        }
+        let sender = self.sender(cx);
+        let mut is_complete = true;
+        for batch in old.log.delivered_batches() {
+            is_complete &= batch.id.sender.member == sender.member
+                && batch.time >= since
+                && self
+                    .send(
+                        cx,
+                        &sender,
+                        new.id(),
+                        batch.time,
+                        Vec::new(),
+                        batch.payloads.clone(),
+                    )
+                    .is_ok();
+        }
+        is_complete
     }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use thane_wire::wire;
 
     use super::*;
 
     #[test]
+    fn a_topic_that_arrives_before_its_floor_is_not_taken_for_a_deletion() {
+        let floor = Floor {
+            version: 900_000_000,
+            ..Floor::default()
+        };
+        let topic = |steps| Definition {
+            is_deleted: false,
+            ..Definition::tombstone("t".into(), floor.version + steps, "a".into(), 0)
+        };
+        assert!(floor.separates(&topic(1), &topic(10)));
+        assert!(!floor.separates(&topic(1), &topic(3)));
+    }
+
+    #[test]
     fn the_first_encoding_of_a_floor_is_read() {
-        let bytes = b"\x95\xa9(rebuilt)\xce\x35\xa4\xe9\x00\xa1a\xc3\x83\xa7deleted\
+        let bytes =
+            b"\x95\xa9(rebuilt)\xce\x35\xa4\xe9\x00\xa1a\xc3\x84\xabbackup-time\xa17\xa7deleted\
                       \xb418446744073709551615\xacordered-from\xa13\xa4time\xad1800000000000";
         let floor = Floor {
             version: 900_000_000,
             time: 1_800_000_000_000,
+            backup_time: 7,
             ordered_from: 3,
         };
-        let definition = wire::decode(&Bytes::from_static(bytes)).unwrap();
+        let definition = thane_wire::wire::decode(&Bytes::from_static(bytes)).unwrap();
         assert_eq!(Floor::from_definition(&definition), Some(floor));
         assert_eq!(floor.to_definition("a".to_owned()), definition);
     }

@@ -459,11 +459,10 @@ impl Plan {
         show: &(dyn Fn(String) + Sync),
     ) -> Result<(), Error> {
         let mut deletions = Deletions::default();
-        // An agent that is cut off may not know all topics, and would have the others archived.
-        if let Some((node, backup_time)) = &self.rebuild
-            && node.topics_freshness() == thane::Freshness::Current
-        {
-            node.begin_rebuild(*backup_time).await?;
+        let mut warning = None;
+        if let Some((node, backup_time)) = &self.rebuild {
+            let saved = self.topics.as_ref().map_or(&[][..], |(_, saved)| saved);
+            warning = topics::begin_rebuild(node, saved, *backup_time).await?;
         }
         if let Some(system) = &self.migrated {
             migration::record_restore(system).await?;
@@ -508,7 +507,9 @@ impl Plan {
         if let Some(section) = &self.store {
             store::mark_complete(&section.kv).await?;
         }
-        if let Some(summary) = deletions.summary() {
+        let notes: Vec<_> = deletions.summary().into_iter().chain(warning).collect();
+        if !notes.is_empty() {
+            let summary = notes.join("\n");
             summary
                 .lines()
                 .for_each(|line| info!(target: "agent", "{line}"));

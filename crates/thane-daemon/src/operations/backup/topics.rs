@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use thane::topics::{Delivery, ORIGINAL_NAME, Order, Settings, Summary, Topic, Words};
-use thane::{Error, ErrorCode, Node};
-use thane_api::backup::{Message, TopicHistory};
+use thane::{Error, ErrorCode, Freshness, Node};
+use thane_api::backup::{Message, RESTORE_WARNING, TopicHistory};
 use thane_term::local_time::unix_ms;
 use thane_wire::rpc::RestoreReport;
 
@@ -105,6 +105,33 @@ pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Er
         }
     }
     Ok(())
+}
+
+/// Protects the cluster's topics from members that still have the data of the backup's cluster.
+/// Returns a warning if that comes too late for some topics.
+pub(super) async fn begin_rebuild(
+    node: &Node,
+    saved: &[TopicHistory],
+    backup_time: u64,
+) -> Result<Option<String>, Error> {
+    // An agent that is cut off may not know all topics, and would have the others archived.
+    let problem = if node.topics_freshness() == Freshness::Current {
+        let names = saved.iter().map(|topic| topic.name.clone()).collect();
+        let unprotected = node.begin_rebuild(backup_time, names).await?;
+        // Without voters, every backup seems to be of another cluster.
+        if unprotected.is_empty() || !has_voters(node).await? {
+            return Ok(None);
+        }
+        let names = unprotected.join(", ");
+        format!("these topics were in use before the restore: {names}")
+    } else {
+        "this agent is cut off from other members".to_owned()
+    };
+    Ok(Some(format!(
+        "{RESTORE_WARNING}{problem}. If you have emptied all data directories to rebuild this \
+         cluster, a member that returns with older data can replace its topics, or mix with them. \
+         Move the data directories of such members aside before they return."
+    )))
 }
 
 pub(super) async fn restore(

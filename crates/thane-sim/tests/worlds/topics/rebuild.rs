@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::topics::authority::{Batch, Reply, Request, Route};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
-use thane_core::topics::{BEGIN_REBUILD, NUMBER};
+use thane_core::topics::{NUMBER, PortableCursor, RebuildCommand};
 use thane_sim::{Crash, Quality};
 
 use super::cluster::{Cluster, payloads, topics_at};
@@ -21,14 +21,17 @@ fn run(cluster: &mut Cluster, at: usize, steps: &str) {
     for step in steps.split_terminator(';') {
         match step.split_whitespace().collect::<Vec<_>>()[..] {
             ["create", name, order] => create(cluster, at, name, order),
-            ["publish", name, text] => publish(cluster, at, name, text),
+            ["publish", name, text] => publish(cluster, at, name, text, 1),
+            ["publish", name, text, day] => publish(cluster, at, name, text, time_of(day)),
             ["delete", name] => {
                 let name = name.to_owned();
                 cluster.ask(at, TopicCommand::Delete { name }).unwrap();
             }
-            ["restore", day] => {
-                let time = (20_000 + day.parse::<u64>().unwrap()) * DAY_MS;
-                let command = [BEGIN_REBUILD, &time.to_be_bytes()].concat();
+            ["restore", day, ref names @ ..] => {
+                let command = thane_wire::wire::encode(&RebuildCommand::Begin {
+                    backup_time: time_of(day),
+                    names: names.iter().map(ToString::to_string).collect(),
+                });
                 let result = cluster.world.command(cluster.hosts[at], |node, now| {
                     node.command_layer(now, NUMBER, &command)
                 });
@@ -38,6 +41,10 @@ fn run(cluster: &mut Cluster, at: usize, steps: &str) {
         }
         cluster.world.run_for(Duration::from_secs(3));
     }
+}
+
+fn time_of(day: &str) -> u64 {
+    (20_000 + day.parse::<u64>().unwrap()) * DAY_MS
 }
 
 fn create(cluster: &mut Cluster, at: usize, name: &str, order: &str) {
@@ -50,7 +57,7 @@ fn create(cluster: &mut Cluster, at: usize, name: &str, order: &str) {
 }
 
 /// In a totally ordered topic, the message gets number 1, as it would from new voters.
-fn publish(cluster: &mut Cluster, at: usize, name: &str, text: &str) {
+fn publish(cluster: &mut Cluster, at: usize, name: &str, text: &str, time: u64) {
     let payloads = vec![Bytes::from(text.to_owned())];
     let routes = TopicCommand::Authority(Request::Routes(vec![name.to_owned()]));
     let Ok(TopicAnswer::Authority(Reply::Routes { routes, .. })) = cluster.ask(at, routes) else {
@@ -70,7 +77,7 @@ fn publish(cluster: &mut Cluster, at: usize, name: &str, text: &str) {
         }),
         _ => TopicCommand::Publish {
             topic: name.to_owned(),
-            time: 1,
+            time,
             payloads,
         },
     };
@@ -239,6 +246,82 @@ fn a_newcomer_contributes_what_it_published_before_it_joined() {
 }
 
 #[test]
+fn a_returning_member_contributes_what_it_published_after_the_backup() {
+    let mut cluster = old_cluster(0);
+    run(
+        &mut cluster,
+        2,
+        "create t sender; publish t saved 1; publish t later 3",
+    );
+    rebuild(&mut cluster);
+    run(
+        &mut cluster,
+        0,
+        "restore 2 t; create t sender; publish t saved",
+    );
+    cluster.world.run_for(Duration::from_secs(60));
+    bring_back(&mut cluster);
+    expect(&mut cluster, REBUILT, &[("t", "later saved")]);
+}
+
+#[test]
+fn a_returning_member_does_not_revive_messages_that_were_deleted_after_a_restore() {
+    let mut cluster = old_cluster(0);
+    run(
+        &mut cluster,
+        2,
+        "create t none; publish t old 3; restore 2 t",
+    );
+    for at in ABSENT {
+        cluster.world.crash(cluster.hosts[at], Crash::Machine);
+    }
+    run(&mut cluster, 0, "delete t; create t none");
+    bring_back(&mut cluster);
+    expect(&mut cluster, REBUILT, &[("t", "")]);
+}
+
+#[test]
+fn a_member_that_returns_during_the_restore_does_not_supply_its_topics() {
+    let mut cluster = reunited(0, "create t none; publish t old", "restore 1 t");
+    expect(&mut cluster, REBUILT, &[]);
+    run(&mut cluster, 0, "create t none; publish t new");
+    expect(&mut cluster, ABSENT, &[("t", "new"), ("t.old1", "old")]);
+}
+
+#[test]
+fn a_cursor_skips_nothing_in_the_topic_that_replaces_its_own() {
+    let resume = |cluster: &mut Cluster, from: &PortableCursor| {
+        let command = TopicCommand::Resume {
+            topic: "t".to_owned(),
+            from: from.clone(),
+            count: 1,
+            bytes: u32::MAX,
+        };
+        let Ok(TopicAnswer::Resumed {
+            start, mut items, ..
+        }) = cluster.ask(0, command)
+        else {
+            panic!("cannot resume from {from}")
+        };
+        (start, items.pop().expect("a message was skipped"))
+    };
+    let mut cluster = old_cluster(0);
+    run(&mut cluster, 0, "create t sender; publish t a; publish t b");
+    let (mut cursor, _) = resume(&mut cluster, &PortableCursor::default());
+    for (steps, expected) in [
+        ("", "a"),
+        ("", "b"),
+        ("delete t; create t sender; publish t c", "c"),
+        ("publish t d", "d"),
+    ] {
+        run(&mut cluster, 0, steps);
+        let (_, (item, next)) = resume(&mut cluster, &cursor);
+        cursor.advance(&item, next);
+        assert_eq!(payloads(&[item]), [expected]);
+    }
+}
+
+#[test]
 fn an_archive_makes_way_for_a_topic_with_its_name() {
     let mut cluster = reunited(0, "create t total; publish t old", "restore 1");
     run(&mut cluster, 0, "create t.old1 none");
@@ -260,7 +343,7 @@ fn hundreds_of_topics_are_archived() {
     for number in 0..200 {
         let name = format!("t{number}");
         create(&mut cluster, 0, &name, "total");
-        publish(&mut cluster, 0, &name, "old");
+        publish(&mut cluster, 0, &name, "old", 1);
     }
     cluster.world.run_for(Duration::from_secs(20));
     rebuild(&mut cluster);
