@@ -118,6 +118,11 @@ impl Topic {
     fn has_ordered_messages(&self) -> bool {
         (0..GROUPS_MAX).any(|group| self.log.end_of(&Sender::authority(group)) > 1)
     }
+
+    fn was_ordered_after(&self, time: u64) -> bool {
+        let mut batches = self.log.delivered_batches();
+        batches.any(|batch| batch.id.sender.is_group() && batch.time > time)
+    }
 }
 
 impl Topics {
@@ -152,8 +157,9 @@ impl Topics {
         let version = max(steps.clamp(FLOOR_MIN, FLOOR_MAX), previous + 1);
 
         // Applications may have started before the restore, and created their topics.
-        for mut unused in self.definitions_where(|topic| topic.log.is_certainly_unused()) {
-            unused.version = max(unused.version, version + 1);
+        let unused = self.definitions_where(|topic| topic.log.is_certainly_unused());
+        for mut unused in unused.into_iter().filter(|it| it.version < FLOOR_MIN) {
+            unused.version = version + 1;
             self.announce(cx, &unused);
             if let Some(topic) = self.by_id.get_mut(&unused.id()) {
                 topic.log.mark_created_locally();
@@ -165,7 +171,8 @@ impl Topics {
             version,
             time: self.clock(cx.now()),
             backup_time,
-            ordered_from: versions.fold(version, u32::min),
+            // A cluster without voters may still join one that has them.
+            ordered_from: self.card().map_or(0, |_| versions.fold(version, u32::min)),
         };
         let by = cx.own_name().to_string();
         self.announce(cx, &floor.to_definition(by.clone()));
@@ -187,8 +194,24 @@ impl Topics {
     /// The current voters would assign the same numbers again.
     pub(super) fn retire_ordered_topics(&mut self, cx: &mut LayerContext<'_>) {
         let floor = self.floor();
-        for topic in self.definitions_where(Topic::has_ordered_messages) {
-            if topic.version < floor.ordered_from {
+        let mut ordered = self.definitions_where(Topic::has_ordered_messages);
+        ordered.retain(|topic| topic.version < floor.ordered_from);
+        if ordered.is_empty() {
+            return;
+        }
+        // If the voters are not lost, the floor has come with a member of an unrelated cluster.
+        // Withdraw its claim before an absent member acts on it.
+        let is_voter = !self.authority.is_empty();
+        let mut topics = ordered.iter().filter_map(|topic| self.topic(&topic.name));
+        if is_voter {
+            let corrected = Floor {
+                version: floor.version + 1,
+                ordered_from: 0,
+                ..floor
+            };
+            self.announce(cx, &corrected.to_definition(cx.own_name().to_string()));
+        } else if !topics.any(|topic| topic.was_ordered_after(floor.time)) {
+            for topic in ordered {
                 let tombstone = topic.deleted(topic.by.clone(), floor.time);
                 self.registry.release_draft(&topic.name);
                 self.announce(cx, &retired(tombstone));

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::topics::authority::{Batch, Reply, Request, Route};
+use thane_core::topics::authority::{Batch, Card, Reply, Request, Route};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::{NUMBER, PortableCursor, RebuildCommand};
 use thane_sim::{Crash, Quality};
@@ -26,6 +26,16 @@ fn run(cluster: &mut Cluster, at: usize, steps: &str) {
             ["delete", name] => {
                 let name = name.to_owned();
                 cluster.ask(at, TopicCommand::Delete { name }).unwrap();
+            }
+            ["vote"] => {
+                let voters = vec![format!("n{at}")];
+                let keys = vec![([99; 32], 1)];
+                for request in [
+                    Request::Announce(Card { voters, groups: 1 }),
+                    Request::Keys { group: 0, keys },
+                ] {
+                    cluster.ask(at, TopicCommand::Authority(request)).unwrap();
+                }
             }
             ["restore", day, ref names @ ..] => {
                 let command = thane_wire::wire::encode(&RebuildCommand::Begin {
@@ -69,7 +79,7 @@ fn publish(cluster: &mut Cluster, at: usize, name: &str, text: &str, time: u64) 
                 group: 0,
                 topic,
                 first: 1,
-                time: 1,
+                time,
                 origins: Vec::new(),
                 payloads,
             }],
@@ -132,6 +142,7 @@ fn rebuild(cluster: &mut Cluster) {
         cluster.world.crash(*host, Crash::Machine);
     }
     REBUILT.for_each(|at| cluster.start(at));
+    run(cluster, 0, "vote");
 }
 
 /// The members restart once more afterward, to show what is on their disks.
@@ -220,7 +231,7 @@ fn a_restore_leaves_the_topics_of_a_running_cluster_alone() {
     for at in ABSENT {
         cluster.world.crash(cluster.hosts[at], Crash::Machine);
     }
-    run(&mut cluster, 1, "restore 1; restore 2");
+    run(&mut cluster, 1, "vote; restore 1; restore 2");
     bring_back(&mut cluster);
     expect(&mut cluster, 0..4, &[("plain", "a"), ("t", "b")]);
     run(&mut cluster, 2, "delete plain; delete t");
@@ -318,6 +329,32 @@ fn a_cursor_skips_nothing_in_the_topic_that_replaces_its_own() {
         let (_, (item, next)) = resume(&mut cluster, &cursor);
         cursor.advance(&item, next);
         assert_eq!(payloads(&[item]), [expected]);
+    }
+}
+
+#[test]
+fn the_floor_of_an_unrelated_cluster_retires_no_topic() {
+    for (stranger, meanwhile) in [
+        ("restore 1", ""),
+        ("vote; restore 1", "create busy total; publish busy new 2"),
+    ] {
+        let mut cluster = old_cluster(0);
+        run(&mut cluster, 0, "vote; create t total; publish t old");
+        for at in [1, 3] {
+            cluster.world.crash(cluster.hosts[at], Crash::Machine);
+        }
+        cluster.world.partition(&[cluster.hosts[1]]);
+        cluster.world.start(cluster.hosts[1]);
+        run(&mut cluster, 1, stranger);
+        run(&mut cluster, 0, meanwhile);
+        cluster.world.network_mut().heal();
+        cluster.join(1);
+        cluster.world.run_for(Duration::from_secs(20));
+        cluster.restart(3);
+        cluster.world.run_for(Duration::from_secs(20));
+        for at in 0..4 {
+            assert_eq!(contents(&mut cluster, at)["t"], "old", "{stranger}");
+        }
     }
 }
 
