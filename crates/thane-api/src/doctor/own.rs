@@ -544,8 +544,9 @@ fn topics(view: &View) -> Vec<Finding> {
             ),
             format!(
                 "Read them before they expire, with 'thane subscribe {topic} -from=oldest \
-                 -until-now', and republish any that {was} is missing. Then run 'thane topics \
-                 delete {topic}' to delete them from this agent."
+                 -until-now'. After a restore, {was} may have them already, so compare the two, \
+                 and republish any that other members still need. Then run 'thane topics delete \
+                 {topic}' to delete them from this agent."
             ),
         )
     });

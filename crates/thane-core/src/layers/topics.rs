@@ -131,6 +131,8 @@ pub struct Topics {
     pub(crate) view: View,
     /// Archived topics, which lost a name conflict with another member's topic.
     archive: Archive,
+    /// By original name, the IDs of archived topics for which a restored topic may still arrive.
+    awaiting_restore: BTreeMap<String, u64>,
     by_id: BTreeMap<u64, Topic>,
     rumors: Rumors<BatchId, Arc<MessageBatch>>,
     schedule: AntiEntropySchedule,

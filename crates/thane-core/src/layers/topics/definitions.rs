@@ -123,19 +123,19 @@ impl Topics {
                 });
             }
             if let Some((old, before)) = self.apply(cx, &winner, before.as_ref()).zip(before) {
-                let is_adopted = if is_draft {
-                    self.republish(cx, &old, &winner, 0)
-                } else {
-                    self.republish_unsaved(cx, &old, &winner);
-                    false
-                };
+                let is_adopted = is_draft && self.republish(cx, &old, &winner, 0);
                 let is_conflict = is_draft
                     || matches!(change, Change::Replaced(_))
                     || self.floor().separates(&before, &winner);
-                if is_conflict && !is_adopted {
-                    self.archive_topic(cx, &before, old);
+                if is_conflict
+                    && !is_adopted
+                    && let Some(archived) = self.archive_topic(cx, &before, old)
+                    && !is_draft
+                {
+                    self.awaiting_restore.insert(name.clone(), archived);
                 }
             }
+            self.republish_unsaved(cx);
             self.retry_unresolved(cx);
         }
         if winner == *definition {
@@ -216,18 +216,18 @@ impl Topics {
     }
 
     /// Archives a topic that has lost a name conflict. Its messages stay readable under a new name
-    /// until it is deleted.
+    /// until it is deleted. Returns the ID of the archive.
     fn archive_topic(
         &mut self,
         cx: &mut LayerContext<'_>,
         definition: &Definition,
         mut topic: Topic,
-    ) {
+    ) -> Option<u64> {
         topic.log.close(cx.now());
         let messages = topic.log.held().0;
         let name = &definition.name;
         if messages == 0 {
-            return;
+            return None;
         }
         let Some(archived) = self
             .archive
@@ -241,7 +241,7 @@ impl Topics {
                          topics, then delete them"
                 )
             });
-            return;
+            return None;
         };
         let id = archived.id();
         let new_name = archived.name.clone();
@@ -266,6 +266,7 @@ impl Topics {
         );
         self.persistence.topic_changed(id);
         self.persistence.definition_changed(&new_name);
+        Some(id)
     }
 
     /// Publishes the drafts: topics that were created before this member knew the cluster's topics.

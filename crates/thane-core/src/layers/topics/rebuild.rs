@@ -51,8 +51,6 @@ const FLOOR_MAX: u32 = u32::MAX / 2 - FLOOR_MIN;
 const MS_PER_VERSION: u64 = 2000;
 /// How far below the floor a name is reserved, so that the topic of a concurrent restore wins.
 const RESERVATION_OFFSET: u32 = 4;
-/// A backup's time is rounded down to a multiple of this.
-const BACKUP_TIME_PRECISION_MS: u64 = 1000;
 
 /// The latest rebuild. It travels as a tombstone, which older releases forward but do not list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,7 +89,7 @@ impl Floor {
     /// deleted a topic of this name.
     pub(super) fn next_version(self, tombstone: Option<&Definition>) -> u32 {
         let previous = tombstone.map_or(self.version, |tombstone| {
-            let was_deleted = !tombstone.settings.contains_key(RETIRED);
+            let was_deleted = !is_retired(tombstone);
             max(tombstone.version, self.version + u32::from(was_deleted))
         });
         previous + 1
@@ -103,10 +101,14 @@ impl Floor {
         // Gossip can deliver a definition before its floor.
         let successor = previous.version + if new.is_deleted { 1 } else { 2 };
         let may_have_higher_floor = new.version > FLOOR_MIN && new.version != successor;
-        new.settings.contains_key(RETIRED)
+        is_retired(new)
             || previous.version < self.version && !is_deleted_since
             || may_have_higher_floor
     }
+}
+
+fn is_retired(definition: &Definition) -> bool {
+    definition.settings.contains_key(RETIRED)
 }
 
 fn retired(mut tombstone: Definition) -> Definition {
@@ -181,8 +183,12 @@ impl Topics {
         for name in names {
             if is_creatable(&name) && self.definition(&name).is_none() {
                 let reserved = version - RESERVATION_OFFSET;
-                let tombstone = Definition::tombstone(name, reserved, by.clone(), floor.time);
-                self.announce(cx, &retired(tombstone));
+                let was_deleted = self.registry.find(&name).is_some_and(|it| !is_retired(it));
+                let mut tombstone = Definition::tombstone(name, reserved, by.clone(), floor.time);
+                if !was_deleted {
+                    tombstone = retired(tombstone);
+                }
+                self.announce(cx, &tombstone);
             }
         }
         let existing = self.definitions_where(|_| true).into_iter();
@@ -219,19 +225,34 @@ impl Topics {
         }
     }
 
-    /// Adds the messages that this member has published since the backup to the restored topic.
-    pub(super) fn republish_unsaved(
-        &mut self,
-        cx: &mut LayerContext<'_>,
-        old: &Topic,
-        new: &Definition,
-    ) {
+    /// Adds the messages that this member has published since the backup to the restored topics.
+    /// A floor, a reservation and its topic can arrive in any order.
+    pub(super) fn republish_unsaved(&mut self, cx: &mut LayerContext<'_>) {
         let floor = self.floor();
-        // A higher version means that an application has deleted the topic since.
-        if new.version <= floor.version + 1 {
-            let since = floor.backup_time.saturating_add(BACKUP_TIME_PRECISION_MS);
-            self.republish(cx, old, new, since);
-        }
+        let mut awaiting = std::mem::take(&mut self.awaiting_restore);
+        awaiting.retain(|name, id| {
+            if !self.by_id.get(id).is_some_and(|topic| topic.is_archived) {
+                return false;
+            }
+            // A higher version means that an application has deleted the topic.
+            let restored = self
+                .definition(name)
+                .filter(|it| it.version <= floor.version + 1);
+            let Some(restored) = restored.cloned() else {
+                return true;
+            };
+            if let Some(archived) = self.by_id.remove(id) {
+                self.republish(
+                    cx,
+                    &archived,
+                    &restored,
+                    floor.backup_time.saturating_add(1),
+                );
+                self.by_id.insert(*id, archived);
+            }
+            false
+        });
+        self.awaiting_restore = awaiting;
     }
 
     /// Publishes this member's messages again in the topic that has replaced `old`, if the two

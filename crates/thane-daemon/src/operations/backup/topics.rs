@@ -18,6 +18,9 @@ use crate::operations::Consistency;
 /// Maximum number of messages that are published together, and their approximate maximum size.
 const BATCH_MESSAGES_MAX: usize = 1024;
 const BATCH_BYTES: usize = 256 << 10;
+/// Topics are read after a backup gets its time. A message that is newer by more than this comes
+/// from a wrong clock.
+const SAVE_MS_MAX: u64 = 10_000;
 
 pub(super) async fn saved(
     node: &Node,
@@ -117,7 +120,12 @@ pub(super) async fn begin_rebuild(
     // An agent that is cut off may not know all topics, and would have the others archived.
     let problem = if node.topics_freshness() == Freshness::Current {
         let names = saved.iter().map(|topic| topic.name.clone()).collect();
-        let unprotected = node.begin_rebuild(backup_time, names).await?;
+        let messages = saved.iter().flat_map(|topic| &topic.messages);
+        let saved_until = messages
+            .map(|message| message.time)
+            .filter(|time| *time < backup_time + SAVE_MS_MAX)
+            .fold(backup_time, u64::max);
+        let unprotected = node.begin_rebuild(saved_until, names).await?;
         // Without voters, every backup seems to be of another cluster.
         if unprotected.is_empty() || !has_voters(node).await? {
             return Ok(None);

@@ -258,37 +258,35 @@ fn a_newcomer_contributes_what_it_published_before_it_joined() {
 
 #[test]
 fn a_returning_member_contributes_what_it_published_after_the_backup() {
-    let mut cluster = old_cluster(0);
-    run(
-        &mut cluster,
-        2,
-        "create t sender; publish t saved 1; publish t later 3",
-    );
-    rebuild(&mut cluster);
-    run(
-        &mut cluster,
-        0,
-        "restore 2 t; create t sender; publish t saved",
-    );
-    cluster.world.run_for(Duration::from_secs(60));
-    bring_back(&mut cluster);
-    expect(&mut cluster, REBUILT, &[("t", "later saved")]);
+    let fill = "create t sender; publish t saved";
+    for (before_return, after_return) in [(fill, ""), ("", fill)] {
+        let mut cluster = old_cluster(0);
+        run(
+            &mut cluster,
+            2,
+            "create t sender; publish t saved 2; publish t later 3",
+        );
+        rebuild(&mut cluster);
+        run(&mut cluster, 0, &format!("restore 2 t;{before_return}"));
+        ABSENT.for_each(|at| cluster.restart(at));
+        cluster.world.run_for(Duration::from_secs(20));
+        run(&mut cluster, 0, after_return);
+        expect(&mut cluster, REBUILT, &[("t", "later saved")]);
+    }
 }
 
 #[test]
-fn a_returning_member_does_not_revive_messages_that_were_deleted_after_a_restore() {
-    let mut cluster = old_cluster(0);
-    run(
-        &mut cluster,
-        2,
-        "create t none; publish t old 3; restore 2 t",
-    );
-    for at in ABSENT {
-        cluster.world.crash(cluster.hosts[at], Crash::Machine);
+fn a_returning_member_does_not_revive_deleted_messages() {
+    for steps in ["restore 2 t; delete t", "delete t; restore 2 t"] {
+        let mut cluster = old_cluster(0);
+        run(&mut cluster, 2, "create t none; publish t old 3");
+        for at in ABSENT {
+            cluster.world.crash(cluster.hosts[at], Crash::Machine);
+        }
+        run(&mut cluster, 0, &format!("{steps}; create t none"));
+        bring_back(&mut cluster);
+        expect(&mut cluster, REBUILT, &[("t", "")]);
     }
-    run(&mut cluster, 0, "delete t; create t none");
-    bring_back(&mut cluster);
-    expect(&mut cluster, REBUILT, &[("t", "")]);
 }
 
 #[test]
