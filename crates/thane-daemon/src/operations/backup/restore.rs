@@ -90,6 +90,17 @@ impl Restore {
     }
 }
 
+/// Which cluster a backup comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// The voters recognize the backup's position as part of their own log.
+    ThisCluster,
+    /// Another cluster, this one before a rebuild, or one without voters.
+    Unrecognized,
+    /// The voters did not respond, or the restore does not need to ask them.
+    Unknown,
+}
+
 /// The sections to restore, each with the handle to write it through.
 #[derive(Default)]
 struct Plan {
@@ -97,6 +108,7 @@ struct Plan {
     above: u64,
     /// The node and the backup's time, if the cluster may have been rebuilt since the backup.
     rebuild: Option<(Node, u64)>,
+    warning: Option<String>,
     /// The system store, if the restore rolls back data that may have been copied from Consul.
     migrated: Option<Kv>,
     store: Option<Section>,
@@ -159,16 +171,17 @@ impl Caller {
             above: options.above,
             ..self.plan(backup).await?
         };
-        let may_rebuild = plan.consistent.is_some() || plan.topics.is_some();
-        let is_own = may_rebuild && Box::pin(self.has_history(position)).await?;
-        if options.only.is_empty() && !is_own {
+        let source = Box::pin(self.source_of(position, &plan)).await?;
+        if options.only.is_empty() && source != Source::ThisCluster {
             plan.ensure_same_cluster()?;
         }
-        if may_rebuild && !is_own {
+        if source == Source::Unrecognized {
             let revision = position.unwrap_or_default().revision;
             let age = unix_ms().saturating_sub(created);
             plan.above = plan.above.max(rebuilt_revision(revision, age));
             plan.rebuild = Some((self.call(OpenNode).await?, created));
+        } else if source == Source::Unknown && plan.topics.is_some() {
+            plan.warning = Some(topics::rebuild_warning("the voters did not respond"));
         }
 
         let (show, activity) = watch::channel(String::new());
@@ -185,19 +198,32 @@ impl Caller {
         Ok(Restore { activity, task })
     }
 
-    /// Returns whether the voters recognize a backup's position as part of their own log.
-    async fn has_history(&mut self, position: Option<Position>) -> Result<bool, Error> {
-        let Some(position) = position.filter(|position| position.epoch != 0) else {
-            return Ok(false);
+    async fn source_of(
+        &mut self,
+        position: Option<Position>,
+        plan: &Plan,
+    ) -> Result<Source, Error> {
+        let position = position.filter(|position| position.epoch != 0);
+        let kv = match (&plan.consistent, &plan.topics) {
+            (None, None) => return Ok(Source::Unknown),
+            (Some((kv, _)), _) => kv.clone(),
+            (None, Some((node, _))) => {
+                if position.is_none() || !has_voters(node).await? {
+                    return Ok(Source::Unrecognized);
+                }
+                // Topics can be restored without a quorum.
+                let open = OpenConsistentKeys(Consistency::Linearizable);
+                let Ok(kv) = self.call(open).await else {
+                    return Ok(Source::Unknown);
+                };
+                kv
+            }
         };
-        if !has_voters(&self.call(OpenNode).await?).await? {
-            return Ok(false);
+        if position.is_some_and(|position| kv.read(|store| store.includes(position))) {
+            Ok(Source::ThisCluster)
+        } else {
+            Ok(Source::Unrecognized)
         }
-        // Topics can be restored without a quorum.
-        let keys = self
-            .call(OpenConsistentKeys(Consistency::Linearizable))
-            .await;
-        Ok(keys.is_ok_and(|kv| kv.read(|store| store.includes(position))))
     }
 
     /// If the cluster does not have a section's feature, the section is skipped if it is empty, and
@@ -352,8 +378,9 @@ fn ensure_same_cell(node: &Node, backup: &Backup) -> Result<(), Error> {
 fn connected(kv: Kv) -> Result<Kv, Error> {
     if matches!(kv.freshness(), thane::Freshness::Stale { .. }) {
         return Err(Error::unavailable(
-            "this agent is cut off from other members, so the restore would be incomplete; use \
-             another agent, or remove members that are gone permanently with 'thane force-leave'",
+            "this agent is cut off from other members, so the restore would be incomplete; \
+             start the other agents, use another agent, or remove members that are gone \
+             permanently with 'thane force-leave'",
         ));
     }
     Ok(kv)
@@ -459,7 +486,7 @@ impl Plan {
         show: &(dyn Fn(String) + Sync),
     ) -> Result<(), Error> {
         let mut deletions = Deletions::default();
-        let mut warning = None;
+        let mut warning = self.warning;
         if let Some((node, backup_time)) = &self.rebuild {
             let saved = self.topics.as_ref().map_or(&[][..], |(_, saved)| saved);
             warning = topics::begin_rebuild(node, saved, *backup_time).await?;

@@ -135,11 +135,15 @@ pub(super) async fn begin_rebuild(
     } else {
         "this agent is cut off from other members".to_owned()
     };
-    Ok(Some(format!(
+    Ok(Some(rebuild_warning(&problem)))
+}
+
+pub(super) fn rebuild_warning(problem: &str) -> String {
+    format!(
         "{RESTORE_WARNING}{problem}. If you have emptied all data directories to rebuild this \
          cluster, a member that returns with older data can replace its topics, or mix with them. \
          Move the data directories of such members aside before they return."
-    )))
+    )
 }
 
 pub(super) async fn restore(
