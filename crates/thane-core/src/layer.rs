@@ -181,6 +181,18 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         None
     }
 
+    /// Returns the rank of the latest restore of another cluster's backup, if this layer tracks it.
+    #[doc(hidden)]
+    fn latest_restore(&self) -> Option<u32> {
+        None
+    }
+
+    /// Returns whether applications have stored anything in this layer.
+    #[doc(hidden)]
+    fn has_user_data(&self) -> bool {
+        false
+    }
+
     /// Called when the node has switched from optional to required identities.
     #[doc(hidden)]
     fn identities_required(&mut self, _cx: &mut LayerContext<'_>) {}
@@ -265,8 +277,8 @@ impl RaftLog {
     }
 
     /// Whether both logs come from the same original, with or without recoveries.
-    pub(crate) const fn has_origin_of(&self, other: &Self) -> bool {
-        (self.id ^ other.id).trailing_zeros() >= Self::ORIGIN_BITS
+    pub(crate) const fn have_same_origin(id: u64, other_id: u64) -> bool {
+        (id ^ other_id).trailing_zeros() >= Self::ORIGIN_BITS
     }
 }
 

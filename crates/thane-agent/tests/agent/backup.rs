@@ -241,6 +241,53 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
 }
 
 #[test]
+fn a_member_that_is_left_over_from_a_drill_is_refused() {
+    for (write, read) in [
+        ("publish jobs", "subscribe jobs -from=oldest -until-now"),
+        ("kv put color", "kv get color"),
+    ] {
+        let folders = Folders::new();
+        let file = folders.of("backup");
+        let data_dir = format!("-data-dir={}", folders.of("spare"));
+        let production = voter(&folders, "a");
+        fencing_token(&production);
+        run(&production, "topics create jobs");
+        run(&production, &format!("{write} saved"));
+        run(&production, &format!("backup save {file}"));
+        run(&production, &format!("{write} current"));
+
+        let drill = voter(&folders, "a-drill");
+        let spare = agent("spare", Some(&drill), &[&data_dir]);
+        wait_until_said(&spare, &["voters"], "a-drill");
+        run(&spare, &format!("backup restore {file}"));
+        drop((spare, drill));
+
+        let spare = agent("spare", None, &[&data_dir]);
+        for (from, to) in [(&spare, &production), (&production, &spare)] {
+            let join = format!("join {}", to.address("Bind addr"));
+            fails(from, &join, "move the data directory of spare aside");
+        }
+        assert!(!run(&production, "members").contains("spare"));
+        assert!(run(&production, read).contains("current"));
+    }
+}
+
+#[test]
+fn a_restore_without_a_quorum_does_not_guess_that_the_cluster_was_rebuilt() {
+    let folders = Folders::new();
+    let file = folders.of("backup");
+    let voter = voter(&folders, "a");
+    let members = ["b", "c"].map(|name| agent(name, Some(&voter), &[]));
+    fencing_token(&members[0]);
+    run(&voter, "topics create jobs");
+    run(&voter, &format!("backup save {file}"));
+    drop(voter);
+    let restore = output_of(&members[0], &["backup", "restore", "-only=topics", &file]);
+    let warning = String::from_utf8_lossy(&restore.stderr);
+    assert!(warning.contains("the voters did not respond"), "{warning}");
+}
+
+#[test]
 fn a_backup_that_cannot_be_restored_changes_nothing() {
     let folders = Folders::new();
     let a = voter(&folders, "a");

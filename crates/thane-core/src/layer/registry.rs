@@ -95,10 +95,12 @@ impl Layers {
             .find_map(|slot| (slot.layer.as_deref()? as &dyn std::any::Any).downcast_ref())
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &dyn Layer> {
+        self.slots.iter().filter_map(|slot| slot.layer.as_deref())
+    }
+
     pub(crate) fn raft_log(&self) -> Option<super::RaftLog> {
-        self.slots
-            .iter()
-            .find_map(|slot| slot.layer.as_ref()?.raft_log())
+        self.iter().find_map(Layer::raft_log)
     }
 
     fn numbers(&self) -> Vec<u8> {

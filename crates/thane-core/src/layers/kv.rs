@@ -210,6 +210,10 @@ impl Layer for Kv {
         self.replica.scope.parameters().layer
     }
 
+    fn has_user_data(&self) -> bool {
+        self.number() == NUMBER && !self.view.is_empty()
+    }
+
     fn on_message(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -369,6 +369,14 @@ impl Layer for Topics {
         })
     }
 
+    fn latest_restore(&self) -> Option<u32> {
+        Some(self.floor().version)
+    }
+
+    fn has_user_data(&self) -> bool {
+        self.shared().any(|(_, topic)| topic.log.is_used())
+    }
+
     fn on_message(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -15,6 +15,7 @@ use super::execute::is_creatable;
 use super::registry::Definition;
 use super::settings::{Order, Words};
 use super::{Topic, Topics};
+use crate::api::notice::Level;
 use crate::layer::LayerContext;
 
 /// An encoded command for the agent's restore. Its tag differs from those of all other commands.
@@ -56,7 +57,7 @@ const RESERVATION_OFFSET: u32 = 4;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Floor {
     /// Lower versions may come from the previous cluster.
-    version: u32,
+    pub(super) version: u32,
     /// When the restore began, in milliseconds since the Unix epoch.
     time: u64,
     backup_time: u64,
@@ -272,19 +273,28 @@ impl Topics {
         }
         let sender = self.sender(cx);
         let mut is_complete = true;
+        let mut attempted = 0;
+        let mut published = 0;
         for batch in old.log.delivered_batches() {
-            is_complete &= batch.id.sender.member == sender.member
-                && batch.time >= since
-                && self
-                    .send(
-                        cx,
-                        &sender,
-                        new.id(),
-                        batch.time,
-                        Vec::new(),
-                        batch.payloads.clone(),
-                    )
-                    .is_ok();
+            if batch.id.sender.member != sender.member || batch.time < since {
+                is_complete = false;
+                continue;
+            }
+            let payloads = batch.payloads.clone();
+            attempted += payloads.len();
+            match self.send(cx, &sender, new.id(), batch.time, Vec::new(), payloads) {
+                Ok(()) => published += batch.payloads.len(),
+                Err(_) => is_complete = false,
+            }
+        }
+        if attempted > 0 {
+            cx.notice(Level::Info, "topic_republished", || {
+                format!(
+                    "republished {published} of this member's {attempted} messages that the \
+                     restored topic {:?} was missing",
+                    new.name
+                )
+            });
         }
         is_complete
     }

@@ -7,24 +7,41 @@
 use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
 
+use super::provenance::Provenance;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
 use crate::layer::RaftLog;
 use crate::membership::entry::Entry;
 use crate::node::Node;
 
+/// What a full state exchange says about the sender's cluster.
+#[derive(Default)]
+struct LogTrailer {
+    provenance: Provenance,
+    log: Option<RaftLog>,
+}
+
+thane_wire::wire::wire! {
+    struct LogTrailer { provenance, log }
+}
+
 impl Node {
-    /// Encodes this cluster's log, if it has one.
+    /// Encodes this cluster's log and latest restore, if it has either.
     pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
-        self.raft_log()
-            .map(|log| trailer::encode(Trailer::RaftLog, &log))
-            .unwrap_or_default()
+        let provenance = self.provenance();
+        let log = self.raft_log();
+        if log.is_none() && !provenance.is_known() {
+            return Vec::new();
+        }
+        trailer::encode(Trailer::RaftLog, &LogTrailer { provenance, log })
     }
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
     /// the topics that define it arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
-        let Some(theirs) = trailer::read::<RaftLog>(remote, Trailer::RaftLog) else {
+        let trailer: LogTrailer = trailer::read(remote, Trailer::RaftLog).unwrap_or_default();
+        self.admit_provenance(trailer.provenance, remote)?;
+        let Some(theirs) = trailer.log else {
             return Ok(());
         };
         let Some(ours) = self
@@ -67,7 +84,7 @@ impl Node {
                 has_namesake = true;
             }
         }
-        if !ours.has_origin_of(theirs) {
+        if !RaftLog::have_same_origin(ours.id, theirs.id) {
             return true;
         }
 

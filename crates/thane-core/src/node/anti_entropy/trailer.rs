@@ -8,8 +8,8 @@ use thane_wire::wire::{self, Wire};
 /// The first byte after Serf's state.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::node) enum Trailer {
-    RaftLog = 1,
     Seeds = 2,
+    RaftLog = 3,
 }
 
 pub(in crate::node) fn encode(kind: Trailer, value: &impl Wire) -> Vec<u8> {
