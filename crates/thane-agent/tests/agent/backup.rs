@@ -263,11 +263,22 @@ fn a_member_that_is_left_over_from_a_drill_is_refused() {
         drop((spare, drill));
 
         let spare = agent("spare", None, &[&data_dir]);
-        for (from, to) in [(&spare, &production), (&production, &spare)] {
+        let empty = agent("empty", None, &[]);
+        for (from, to) in [
+            (&spare, &production),
+            (&spare, &empty),
+            (&empty, &spare),
+            (&production, &spare),
+        ] {
             let join = format!("join {}", to.address("Bind addr"));
             fails(from, &join, "move the data directory of spare aside");
         }
-        assert!(!run(&production, "members").contains("spare"));
+        for other in [&production, &empty] {
+            assert!(!run(other, "members").contains("spare"));
+        }
+        let doctor = output_of(&production, &["doctor", "-format=json"]);
+        let findings = String::from_utf8_lossy(&doctor.stdout);
+        assert!(findings.contains("merge-refused"), "{findings}");
         assert!(run(&production, read).contains("current"));
     }
 }

@@ -24,6 +24,7 @@ wire_form! {
         member_flaps: u64,
         member_leaves: u64,
         members_refused: u64,
+        merges_refused: u64,
         name_conflicts: u64,
         operator_rejected_forged: u64,
         operator_rejected_full: u64,

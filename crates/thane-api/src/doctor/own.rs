@@ -86,6 +86,15 @@ const WATCHED: &[Watched] = &[
                  join' with that address.",
     },
     Watched {
+        counter: |count| count.merges_refused,
+        severity: Severity::Warning,
+        kind: "merge-refused",
+        what: "joins were refused, because one side has the voters or the restored data of another \
+               cluster",
+        remedy: "The agent's log names the member and the fix. Resolve this before other findings, \
+                 and stop an agent that is left over from a drill.",
+    },
+    Watched {
         counter: Counters::packets_unreadable,
         severity: Severity::Warning,
         kind: "unreadable",
@@ -695,11 +704,12 @@ fn queues(view: &View) -> Vec<Finding> {
 /// TCP port makes no member fail and shows up only here. (Pings over TCP are counted separately,
 /// because a paused member misses them even though its port is open.)
 fn streams(view: &View) -> Option<Finding> {
-    // Streams that fail for lack of a common key have a separate finding.
+    // Streams that fail for lack of a common key, or that are refused, have separate findings.
     let count = view
         .recent
         .streams_failed
-        .saturating_sub(view.recent.streams_undecryptable);
+        .saturating_sub(view.recent.streams_undecryptable)
+        .saturating_sub(view.recent.merges_refused);
     // The first agent of a cluster tries its seeds before they run. Once it has found members, that
     // proves nothing.
     let count = if view.is_alone() {

@@ -183,7 +183,7 @@ counters! {
     /// Members rejected for an unusable address, incompatible versions, an application rule or the
     /// member limit.
     members_refused,
-    /// State exchanges that the application rejected.
+    /// State exchanges rejected by the application, or because of another cluster's data.
     merges_refused,
     /// Times that this process was paused long enough to distrust its own timeouts.
     pauses,

@@ -432,10 +432,14 @@ impl Node {
     /// Responds to a full state exchange that a peer started, and merges the peer's state.
     fn respond_to_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
         if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
-            // Differs from Serf: it replies with its state anyway, so the peer believes that the
-            // join succeeded.
-            let message = encoded(|out| stream::encode_error(veto.reason(), out));
-            self.cx.write(id, Role::Acceptor, &message);
+            if self.is_from_leftover(remote) {
+                self.write_state(id, Role::Acceptor, remote.header.join);
+            } else {
+                // Differs from Serf: it replies with its state anyway, so the peer believes that
+                // the join succeeded.
+                let message = encoded(|out| stream::encode_error(veto.reason(), out));
+                self.cx.write(id, Role::Acceptor, &message);
+            }
             self.cx.close(id);
             return self.exchange_failed(peer, &veto.into());
         }

@@ -2,12 +2,13 @@
 //!
 //! Restored data wins over older data, which is right if the restore has rebuilt a cluster. But a
 //! member that is left over from a drill would roll back the cluster that it joins. The difference
-//! is that a rebuilt cluster has live voters. Both sides reach the same verdict, so the side that
+//! is that a rebuilt cluster has a quorum. Both sides reach the same verdict, so the side that
 //! accepts an exchange refuses it before either has merged anything.
 
 use thane_wire::gossip::NodeStateKind;
 use thane_wire::stream::PushPull;
 
+use super::raft_log::LogTrailer;
 use crate::api::delegate::Veto;
 use crate::layer::{Layer, RaftLog};
 use crate::node::Node;
@@ -19,12 +20,15 @@ pub(super) struct Provenance {
     log: u64,
     /// The rank of the latest restore, or 0.
     restore: u32,
-    has_live_voter: bool,
+    has_quorum: bool,
     has_user_data: bool,
+    /// Whether a working cluster has refused this restore. The member then also stays away from
+    /// empty members, which would carry its data into that cluster.
+    was_refused: bool,
 }
 
 thane_wire::wire::wire! {
-    struct Provenance { log, restore, has_live_voter, has_user_data }
+    struct Provenance { log, restore, has_quorum, has_user_data, was_refused }
 }
 
 impl Provenance {
@@ -33,23 +37,33 @@ impl Provenance {
     }
 
     const fn endangers(self, other: Self) -> bool {
-        let is_foreign = other.log != 0 && !RaftLog::have_same_origin(self.log, other.log);
-        // A cluster may also be rebuilt without voters.
-        let is_leftover = !self.has_live_voter && (self.log != 0 || other.has_live_voter);
+        let is_related = other.log != 0 && RaftLog::have_same_origin(self.log, other.log);
+        let is_leftover = self.restore > other.restore && !self.has_quorum && !is_related;
         // Voters that have lost their disks have nothing to protect, and need the survivors.
-        self.restore > other.restore && is_foreign && is_leftover && other.has_user_data
+        let is_established = other.log != 0 && other.has_user_data;
+        let may_be_rebuilt_without_voters = self.log == 0 && !other.has_quorum;
+        is_leftover && (self.was_refused || is_established && !may_be_rebuilt_without_voters)
     }
 }
 
 impl Node {
     pub(super) fn provenance(&self) -> Provenance {
-        let layers = || self.layers.iter();
+        let log = self.layers.raft_log();
+        let restore = self.layers.iter().find_map(Layer::latest_restore);
+        let restore = restore.unwrap_or(0);
         Provenance {
-            log: self.layers.raft_log().map_or(0, |log| log.id),
-            restore: layers().find_map(Layer::latest_restore).unwrap_or(0),
-            has_live_voter: !self.active_voters().is_empty(),
-            has_user_data: layers().any(Layer::has_user_data),
+            log: log.as_ref().map_or(0, |log| log.id),
+            restore,
+            has_quorum: log.is_some_and(|log| self.has_quorum(&log)),
+            has_user_data: self.layers.iter().any(Layer::has_user_data),
+            was_refused: self.anti_entropy.refused_restore == Some(restore),
         }
+    }
+
+    /// Returns whether the peer is a leftover, which needs this node's state to find that out.
+    pub(in crate::node) fn is_from_leftover(&self, remote: &PushPull) -> bool {
+        let theirs = LogTrailer::of(remote).provenance;
+        theirs.endangers(self.provenance())
     }
 
     pub(super) fn admit_provenance(
@@ -59,20 +73,27 @@ impl Node {
     ) -> Result<(), Veto> {
         let ours = self.provenance();
         let name = if ours.endangers(theirs) {
+            if theirs.has_quorum {
+                self.anti_entropy.refused_restore = Some(ours.restore);
+            }
             self.cx.config.name.as_str()
         } else if theirs.endangers(ours) {
             let mut records = remote.nodes().flatten();
             let live = records.find(|record| record.state == NodeStateKind::Alive);
             live.map_or("the peer", |record| record.name)
         } else {
+            if ours.has_quorum || theirs.has_quorum {
+                self.anti_entropy.refused_restore = None;
+            }
             return Ok(());
         };
         self.cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
             "{name} has data from a restore in another cluster, which could replace topics and keys \
-             on the other side. If that restore was a drill or is obsolete, move the data directory \
-             of {name} aside. If it rebuilt your cluster, start the voters, and let {name} join \
-             them first"
+             on the other side. If that restore was a drill, or an earlier one with a fast clock, \
+             move the data directory of {name} aside. If {name} has the current data, start its \
+             voters. If they have lost their data, stop the other side, start the voters empty, \
+             and restart {name} before older members"
         )))
     }
 }
@@ -86,16 +107,21 @@ mod tests {
         let cluster = |log, restore| Provenance {
             log,
             restore,
-            has_live_voter: true,
+            has_quorum: true,
             has_user_data: true,
+            was_refused: false,
         };
         let alone = |log, restore| Provenance {
-            has_live_voter: false,
+            has_quorum: false,
             ..cluster(log, restore)
         };
         let wiped = Provenance {
             has_user_data: false,
             ..cluster(1, 0)
+        };
+        let refused = Provenance {
+            was_refused: true,
+            ..alone(2, 9)
         };
         let recovered = cluster(2 | 1 << 48, 0);
         for (case, restored, other, expected) in [
@@ -103,6 +129,13 @@ mod tests {
             ("a drill without voters", alone(0, 9), cluster(1, 0), true),
             ("a fast clock", alone(2, 9), cluster(1, 8), true),
             ("a member that restarts", alone(2, 9), alone(1, 0), true),
+            ("a newcomer after a refusal", refused, alone(0, 0), true),
+            (
+                "its own cluster after a refusal",
+                refused,
+                alone(2, 9),
+                false,
+            ),
             ("a rebuild", cluster(2, 9), alone(1, 0), false),
             ("a rebuild without voters", alone(0, 9), alone(1, 0), false),
             ("a paused member", cluster(2, 9), cluster(1, 0), false),

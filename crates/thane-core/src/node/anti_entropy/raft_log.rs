@@ -16,13 +16,19 @@ use crate::node::Node;
 
 /// What a full state exchange says about the sender's cluster.
 #[derive(Default)]
-struct LogTrailer {
-    provenance: Provenance,
+pub(super) struct LogTrailer {
+    pub(super) provenance: Provenance,
     log: Option<RaftLog>,
 }
 
 thane_wire::wire::wire! {
     struct LogTrailer { provenance, log }
+}
+
+impl LogTrailer {
+    pub(super) fn of(remote: &PushPull) -> Self {
+        trailer::read(remote, Trailer::RaftLog).unwrap_or_default()
+    }
 }
 
 impl Node {
@@ -39,7 +45,7 @@ impl Node {
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
     /// the topics that define it arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
-        let trailer: LogTrailer = trailer::read(remote, Trailer::RaftLog).unwrap_or_default();
+        let trailer = LogTrailer::of(remote);
         self.admit_provenance(trailer.provenance, remote)?;
         let Some(theirs) = trailer.log else {
             return Ok(());
@@ -92,8 +98,7 @@ impl Node {
         // quorum, and the copy has another name or a namesake. Otherwise, those who missed the
         // recovery must get in.
         let has_quorum = if ours.id < theirs.id {
-            let live = ours.voters.iter().filter_map(|name| self.live_entry(name));
-            2 * live.count() > ours.voters.len()
+            self.has_quorum(ours)
         } else {
             2 * their_live_voters > theirs.voters.len()
         };
@@ -117,6 +122,11 @@ impl Node {
             .filter(|log| self.has_live_voter(log))
             .map(|log| log.voters)
             .unwrap_or_default()
+    }
+
+    pub(super) fn has_quorum(&self, log: &RaftLog) -> bool {
+        let live = log.voters.iter().filter_map(|name| self.live_entry(name));
+        2 * live.count() > log.voters.len()
     }
 
     fn has_live_voter(&self, log: &RaftLog) -> bool {
