@@ -5,15 +5,15 @@
 //! | `push_pull` | encoding and merging full state |
 //! | `digests` | exchanges that begin with a digest |
 //! | `raft_log` | refusing a cluster that has another Raft log |
-//! | `provenance` | refusing a member that is left over from a restore elsewhere |
+//! | `leftovers` | refusing a member that is left over from a restore elsewhere |
 //! | `newcomers` | unscheduled exchanges while many members are joining |
 //! | `own_member_list` | full state that is encoded and decoded once for all nodes in a process |
 
 pub(super) mod digests;
 mod join_queue;
+mod leftovers;
 mod newcomers;
 mod own_member_list;
-mod provenance;
 mod push_pull;
 mod raft_log;
 pub(super) mod trailer;

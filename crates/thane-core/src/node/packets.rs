@@ -40,6 +40,9 @@ impl Node {
 
     pub(super) fn handle_messages(&mut self, from: SocketAddr, opened: &OpenedPacket) {
         self.cx.last_packet = self.cx.now;
+        if self.is_refused_leftover() {
+            return;
+        }
         for error in &opened.dropped {
             self.cx.packet_dropped(from, error);
         }

@@ -7,7 +7,7 @@
 use thane_wire::gossip::{NodeState, NodeStateKind, ip_from_bytes};
 use thane_wire::stream::PushPull;
 
-use super::provenance::Provenance;
+use super::leftovers::DataOrigin;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
 use crate::layer::RaftLog;
@@ -17,12 +17,12 @@ use crate::node::Node;
 /// What a full state exchange says about the sender's cluster.
 #[derive(Default)]
 pub(super) struct LogTrailer {
-    pub(super) provenance: Provenance,
+    pub(super) data_origin: DataOrigin,
     log: Option<RaftLog>,
 }
 
 thane_wire::wire::wire! {
-    struct LogTrailer { provenance, log }
+    struct LogTrailer { data_origin, log }
 }
 
 impl LogTrailer {
@@ -34,19 +34,19 @@ impl LogTrailer {
 impl Node {
     /// Encodes this cluster's log and latest restore, if it has either.
     pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
-        let provenance = self.provenance();
+        let data_origin = self.data_origin();
         let log = self.raft_log();
-        if log.is_none() && !provenance.is_known() {
+        if log.is_none() && !data_origin.is_known() {
             return Vec::new();
         }
-        trailer::encode(Trailer::RaftLog, &LogTrailer { provenance, log })
+        trailer::encode(Trailer::RaftLog, &LogTrailer { data_origin, log })
     }
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
     /// the topics that define it arrive only later.
     pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
         let trailer = LogTrailer::of(remote);
-        self.admit_provenance(trailer.provenance, remote)?;
+        self.admit_data_origin(trailer.data_origin, remote)?;
         let Some(theirs) = trailer.log else {
             return Ok(());
         };

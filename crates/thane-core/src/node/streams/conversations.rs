@@ -6,6 +6,7 @@ use thane_wire::secure::says_identities_required;
 use thane_wire::stream::{self, Role, StreamError, TUNNEL_LAYER};
 
 use super::completion::is_key_mismatch;
+use crate::api::delegate::Veto;
 use crate::api::output::{ExchangeError, StreamId};
 use crate::context::fleet::StreamFault;
 use crate::context::streams::{Conversation, Purpose, Stream};
@@ -17,6 +18,10 @@ use crate::node::anti_entropy::digests::Move;
 impl Node {
     /// Handles one message of a conversation.
     pub(super) fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
+        if self.is_refused_leftover() {
+            return self
+                .conversation_failed(id, Veto::new("this member's data was refused").into());
+        }
         let Some(stream) = self.cx.streams.get_mut(&id) else {
             return;
         };

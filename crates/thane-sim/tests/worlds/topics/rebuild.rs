@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::Replay;
 use thane_core::topics::authority::{Batch, Card, Reply, Request, Route};
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::{NUMBER, PortableCursor, RebuildCommand};
@@ -36,6 +37,10 @@ fn run(cluster: &mut Cluster, at: usize, steps: &str) {
                 ] {
                     cluster.ask(at, TopicCommand::Authority(request)).unwrap();
                 }
+            }
+            ["log", id] => {
+                let request = Request::Identify(id.parse().unwrap());
+                cluster.ask(at, TopicCommand::Authority(request)).unwrap();
             }
             ["restore", day, ref names @ ..] => {
                 let command = thane_wire::wire::encode(&RebuildCommand::Begin {
@@ -353,6 +358,38 @@ fn the_floor_of_an_unrelated_cluster_retires_no_topic() {
         for at in 0..4 {
             assert_eq!(contents(&mut cluster, at)["t"], "old", "{stranger}");
         }
+    }
+}
+
+#[test]
+fn gossip_does_not_bring_in_a_refused_member() {
+    for seed in 0..10 {
+        let mut cluster = old_cluster(seed);
+        run(
+            &mut cluster,
+            0,
+            "vote; log 1; create t none; publish t current",
+        );
+        let drill = cluster.hosts[1];
+        cluster.world.crash(drill, Crash::Machine);
+        cluster.world.partition(&[drill]);
+        cluster.world.start(drill);
+        run(&mut cluster, 1, "restore 1; create t none; publish t drill");
+        cluster.world.run_for(Duration::from_secs(5));
+        cluster.world.network_mut().heal();
+        let voter = cluster.world.addr(cluster.hosts[0]);
+        cluster
+            .world
+            .command(drill, |node, now| node.join(now, &[voter], Replay::Ignore));
+        cluster.world.run_for(Duration::from_secs(1));
+
+        // Members keep gossiping to one that has failed recently.
+        cluster.world.crash(cluster.hosts[3], Crash::Machine);
+        cluster.start(3);
+        cluster.world.run_for(Duration::from_secs(90));
+        expect(&mut cluster, ABSENT, &[("t", "current")]);
+        let members = cluster.world.node(drill).unwrap().members();
+        assert_eq!(members.count(), 1, "seed {seed}");
     }
 }
 

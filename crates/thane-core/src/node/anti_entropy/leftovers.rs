@@ -15,7 +15,7 @@ use crate::node::Node;
 
 /// Where a member's data comes from.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Provenance {
+pub(super) struct DataOrigin {
     /// The ID of the last Raft log that the member knew, or 0.
     log: u64,
     /// The rank of the latest restore, or 0.
@@ -28,10 +28,10 @@ pub(super) struct Provenance {
 }
 
 thane_wire::wire::wire! {
-    struct Provenance { log, restore, has_quorum, has_user_data, was_refused }
+    struct DataOrigin { log, restore, has_quorum, has_user_data, was_refused }
 }
 
-impl Provenance {
+impl DataOrigin {
     pub(super) const fn is_known(self) -> bool {
         self.log != 0 || self.restore != 0
     }
@@ -47,11 +47,11 @@ impl Provenance {
 }
 
 impl Node {
-    pub(super) fn provenance(&self) -> Provenance {
+    pub(super) fn data_origin(&self) -> DataOrigin {
         let log = self.layers.raft_log();
         let restore = self.layers.iter().find_map(Layer::latest_restore);
         let restore = restore.unwrap_or(0);
-        Provenance {
+        DataOrigin {
             log: log.as_ref().map_or(0, |log| log.id),
             restore,
             has_quorum: log.is_some_and(|log| self.has_quorum(&log)),
@@ -60,18 +60,24 @@ impl Node {
         }
     }
 
-    /// Returns whether the peer is a leftover, which needs this node's state to find that out.
-    pub(in crate::node) fn is_from_leftover(&self, remote: &PushPull) -> bool {
-        let theirs = LogTrailer::of(remote).provenance;
-        theirs.endangers(self.provenance())
+    /// Returns whether this node must ignore everything but full exchanges. If it has the name and
+    /// address of a member, the cluster that has refused it still sends it gossip.
+    pub(in crate::node) fn is_refused_leftover(&self) -> bool {
+        self.anti_entropy.refused_restore.is_some() && !self.cx.detector_has_peers()
     }
 
-    pub(super) fn admit_provenance(
+    /// Returns whether the peer is a leftover, which needs this node's state to find that out.
+    pub(in crate::node) fn is_from_leftover(&self, remote: &PushPull) -> bool {
+        let theirs = LogTrailer::of(remote).data_origin;
+        theirs.endangers(self.data_origin())
+    }
+
+    pub(super) fn admit_data_origin(
         &mut self,
-        theirs: Provenance,
+        theirs: DataOrigin,
         remote: &PushPull,
     ) -> Result<(), Veto> {
-        let ours = self.provenance();
+        let ours = self.data_origin();
         let name = if ours.endangers(theirs) {
             if theirs.has_quorum {
                 self.anti_entropy.refused_restore = Some(ours.restore);
@@ -104,22 +110,22 @@ mod tests {
 
     #[test]
     fn only_a_later_restore_without_its_voters_is_a_danger() {
-        let cluster = |log, restore| Provenance {
+        let cluster = |log, restore| DataOrigin {
             log,
             restore,
             has_quorum: true,
             has_user_data: true,
             was_refused: false,
         };
-        let alone = |log, restore| Provenance {
+        let alone = |log, restore| DataOrigin {
             has_quorum: false,
             ..cluster(log, restore)
         };
-        let wiped = Provenance {
+        let wiped = DataOrigin {
             has_user_data: false,
             ..cluster(1, 0)
         };
-        let refused = Provenance {
+        let refused = DataOrigin {
             was_refused: true,
             ..alone(2, 9)
         };
