@@ -91,8 +91,8 @@ const WATCHED: &[Watched] = &[
         kind: "merge-refused",
         what: "joins were refused, because one side has the voters or the restored data of another \
                cluster",
-        remedy: "The agent's log names the member and the fix. Resolve this before other findings, \
-                 and stop an agent that is left over from a drill.",
+        remedy: "The agent's log names the member and the fix. If the refusals have stopped and \
+                 all members are back, do nothing. Otherwise, resolve this before other findings.",
     },
     Watched {
         counter: Counters::packets_unreadable,

@@ -34,8 +34,8 @@ pub(super) struct AntiEntropy {
     own_member_list: OwnMemberList,
     /// The Raft log that the last admitted exchange named.
     heard_log: Option<RaftLog>,
-    /// The restore for which a working cluster has refused this node.
-    refused_restore: Option<u32>,
+    /// Whether a working cluster has refused this node's restored data.
+    was_refused: bool,
     join_queue: join_queue::JoinQueue,
     pub(super) last_comparison: Option<Comparison>,
 }

@@ -50,20 +50,23 @@ impl Node {
     pub(super) fn data_origin(&self) -> DataOrigin {
         let log = self.layers.raft_log();
         let restore = self.layers.iter().find_map(Layer::latest_restore);
-        let restore = restore.unwrap_or(0);
         DataOrigin {
             log: log.as_ref().map_or(0, |log| log.id),
-            restore,
+            restore: restore.unwrap_or(0),
             has_quorum: log.is_some_and(|log| self.has_quorum(&log)),
             has_user_data: self.layers.iter().any(Layer::has_user_data),
-            was_refused: self.anti_entropy.refused_restore == Some(restore),
+            was_refused: self.anti_entropy.was_refused,
         }
     }
 
     /// Returns whether this node must ignore everything but full exchanges. If it has the name and
-    /// address of a member, the cluster that has refused it still sends it gossip.
-    pub(in crate::node) fn is_refused_leftover(&self) -> bool {
-        self.anti_entropy.refused_restore.is_some() && !self.cx.detector_has_peers()
+    /// address of a member, the cluster that has refused it still sends it gossip. A quorum of its
+    /// own voters ends the refusal.
+    pub(in crate::node) fn is_refused_leftover(&mut self) -> bool {
+        if self.anti_entropy.was_refused && self.data_origin().has_quorum {
+            self.anti_entropy.was_refused = false;
+        }
+        self.anti_entropy.was_refused
     }
 
     /// Returns whether the peer is a leftover, which needs this node's state to find that out.
@@ -79,17 +82,15 @@ impl Node {
     ) -> Result<(), Veto> {
         let ours = self.data_origin();
         let name = if ours.endangers(theirs) {
-            if theirs.has_quorum {
-                self.anti_entropy.refused_restore = Some(ours.restore);
-            }
+            self.anti_entropy.was_refused |= theirs.has_quorum;
             self.cx.config.name.as_str()
         } else if theirs.endangers(ours) {
             let mut records = remote.nodes().flatten();
             let live = records.find(|record| record.state == NodeStateKind::Alive);
             live.map_or("the peer", |record| record.name)
         } else {
-            if ours.has_quorum || theirs.has_quorum {
-                self.anti_entropy.refused_restore = None;
+            if theirs.has_quorum {
+                self.anti_entropy.was_refused = false;
             }
             return Ok(());
         };

@@ -364,32 +364,42 @@ fn the_floor_of_an_unrelated_cluster_retires_no_topic() {
 #[test]
 fn gossip_does_not_bring_in_a_refused_member() {
     for seed in 0..10 {
-        let mut cluster = old_cluster(seed);
+        let mut cluster = Cluster::new(seed, Quality::good(), 4);
         run(
             &mut cluster,
             0,
             "vote; log 1; create t none; publish t current",
         );
-        let drill = cluster.hosts[1];
-        cluster.world.crash(drill, Crash::Machine);
-        cluster.world.partition(&[drill]);
-        cluster.world.start(drill);
-        run(&mut cluster, 1, "restore 1; create t none; publish t drill");
-        cluster.world.run_for(Duration::from_secs(5));
+        let drill = [cluster.hosts[2], cluster.hosts[3]];
+        for host in drill {
+            cluster.world.crash(host, Crash::Machine);
+        }
+        cluster.world.partition(&drill);
+        cluster.world.run_for(Duration::from_secs(60));
+        let join = |cluster: &mut Cluster, from: usize, to: usize| {
+            let addr = cluster.world.addr(cluster.hosts[to]);
+            cluster.world.command(cluster.hosts[from], |node, now| {
+                node.join(now, &[addr], Replay::Ignore)
+            });
+            cluster.world.run_for(Duration::from_secs(1));
+        };
+        for host in drill {
+            cluster.world.start(host);
+        }
+        join(&mut cluster, 2, 3);
+        run(&mut cluster, 2, "restore 1; create t none; publish t drill");
+        cluster.world.run_for(Duration::from_secs(20));
         cluster.world.network_mut().heal();
-        let voter = cluster.world.addr(cluster.hosts[0]);
-        cluster
-            .world
-            .command(drill, |node, now| node.join(now, &[voter], Replay::Ignore));
-        cluster.world.run_for(Duration::from_secs(1));
+        join(&mut cluster, 2, 0);
+        join(&mut cluster, 3, 0);
 
-        // Members keep gossiping to one that has failed recently.
-        cluster.world.crash(cluster.hosts[3], Crash::Machine);
+        // The other member from the drill still gossips to the one that is wiped.
+        cluster.world.crash(drill[1], Crash::Machine);
         cluster.start(3);
         cluster.world.run_for(Duration::from_secs(90));
-        expect(&mut cluster, ABSENT, &[("t", "current")]);
-        let members = cluster.world.node(drill).unwrap().members();
-        assert_eq!(members.count(), 1, "seed {seed}");
+        for at in [0, 1, 3] {
+            assert_eq!(contents(&mut cluster, at)["t"], "current", "seed {seed}");
+        }
     }
 }
 
