@@ -129,9 +129,12 @@ fn a_replay_explains_why_a_member_was_declared_failed() {
         .iter()
         .map(|line| line["kind"].as_str().unwrap())
         .collect();
-    for kind in ["joined", "suspected", "failed", "command", "reaped"] {
+    for kind in ["joined", "failed", "command", "reaped"] {
         assert!(kinds.contains(&kind), "{kind} is missing: {kinds:?}");
     }
+    // Once a member has observers, they report its crash without a suspicion.
+    let was_accused = evidence(&live).iter().any(|it| it["kind"] == "accused");
+    assert!(kinds.contains(&"suspected") || !was_accused, "{kinds:?}");
     assert!(
         timeline.iter().all(|line| line["member"] == "n3"),
         "{replay}"
