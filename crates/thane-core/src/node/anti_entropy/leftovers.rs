@@ -60,8 +60,8 @@ impl Node {
     }
 
     /// Returns whether this node must ignore everything but full exchanges. If it has the name and
-    /// address of a member, the cluster that has refused it still sends it gossip. A quorum of its
-    /// own voters ends the refusal.
+    /// address of a member, the cluster that has refused it still sends it gossip. The refusal ends
+    /// once most voters of the restored cluster are alive.
     pub(in crate::node) fn is_refused_leftover(&mut self) -> bool {
         if self.anti_entropy.was_refused && self.data_origin().has_quorum {
             self.anti_entropy.was_refused = false;
@@ -97,7 +97,7 @@ impl Node {
         self.cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
             "{name} has data from a restore in another cluster, which could replace topics and keys \
-             on the other side. If that restore was a drill, or an earlier one with a fast clock, \
+             on the other side. If that restore was a drill, or its clock was ahead, \
              move the data directory of {name} aside. If {name} has the current data, start its \
              voters. If they have lost their data, stop the other side, start the voters empty, \
              and restart {name} before older members"
