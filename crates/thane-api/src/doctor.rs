@@ -70,6 +70,7 @@ impl<'a> Report<'a> {
         identity::withhold_remedies_if_refused(own, &mut findings);
         findings.extend(silent.iter().map(checks::unreachable_peer));
         findings.extend(checks::all(own, troubled, peers));
+        own::point_to_refused_joins(own, &mut findings);
         findings.sort_indirect_by_key(|finding| finding.severity);
         Self {
             own,

@@ -300,6 +300,23 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings
 }
 
+/// A member that is left over from a drill seems to have lost its voters. The usual remedy would
+/// give it a quorum, and with that the right to roll back the cluster that has refused it.
+pub(super) fn point_to_refused_joins(view: &View, findings: &mut [Finding]) {
+    if view.recent.merges_refused == 0 {
+        return;
+    }
+    for finding in findings {
+        if matches!(finding.kind, "alone" | "order-stopped" | "order-voter") {
+            finding.remedy.insert_str(
+                0,
+                "Joins were refused, so first follow the advice in this agent's log. Do not \
+                 recover a voter that is left over from a drill. ",
+            );
+        }
+    }
+}
+
 /// Reports an agent that has recently restarted after being declared gone.
 fn restart(view: &View) -> Option<Finding> {
     if view.refuted_at_start == 0 || view.uptime() > view.window() {

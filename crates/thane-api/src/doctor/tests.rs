@@ -85,6 +85,19 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
+fn only_a_recent_refusal_precedes_the_advice_for_an_isolated_agent() {
+    for (section, expected) in [("recent", true), ("total", false)] {
+        let members = [("a", 1, "alive"), ("b", 2, "failed")];
+        let view = view("a", &members, &[(section, "merges_refused", "1")]);
+        let report = Report::of(&view, &[], &[], &[], &[]);
+        let alone = report.findings.iter().find(|it| it.kind == "alone");
+        let remedy = &alone.unwrap().remedy;
+        assert_eq!(remedy.starts_with("Joins were refused"), expected);
+        assert!(remedy.contains("firewall"), "{remedy}");
+    }
+}
+
+#[test]
 fn with_identities_the_topic_key_of_a_departed_member_is_no_finding() {
     let members = [("a", 1, "alive"), ("b", 2, "alive"), ("revoked", 3, "left")];
     let doubted = |mode| {
