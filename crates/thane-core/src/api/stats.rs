@@ -82,7 +82,7 @@ counters! {
     packets_undecryptable,
     /// Packets dropped because their cluster label differs from this node's.
     packets_mislabeled,
-    /// Messages dropped because they were malformed or invalid.
+    /// Messages dropped as malformed or invalid, or because this member's data was refused.
     messages_dropped,
     /// Outgoing TCP streams opened.
     streams_dialed,

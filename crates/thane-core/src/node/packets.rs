@@ -41,6 +41,7 @@ impl Node {
     pub(super) fn handle_messages(&mut self, from: SocketAddr, opened: &OpenedPacket) {
         self.cx.last_packet = self.cx.now;
         if self.is_refused_leftover() {
+            self.cx.counters.messages_dropped += opened.messages.len() as u64;
             return;
         }
         for error in &opened.dropped {

@@ -19,8 +19,9 @@ impl Node {
     /// Handles one message of a conversation.
     pub(super) fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
         if self.is_refused_leftover() {
-            return self
-                .conversation_failed(id, Veto::new("this member's data was refused").into());
+            let reason = "the cluster has refused this member's restored data; if it comes from a \
+                          drill, stop the agent and move its data directory aside";
+            return self.conversation_failed(id, Veto::new(reason).into());
         }
         let Some(stream) = self.cx.streams.get_mut(&id) else {
             return;
