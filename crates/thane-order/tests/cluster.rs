@@ -695,6 +695,7 @@ async fn two_clusters_with_voters_do_not_merge() {
     ] {
         let error = from.join(to.local_addr()).await.unwrap_err().to_string();
         assert!(error.contains("each with its own voters"), "{error}");
+        assert!(from.counters().await.merges_refused > 0);
     }
     allow_for_side_effects().await;
     assert_eq!(one[0].node.members().await.len(), 3);

@@ -307,11 +307,11 @@ pub(super) fn point_to_refused_joins(view: &View, findings: &mut [Finding]) {
         return;
     }
     for finding in findings {
-        if matches!(finding.kind, "alone" | "order-stopped" | "order-voter") {
+        if matches!(finding.kind, "alone" | "order-stopped") {
             finding.remedy.insert_str(
                 0,
                 "Joins were refused, so first follow the advice in this agent's log. Do not \
-                 recover a voter that is left over from a drill. ",
+                 recover a voter that is left over from a drill or a rebuild. ",
             );
         }
     }

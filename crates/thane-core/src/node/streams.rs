@@ -423,6 +423,7 @@ impl Node {
                 self.tcp_ping_finished(stream, *seq, &answer);
             }
             (_, StreamMessage::Error(text)) => {
+                self.note_remote_error(&text);
                 self.report_stream_failure(id, stream, ExchangeError::Remote(text));
             }
             _ => self.report_stream_failure(id, stream, ExchangeError::Unexpected),

@@ -31,7 +31,15 @@ impl LogTrailer {
     }
 }
 
+/// Peers recognize the refusal by these words, because an error on a stream has no code.
+const TWO_CLUSTERS: &str = "these are two clusters";
+
 impl Node {
+    /// Counts a refusal that a peer has sent, which tells `thane doctor` that the peer is alive.
+    pub(in crate::node) fn note_remote_error(&mut self, text: &str) {
+        self.cx.counters.merges_refused += u64::from(text.starts_with(TWO_CLUSTERS));
+    }
+
     /// Encodes this cluster's log and latest restore, if it has either.
     pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
         let data_origin = self.data_origin();
@@ -59,7 +67,7 @@ impl Node {
         };
         self.cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
-            "these are two clusters, each with its own voters ({}; {}), so merging them would give \
+            "{TWO_CLUSTERS}, each with its own voters ({}; {}), so merging them would give \
              locks two holders. To combine them, copy the keys of one to the other, stop its \
              agents, and start them with empty data directories and the other's -voters",
             ours.voters.join(", "),
