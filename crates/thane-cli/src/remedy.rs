@@ -57,7 +57,10 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
         ),
         ErrorKind::InDoubt => (
             Exit::Failure,
-            Some("The request may have taken effect. Check the result before you repeat it."),
+            Some(
+                "The request may have taken effect, or may still do so once this agent is \
+                 reconnected. Check the result then, before you repeat it.",
+            ),
         ),
     }
 }
