@@ -330,6 +330,11 @@ impl<M: Member> RaftGroup<M> {
             .or(metrics.current_leader)
     }
 
+    /// Whether this voter leads, or has just received a request from a leader.
+    fn has_leader(&self) -> bool {
+        self.network.last_contact.leader_silence() < ELECTION_TIMEOUT || self.leads(&self.metrics())
+    }
+
     fn term(&self) -> u64 {
         self.with_metrics(|metrics| metrics.current_term)
     }
@@ -444,6 +449,9 @@ impl<M: Member> RaftGroup<M> {
             VoterRequest::CallBack => self.call_back(by).await,
             VoterRequest::Progress => self.progress(self.log.last()),
             VoterRequest::Synced => self.progress(self.log.last_synced()),
+            VoterRequest::IsPrefix { log, membership } => {
+                VoterResponse::yes_if(self.is_prefix(log, membership))
+            }
             VoterRequest::Retire => self.retire(by).await?,
             VoterRequest::IsSaving => VoterResponse::yes_if(self.shared.has_next_snapshot()),
         })

@@ -255,6 +255,13 @@ pub(crate) enum VoterRequest {
     IsSaving,
     /// Like `Progress`, but only for entries that are on disk. Earlier releases reject it.
     Synced,
+    /// Is the receiver's log an earlier state of the sender's? Earlier releases reject it.
+    IsPrefix {
+        /// The identity of the sender's log.
+        log: u64,
+        /// The sender's last membership entry. A disk that was replaced ends before that.
+        membership: Option<LogId>,
+    },
     /// A part of a snapshot that is too long for one call. The last part installs it.
     SnapshotPart {
         vote: Vote,
@@ -360,7 +367,8 @@ wire! {
         11 Progress,
         12 Retire,
         13 IsSaving,
-        14 Synced
+        14 Synced,
+        15 IsPrefix { log, membership: RaftForm }
     }
     enum VoterResponse {
         4 Vote(response: RaftForm),

@@ -168,9 +168,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             format!("is a voter, and {problem}, so the cluster tolerates fewer failures"),
             "Every voter must be able to open TCP connections to the gossip port of every other \
              voter. Check the firewalls and routes between these hosts, in both directions. If \
-             they are open and the voter has returned with a disk from before it was replaced, \
-             check that the other voters have a quorum, stop it, move its order.redb aside, and \
-             start it again.",
+             they are open, see the leader's log.",
         )),
         Some(VoterState::Unreachable) => findings.push(warning(
             "order-voter",

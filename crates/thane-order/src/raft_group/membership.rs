@@ -343,11 +343,15 @@ impl<M: Member> RaftGroup<M> {
 
     /// Gossips the identity of the log, which keeps its cluster from merging with another.
     async fn announce_identity(&self) {
-        let key = self.shared.sequencer().keys().first().copied();
-        if let Some((seed, _made)) = key.filter(|_| self.group == 0) {
-            let id = RaftLog::id_of(&seed, self.term() / RECOVERED_TERM_MIN);
+        if let Some(id) = self.log_identity().filter(|_| self.group == 0) {
             _ = self.member.tell_topics(Request::Identify(id)).await;
         }
+    }
+
+    /// The identity of the log, which it gets before its first write. A recovery changes it.
+    pub(super) fn log_identity(&self) -> Option<u64> {
+        let (seed, _made) = self.shared.sequencer().keys().first().copied()?;
+        Some(RaftLog::id_of(&seed, self.term() / RECOVERED_TERM_MIN))
     }
 
     /// Counts how many of these voters respond to a heartbeat.
@@ -495,14 +499,17 @@ impl<M: Member> RaftGroup<M> {
             .collect_set();
         self.announce_voters(metrics, &voters).await?;
         self.finish_joint_consensus(metrics).await?;
+        // A voter that needs an operator must not hold up the others.
+        let mut result = Ok(());
         for (disk, name) in unreachable {
-            self.replace_lost_disk(disk, &name).await?;
+            let replaced = self.replace_lost_disk(disk, &name).await;
+            result = result.and(replaced);
         }
-        Ok(())
+        result
     }
 
-    /// Replaces a voter that has returned with an empty disk: the new disk joins as a learner, and
-    /// then takes over the old disk's vote.
+    /// Replaces a voter that has returned with an empty disk, or with a disk that was replaced
+    /// earlier. That disk joins as a learner, and then takes over the lost disk's vote.
     async fn replace_lost_disk(&self, old: DiskId, name: &str) -> Result<(), Error> {
         let hello = self.setup.hello(true);
         let Ok(VoterResponse::Hello {
@@ -524,8 +531,11 @@ impl<M: Member> RaftGroup<M> {
                 crate::disk::FILE
             )));
         }
-        if disk == old || has_members && !learns {
+        if disk == old {
             return Ok(());
+        }
+        if has_members && !learns {
+            self.ensure_prefix(disk, name).await?;
         }
         let waits = format!(
             "{name} has lost its Raft log, and will become a voter again once it has caught up"

@@ -8,6 +8,9 @@
 //! * A leader that sees a follower lose an acknowledged entry makes it give up its disk ID. The
 //!   follower then rejoins like a voter that has lost its disk. A former leader has acknowledged
 //!   nothing to its successor, so followers keep track of the entries that their leader has synced.
+//!
+//! A copy may also have a disk ID that the group has since replaced. The leader takes it back only
+//! if it holds an earlier state of the same log, because replication would overwrite anything else.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +22,11 @@ use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{ELECTION_TIMEOUT, RPC_TIMEOUT, RaftGroup, stopped};
+use super::{RPC_TIMEOUT, RaftGroup, stopped};
 use crate::disk::{FILE, Write};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::REVERTED;
-use crate::types::{LogId, VoterRequest, VoterResponse};
+use crate::types::{DiskId, LogId, VoterRequest, VoterResponse};
 
 /// How often a voter that has not caught up since its start asks the others, and how often a
 /// follower asks a busy leader.
@@ -65,9 +68,7 @@ impl<M: Member> RaftGroup<M> {
                     committed = committed.max(known);
                 }
             }
-            let has_leader = self.network.last_contact.leader_silence() < ELECTION_TIMEOUT
-                || self.leads(&self.metrics());
-            if has_leader && self.log.last() >= committed {
+            if self.has_leader() && self.log.last() >= committed {
                 *lock(&self.floor) = Some(VotingFloor::default());
                 return;
             }
@@ -117,6 +118,30 @@ impl<M: Member> RaftGroup<M> {
             candidate >= floor.committed && (candidate >= floor.last || !is_early)
         };
         lock(&self.floor).is_some_and(is_enough) || self.member.has_bug(PlantedBug::TrustsItsDisk)
+    }
+
+    /// Whether this voter's log has this identity, and ends before this membership entry.
+    pub(super) fn is_prefix(&self, log: u64, membership: Option<LogId>) -> bool {
+        let is_same_log = self.log_identity().is_none_or(|own| own == log);
+        // With a leader, it belongs to a second quorum of replaced disks.
+        is_same_log && !self.has_leader() && self.log.last() < membership
+    }
+
+    /// Checks that a disk from outside the configuration has nothing that this leader is missing.
+    pub(super) async fn ensure_prefix(&self, disk: DiskId, name: &str) -> Result<(), Error> {
+        let request = VoterRequest::IsPrefix {
+            log: self.log_identity().unwrap_or_default(),
+            membership: *self.metrics().membership_config.log_id(),
+        };
+        let response = self.network.call(name, disk, &request, RPC_TIMEOUT).await;
+        if matches!(response, Ok(VoterResponse::Yes)) {
+            return Ok(());
+        }
+        Err(Error::conflict(format!(
+            "{name} has returned with a different disk, and has not confirmed that it holds this \
+             cluster's Raft log; if 'thane voters' keeps listing it as unreachable, stop its \
+             agent, move {FILE} out of its data directory, and start it again"
+        )))
     }
 
     /// Gives up this disk's ID, which takes effect when the groups restart.

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::hosts::{Bug, World};
 use super::intruder::{disk_of, send};
-use super::{PEACE, in_virtual_time, lead, leader, three_voters};
+use super::{PEACE, in_virtual_time, lead, leader, start, three_voters};
 use crate::disk::Content;
 use crate::member::PlantedBug;
 use crate::recovery::sole_member;
@@ -53,16 +53,70 @@ fn a_reverted_follower_rejoins_under_a_new_id() {
 
         assert!(publisher.commits("last").await);
         assert_ne!(disk_of(&world, "b").await.unwrap(), old_id);
-        let (_, voters) = leader(&world).await.unwrap();
-        assert!(
-            voters.len() == 3
-                && voters
-                    .iter()
-                    .all(|voter| voter.has_vote && voter.is_reached),
-            "{voters:?}"
-        );
+        assert!(has_three_working_voters(&world).await);
         sleep(SECOND).await;
         assert_eq!(one_order(&publisher.wanted, &world.delivered()), [""; 0]);
+    });
+}
+
+async fn replace_disk(world: &Arc<World>, name: &str) {
+    world.crash(name);
+    world.disk(name).replace();
+    world.start(name);
+    sleep(PEACE).await;
+    assert!(has_three_working_voters(world).await);
+}
+
+async fn has_three_working_voters(world: &Arc<World>) -> bool {
+    let (_, voters) = leader(world).await.unwrap();
+    voters.len() == 3 && voters.iter().all(|it| it.has_vote && it.is_reached)
+}
+
+#[test]
+fn a_disk_that_was_replaced_regains_its_vote_every_time_it_returns() {
+    for name in ["a", "b"] {
+        in_virtual_time(async {
+            let (world, mut publisher) = three_voters(Bug::None).await;
+            lead(&world, "a").await;
+            let image = world.disk(name).backup();
+            replace_disk(&world, name).await;
+            for round in 0..3 {
+                revert(&world, name, image.clone());
+                sleep(PEACE).await;
+                assert!(has_three_working_voters(&world).await, "{name}, {round}");
+                assert!(publisher.commits(&format!("round {round}")).await);
+                sleep(SECOND).await;
+            }
+            world.crash("c");
+            sleep(PEACE).await;
+            assert!(publisher.commits("with its vote").await);
+            world.start("c");
+            sleep(PEACE).await;
+            assert_eq!(one_order(&publisher.wanted, &world.delivered()), [""; 0]);
+        });
+    }
+}
+
+#[test]
+fn a_disk_with_the_log_of_another_cluster_is_left_unchanged() {
+    in_virtual_time(async {
+        let names = &["a", "b", "c"];
+        let (other, mut publisher) = start(World::new(1 << 32, Bug::None, names, names), names).await;
+        assert!(publisher.commits("elsewhere").await);
+        sleep(SECOND).await;
+
+        let (world, mut publisher) = three_voters(Bug::None).await;
+        // Only its identity shows that the other log is not an earlier state of this one.
+        for name in ["c", "a", "c", "a"] {
+            lead(&world, name).await;
+        }
+        replace_disk(&world, "b").await;
+        revert(&world, "b", other.disk("b").backup());
+        sleep(PEACE).await;
+        assert!(publisher.commits("last").await);
+        let (_, voters) = leader(&world).await.unwrap();
+        assert!(voters.len() == 3 && !voters[1].is_reached, "{voters:?}");
+        assert!(world.disk("b").has_message("elsewhere"));
     });
 }
 
