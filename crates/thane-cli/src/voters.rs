@@ -26,6 +26,7 @@ thane_term::flags! {
     KEEP_TOKEN: bool = "keep-token",
     NODE: str = "node",
     RENAME: bool = "rename",
+    FORCE: bool = "force",
     LOOK: bool = "look",
     ABOVE: i64 = "above",
 }
@@ -287,6 +288,10 @@ pub(super) fn recover_flags() -> FlagSet {
         RENAME,
         "Accept a -node name that differs from the name that the voter had.",
     )
+    .flag(
+        FORCE,
+        "Recover a voter even if another cluster seems to have replaced its own.",
+    )
     .flag(LOOK, "Show the last entry, and change nothing.")
     .flag(
         ABOVE,
@@ -340,6 +345,17 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
             "Cannot recover: {folder} belongs to voter '{known}', not '{name}'. Use -node={known}, \
              or add -rename if the agent will run as '{name}' from now on."
         )));
+    }
+    if !only_looks && !parsed[FORCE] && thane_order::has_met_other_cluster(Path::new(folder)) {
+        return Err(Failure::with_hint(
+            format!(
+                "Cannot recover: '{name}' has met another cluster since it lost its quorum. If \
+                 both serve the same applications, a recovery would give locks two holders."
+            ),
+            "If this voter is left over from a rebuild or a drill, move its data directory and \
+             configuration aside. If the other cluster is unrelated or permanently stopped, add \
+             -force.",
+        ));
     }
     let thane_order::Recovered { last, .. } =
         thane_order::recover(Path::new(folder), name, only_looks)

@@ -97,6 +97,11 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         future::ready(BTreeSet::new())
     }
 
+    /// The number of joins that failed because the peer belongs to another cluster.
+    fn refused_joins(&self) -> impl Future<Output = u64> + Send {
+        future::ready(0)
+    }
+
     /// Runs slow or blocking work away from the member's thread, which also runs gossip.
     fn offload<T: Send + 'static>(
         &self,
@@ -279,6 +284,10 @@ impl Member for Node {
 
     async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
         Self::members_with_fixed_capacity(self).await
+    }
+
+    async fn refused_joins(&self) -> u64 {
+        self.counters().await.merges_refused
     }
 
     fn suspend_publishing(&self, why: Option<String>) {

@@ -53,7 +53,7 @@ use crate::last_contact::LastContact;
 use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::network::{Replication, VoterNetwork};
-use crate::recovery::reverted_id;
+use crate::recovery::{is_refused, reverted_id};
 use crate::state_machine::{ReceivedState, SharedState, Snapshot, StateMachine};
 use crate::types::{
     ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta,
@@ -240,6 +240,9 @@ impl<M: Member> RaftGroup<M> {
         tasks.spawn(Arc::clone(&raft_group).maintain_followers());
         tasks.spawn(Arc::clone(&raft_group).keep_sessions());
         tasks.spawn(Arc::clone(&raft_group).probe_voters());
+        if group == 0 {
+            tasks.spawn(Arc::clone(&raft_group).record_refusals(is_refused(content)));
+        }
         Ok(raft_group)
     }
 

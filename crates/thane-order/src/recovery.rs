@@ -23,6 +23,8 @@ pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// The row with the ID of a disk that was restored from an older copy.
 pub(crate) const REVERTED: &str = "reverted";
+/// The row that [`has_met_other_cluster`] reads.
+pub(crate) const REFUSED: &str = "refused";
 
 /// The state of a recovered voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +101,17 @@ pub fn voter_name(folder: &Path) -> Option<String> {
         let meta: SnapshotMeta = decode(content.get(0, SNAPSHOT)?).ok()?;
         name_in(meta.last_membership.membership())
     })
+}
+
+/// Whether the voter in this data directory has met another cluster since it last had a quorum.
+/// That cluster has probably replaced its own, so that [`recover`] would give locks two holders.
+/// Returns `false` if the log cannot be read; [`recover`] reports why.
+pub fn has_met_other_cluster(folder: &Path) -> bool {
+    open_existing(folder).is_ok_and(|(_, content, _)| is_refused(&content))
+}
+
+pub(crate) fn is_refused(content: &Content) -> bool {
+    content.get(0, REFUSED).map(wire::decode) == Some(Ok(true))
 }
 
 /// Whether entries were purged without the snapshot that replaces them. This can happen after a

@@ -16,7 +16,7 @@ use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
 use thane::topics::limits::TOPICS_MAX;
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane::{Node, Status};
-use thane_order::{Order, Settings, StartError, recover};
+use thane_order::{Order, Settings, StartError, has_met_other_cluster, recover};
 use thane_test_support::{poll_async, wait_until_async};
 
 impl Member {
@@ -714,6 +714,37 @@ async fn two_clusters_with_voters_do_not_merge() {
         .await;
     }
     plain.join(one[0].node.local_addr()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
+    let [a, b, c] = three(&net, &settings).await;
+    let others = Order::voters(["x", "y"]);
+    let x = Member::start(&net, "x", &others, None).await;
+    let _y = Member::start(&net, "y", &others, Some(&x.node)).await;
+    allow_for_log_ids().await;
+    let remembers = async |a: Member| {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        a.stop().await;
+        has_met_other_cluster(&net.data_dir("a"))
+    };
+
+    a.node.join(x.node.local_addr()).await.unwrap_err();
+    b.stop().await;
+    c.stop().await;
+    assert!(!remembers(a).await, "it had a quorum at the time");
+
+    let a = Member::start(&net, "a", &settings, None).await;
+    a.node.join(x.node.local_addr()).await.unwrap_err();
+    assert!(remembers(a).await);
+    let a = Member::start(&net, "a", &settings, None).await;
+    assert!(remembers(a).await, "a restart changes nothing");
+
+    let a = Member::start(&net, "a", &settings, None).await;
+    let _b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    assert!(!remembers(a).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -452,6 +452,36 @@ fn recover_lost_disk(above: &str) -> u64 {
 }
 
 #[test]
+fn a_voter_that_was_left_out_of_a_rebuild_is_recovered_only_by_force() {
+    let start = |folders: &Folders| {
+        let a = folders.start("a", None);
+        let others = ["b", "c"].map(|name| folders.start(name, Some(&a)));
+        wait_for_status(&a, |status| status["works"] == true);
+        thane(&a, &["lock", "-wait=30s", "job", "--", "true"]);
+        (a, others)
+    };
+    let [old, new] = [Folders::new(), Folders::new()];
+    let original = start(&old);
+    let (rebuilt, _others) = start(&new);
+    drop(original);
+
+    let mut left_out = old.start("a", None);
+    let (is_joined, all) = said(&left_out, &["join", &rebuilt.address("Bind addr")]);
+    assert!(!is_joined && all.contains("two clusters"), "{all}");
+    left_out.wait_for("has met another cluster");
+    left_out.kill();
+
+    let folder = old.of("a");
+    let recover =
+        |flags: &[&str]| said(&rebuilt, &[&["voters", "recover", &folder], flags].concat());
+    let before = recover(&["-look"]);
+    let (is_done, all) = recover(&["-node=a"]);
+    assert!(!is_done && all.contains("two holders"), "{all}");
+    assert_eq!(recover(&["-look"]), before, "the log is unchanged");
+    assert!(recover(&["-node=a", "-force"]).0);
+}
+
+#[test]
 fn a_recovery_under_another_name_must_be_deliberate() {
     let folders = Folders::new();
     let folder = folders.of("a");

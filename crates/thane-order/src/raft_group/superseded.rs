@@ -6,14 +6,22 @@
 //!
 //! A voter may also bring its log from another cluster, for example after it has run on its own.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use thane::Node;
-use thane::topics::authority::VoterStatus;
+use thane::topics::authority::{Answer, VoterStatus};
+use thane_wire::wire;
 use tokio::task::JoinSet;
 
 use super::status::status_of;
 use super::{Metrics, RaftGroup};
+use crate::disk::Write;
 use crate::member::{Member, known_card};
-use crate::recovery::RECOVERED_TERM_MIN;
+use crate::recovery::{RECOVERED_TERM_MIN, REFUSED};
+
+/// How often a voter without a quorum looks for refused joins.
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether a recovery lies between two terms.
 pub(super) const fn is_superseded(term: u64, by: u64) -> bool {
@@ -67,6 +75,37 @@ async fn statuses(
 }
 
 impl<M: Member> RaftGroup<M> {
+    /// Stores whether this voter [has met another cluster](crate::has_met_other_cluster), because a
+    /// recovery runs while its agent is stopped.
+    pub(super) async fn record_refusals(self: Arc<Self>, mut is_recorded: bool) {
+        let mut before_outage = Some(0);
+        loop {
+            tokio::time::sleep(REFUSAL_INTERVAL).await;
+            let is_refused = if matches!(self.cannot_lead(), Some(Answer::NoQuorum { .. })) {
+                let refusals = self.member.refused_joins().await;
+                is_recorded || refusals > *before_outage.get_or_insert(refusals)
+            } else {
+                before_outage = None;
+                false
+            };
+            if is_refused == is_recorded {
+                continue;
+            }
+            let row = Write::Set {
+                group: 0,
+                name: REFUSED,
+                value: wire::encode(&is_refused).into(),
+            };
+            if self.disk.write_and_wait(vec![row]).await.is_ok() {
+                is_recorded = is_refused;
+                if is_refused {
+                    tracing::warn!(target: "thane::order", kind = "order_foreign_log", "this voter has no quorum, and has met another cluster; if that cluster has \
+                         replaced this one, do not recover this voter");
+                }
+            }
+        }
+    }
+
     /// Stops this voter if one of these voters has been recovered without it. Returns whether it
     /// did.
     pub(super) async fn stops_if_superseded(&self, voters: impl Iterator<Item = String>) -> bool {
