@@ -695,6 +695,8 @@ fn backups_and_recoveries_work_as_printed() {
         }
         "Recover from a lost majority" => "stop b c; rm -r /var/lib/b /var/lib/c",
         "Restore the whole cluster" => "stop a b c; rm -r /var/lib/*; new_cluster",
+        // The drill has one voter, and waits for it.
+        "Rehearse a restore" => "stop a b c; settled() { :; }",
         _ => "",
     };
     let mut script = [SHELL, THREE_VOTERS].concat();
@@ -713,6 +715,10 @@ fn backups_and_recoveries_work_as_printed() {
             let commands = commands.replace(
                 "thane voters add b",
                 "settled 1; start_others; thane voters add b",
+            );
+            let commands = commands.replace(
+                "> drill/log",
+                "-http-addr=127.0.0.1:8500 -dns-addr=127.0.0.1:8600",
             );
             writeln!(script, "{}\n{commands}settled 3; intact", mishap(heading)).unwrap();
         }

@@ -89,8 +89,7 @@ const WATCHED: &[Watched] = &[
         counter: |count| count.merges_refused,
         severity: Severity::Warning,
         kind: "merge-refused",
-        what: "joins were refused, because one side has the voters or the restored data of another \
-               cluster",
+        what: "joins with another cluster's voters or restored data were refused",
         remedy: "The agent's log names the member and the fix. If the refusals have stopped and \
                  all members are back, do nothing. Otherwise, resolve this before other findings.",
     },

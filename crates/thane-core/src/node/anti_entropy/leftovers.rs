@@ -98,9 +98,10 @@ impl Node {
         Err(Veto::new(format!(
             "{name} has data from a restore in another cluster, which could replace topics and keys \
              on the other side. If that restore was a drill, or its clock was ahead, \
-             move the data directory of {name} aside. If {name} has the current data, start its \
-             voters. If they have lost their data, stop the other side, start the voters empty, \
-             and restart {name} before older members"
+             move the data directory of {name} aside, and on a drill's host also the \
+             configuration. If {name} has the current data, start its voters. If they have lost \
+             their data, stop the other side, start the voters empty, and restart {name} before \
+             older members"
         )))
     }
 }

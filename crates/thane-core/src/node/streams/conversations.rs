@@ -20,7 +20,8 @@ impl Node {
     pub(super) fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
         if self.is_refused_leftover() {
             let reason = "the cluster has refused this member's restored data; if it comes from a \
-                          drill, stop the agent and move its data directory aside";
+                          drill, stop the agent, and move its data directory and configuration \
+                          aside";
             return self.conversation_failed(id, Veto::new(reason).into());
         }
         let Some(stream) = self.cx.streams.get_mut(&id) else {
