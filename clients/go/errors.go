@@ -11,7 +11,7 @@ import (
 
 // The classes of errors, for use with [errors.Is].
 var (
-	// ErrInDoubt means that the write may or may not have taken effect. Check the result before you repeat it.
+	// ErrInDoubt means that the write may have taken effect, or may still do so after a read has missed it.
 	ErrInDoubt = errors.New("thane: the write may have taken effect")
 	// ErrUnavailable means that the agent is unreachable or overloaded, or that the voters have no quorum. It is safe to retry.
 	ErrUnavailable = errors.New("thane: unavailable")

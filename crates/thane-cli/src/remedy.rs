@@ -58,8 +58,8 @@ fn for_kind(kind: ErrorKind) -> (Exit, Option<&'static str>) {
         ErrorKind::InDoubt => (
             Exit::Failure,
             Some(
-                "The request may have taken effect, or may still do so once this agent is \
-                 reconnected. Check the result then, before you repeat it.",
+                "The request may have taken effect, or may still do so when the cluster has \
+                 recovered. Check the result then, before you repeat it.",
             ),
         ),
     }

@@ -14,7 +14,7 @@ class ThaneError(Exception):
 
 
 class InDoubtError(ThaneError):
-    """The write may or may not have taken effect. Check the result before you repeat it."""
+    """The write may have taken effect, or may still do so after a read has missed it."""
 
 
 class UnavailableError(ThaneError):
