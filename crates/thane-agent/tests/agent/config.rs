@@ -38,6 +38,19 @@ fn a_token_from_a_file_is_required() {
 }
 
 #[test]
+fn a_readiness_probe_is_not_logged_as_a_failed_login() {
+    let directory = tempdir().unwrap();
+    let file = directory.write("c.toml", "rpc_auth = \"sesame\"\n");
+    for (command, is_logged) in [("ready", false), ("members", true)] {
+        let agent = Agent::start(&[&format!("-config-file={file}")]);
+        crate::voters::said(&agent, &[command]);
+        agent.signal("INT");
+        let (_, log) = agent.wait();
+        assert_eq!(log.contains(error_text::AUTH_REQUIRED), is_logged, "{log}");
+    }
+}
+
+#[test]
 fn a_reload_replaces_handlers_level_and_tags_and_names_what_needs_a_restart() {
     let directory = tempdir().unwrap();
     let old = directory.path().join("old");

@@ -188,8 +188,8 @@ impl Session {
         // their responses.
         if !matches!(command, Command::Handshake | Command::Auth)
             && !self.has_writes()
-            && let Err(error) = self.dispatcher.caller.principal()
             && !command.is_public()
+            && let Err(error) = self.dispatcher.caller.principal()
         {
             if error.code() == Some(ErrorCode::AuthRequired) {
                 warn!(target: "agent.ipc", "Client sending commands before auth");
