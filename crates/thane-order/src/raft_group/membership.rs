@@ -56,6 +56,7 @@ impl<M: Member> RaftGroup<M> {
             Change::Add(name) => {
                 let until = Instant::now() + CATCH_UP;
                 let disk = self.invite(&name, until).await?;
+                self.ensure_own_disk(disk, &name)?;
                 self.add_learner(disk, &name, until).await?;
                 self.change_voters(|voters| _ = voters.insert(disk)).await
             }
@@ -197,6 +198,21 @@ impl<M: Member> RaftGroup<M> {
                     });
                 }
             }
+        }
+    }
+
+    /// Rejects a copy of another voter's disk, because Raft would treat the two as one voter.
+    fn ensure_own_disk(&self, disk: DiskId, name: &str) -> Result<(), Error> {
+        let configuration = self.metrics().membership_config;
+        match configuration.membership().get_node(&disk) {
+            Some(BasicNode { addr: owner }) if owner != name => {
+                let problem = format!(
+                    "it has the Raft log of voter {owner}; stop its agent, move its data \
+                     directory aside, and start it again"
+                );
+                Err(refusal(name, &problem))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -518,12 +534,6 @@ impl<M: Member> RaftGroup<M> {
         else {
             return Ok(());
         };
-        let learns = self
-            .metrics()
-            .membership_config
-            .membership()
-            .get_node(&disk)
-            .is_some();
         if disk == old && self.network.last_contact.follower(old).is_reverted {
             return Err(Error::unavailable(format!(
                 "{name} was restored from an older copy of its disk, and its release cannot rejoin \
@@ -534,9 +544,11 @@ impl<M: Member> RaftGroup<M> {
         if disk == old {
             return Ok(());
         }
-        if has_members && !learns {
+        let configuration = self.metrics().membership_config;
+        if has_members && configuration.membership().get_node(&disk).is_none() {
             self.ensure_prefix(disk, name).await?;
         }
+        self.ensure_own_disk(disk, name)?;
         let waits = format!(
             "{name} has lost its Raft log, and will become a voter again once it has caught up"
         );

@@ -101,7 +101,8 @@ fn a_disk_that_was_replaced_regains_its_vote_every_time_it_returns() {
 fn a_disk_with_the_log_of_another_cluster_is_left_unchanged() {
     in_virtual_time(async {
         let names = &["a", "b", "c"];
-        let (other, mut publisher) = start(World::new(1 << 32, Bug::None, names, names), names).await;
+        let (other, mut publisher) =
+            start(World::new(1 << 32, Bug::None, names, names), names).await;
         assert!(publisher.commits("elsewhere").await);
         sleep(SECOND).await;
 
@@ -117,6 +118,18 @@ fn a_disk_with_the_log_of_another_cluster_is_left_unchanged() {
         let (_, voters) = leader(&world).await.unwrap();
         assert!(voters.len() == 3 && !voters[1].is_reached, "{voters:?}");
         assert!(world.disk("b").has_message("elsewhere"));
+    });
+}
+
+#[test]
+fn a_voter_that_starts_with_a_copy_of_a_peer_keeps_its_seat() {
+    in_virtual_time(async {
+        let (world, _publisher) = three_voters(Bug::None).await;
+        lead(&world, "a").await;
+        revert(&world, "b", world.disk("c").backup());
+        sleep(PEACE).await;
+        assert!(!has_three_working_voters(&world).await);
+        replace_disk(&world, "b").await;
     });
 }
 
