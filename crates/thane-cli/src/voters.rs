@@ -346,14 +346,15 @@ pub(super) fn recover(parsed: &Parsed, output: &mut Output) -> CommandResult {
              or add -rename if the agent will run as '{name}' from now on."
         )));
     }
-    if !only_looks && !parsed[FORCE] && thane_order::has_met_other_cluster(Path::new(folder)) {
+    if !only_looks && !parsed[FORCE] && thane_order::seems_replaced(Path::new(folder)) {
         return Err(Failure::with_hint(
             format!(
-                "Cannot recover: '{name}' has met another cluster since it lost its quorum. If \
-                 both serve the same applications, a recovery would give locks two holders."
+                "Cannot recover: since it lost its quorum, '{name}' has met another cluster or a \
+                 member with the same name. If it was replaced, a recovery would give locks two \
+                 holders."
             ),
             "If this voter is left over from a rebuild or a drill, move its data directory and \
-             configuration aside. If the other cluster is unrelated or permanently stopped, add \
+             configuration aside. If the other side is unrelated or permanently stopped, add \
              -force.",
         ));
     }

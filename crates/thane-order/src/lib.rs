@@ -87,7 +87,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::disaster_recovery::begin_anew;
 use self::group_state::GroupState;
 pub use self::raft_group::superseded::has_obsolete_log;
-pub use self::recovery::{Recovered, has_met_other_cluster, recover, voter_name};
+pub use self::recovery::{Recovered, mark_replaced, recover, seems_replaced, voter_name};
 use self::types::{Setup, VoterRequest, VoterResponse};
 
 /// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes

@@ -13,7 +13,7 @@ use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
 use crate::log::{COMMITTED, PURGED, VOTE};
 use crate::sequencer::Sequencer;
-use crate::service::{SETUP, identity, identity_row, random_disk_id};
+use crate::service::{SETUP, has_members, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{DiskId, Entry, LogId, Membership, SnapshotMeta, Vote, leader_id};
 
@@ -23,8 +23,8 @@ pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// The row with the ID of a disk that was restored from an older copy.
 pub(crate) const REVERTED: &str = "reverted";
-/// The row that [`has_met_other_cluster`] reads.
-pub(crate) const REFUSED: &str = "refused";
+/// The row that [`seems_replaced`] reads.
+const REFUSED: &str = "refused";
 
 /// The state of a recovered voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,11 +103,36 @@ pub fn voter_name(folder: &Path) -> Option<String> {
     })
 }
 
-/// Whether the voter in this data directory has met another cluster since it last had a quorum.
-/// That cluster has probably replaced its own, so that [`recover`] would give locks two holders.
+/// Whether the voter in this data directory has met another cluster, or lost its name to another
+/// member, since it last had a quorum. [`recover`] would then probably give locks two holders.
 /// Returns `false` if the log cannot be read; [`recover`] reports why.
-pub fn has_met_other_cluster(folder: &Path) -> bool {
+pub fn seems_replaced(folder: &Path) -> bool {
     open_existing(folder).is_ok_and(|(_, content, _)| is_refused(&content))
+}
+
+/// Records that the stopped voter in this data directory [seems replaced](seems_replaced).
+///
+/// # Errors
+/// If the directory has voter data that cannot be modified.
+#[doc(hidden)]
+pub fn mark_replaced(folder: &Path) -> Result<(), String> {
+    if !folder.join(crate::disk::FILE).exists() {
+        return Ok(());
+    }
+    let (mut file, content, _) = open_existing(folder)?;
+    // Any row would keep an empty disk from bootstrapping.
+    if has_members(&content) {
+        file.commit(&[refused_row(true)])?;
+    }
+    Ok(())
+}
+
+pub(crate) fn refused_row(is_refused: bool) -> Write {
+    Write::Set {
+        group: 0,
+        name: REFUSED,
+        value: wire::encode(&is_refused).into(),
+    }
 }
 
 pub(crate) fn is_refused(content: &Content) -> bool {

@@ -16,7 +16,7 @@ use thane::topics::authority::{Answer, Change, Question, VoterStatus, service};
 use thane::topics::limits::TOPICS_MAX;
 use thane::topics::{Delivery, SequencedBy, StartAt};
 use thane::{Node, Status};
-use thane_order::{Order, Settings, StartError, has_met_other_cluster, recover};
+use thane_order::{Order, Settings, StartError, recover, seems_replaced};
 use thane_test_support::{poll_async, wait_until_async};
 
 impl Member {
@@ -728,7 +728,7 @@ async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
     let remembers = async |a: Member| {
         tokio::time::sleep(Duration::from_secs(10)).await;
         a.stop().await;
-        has_met_other_cluster(&net.data_dir("a"))
+        seems_replaced(&net.data_dir("a"))
     };
 
     a.node.join(x.node.local_addr()).await.unwrap_err();

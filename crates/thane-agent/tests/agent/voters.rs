@@ -482,6 +482,27 @@ fn a_voter_that_was_left_out_of_a_rebuild_is_recovered_only_by_force() {
 }
 
 #[test]
+fn a_voter_that_has_lost_its_name_is_not_recovered() {
+    let folders = Folders::new();
+    let a = folders.start("a", None);
+    let others = ["b", "c"].map(|name| folders.start(name, Some(&a)));
+    wait_for_status(&a, |status| status["works"] == true);
+    let namesake = agent("a", None, &[]);
+    let witness = agent("witness", Some(&namesake), &[]);
+    namesake.wait_for("EventMemberJoin: witness");
+    drop(others);
+
+    said(&a, &["join", &namesake.address("Bind addr")]);
+    let (_, log) = a.wait();
+    assert!(log.contains("already has this name"), "{log}");
+    let (is_done, all) = said(
+        &witness,
+        &["voters", "recover", "-node=a", &folders.of("a")],
+    );
+    assert!(!is_done && all.contains("two holders"), "{all}");
+}
+
+#[test]
 fn a_recovery_under_another_name_must_be_deliberate() {
     let folders = Folders::new();
     let folder = folders.of("a");

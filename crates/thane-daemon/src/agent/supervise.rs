@@ -642,6 +642,12 @@ impl Supervisor<'_> {
         agent.node.shutdown().await;
         if let Some(order) = order {
             order.stop().await;
+            if let Some(directory) = &self.settings.data_dir
+                && let Stopped::NameConflict(_) = agent.node.stopped().await
+                && let Err(error) = thane_order::mark_replaced(directory.as_ref())
+            {
+                warn!(target: "agent", "cannot record that this voter was replaced: {error}");
+            }
         }
         server.shutdown().await;
         access.stop().await;

@@ -11,14 +11,12 @@ use std::time::Duration;
 
 use thane::Node;
 use thane::topics::authority::{Answer, VoterStatus};
-use thane_wire::wire;
 use tokio::task::JoinSet;
 
 use super::status::status_of;
 use super::{Metrics, RaftGroup};
-use crate::disk::Write;
 use crate::member::{Member, known_card};
-use crate::recovery::{RECOVERED_TERM_MIN, REFUSED};
+use crate::recovery::{RECOVERED_TERM_MIN, refused_row};
 
 /// How often a voter without a quorum looks for refused joins.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(500);
@@ -75,7 +73,7 @@ async fn statuses(
 }
 
 impl<M: Member> RaftGroup<M> {
-    /// Stores whether this voter [has met another cluster](crate::has_met_other_cluster), because a
+    /// Stores whether this voter [has met another cluster](crate::seems_replaced), because a
     /// recovery runs while its agent is stopped.
     pub(super) async fn record_refusals(self: Arc<Self>, mut is_recorded: bool) {
         let mut before_outage = Some(0);
@@ -91,11 +89,7 @@ impl<M: Member> RaftGroup<M> {
             if is_refused == is_recorded {
                 continue;
             }
-            let row = Write::Set {
-                group: 0,
-                name: REFUSED,
-                value: wire::encode(&is_refused).into(),
-            };
+            let row = refused_row(is_refused);
             if self.disk.write_and_wait(vec![row]).await.is_ok() {
                 is_recorded = is_refused;
                 if is_refused {
