@@ -41,6 +41,24 @@ async fn other(net: &Network, name: &str, seed: &Node) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_write_needs_only_a_quorum() {
+    for lost in 0..3 {
+        let net = Network::new(1);
+        let mut members = Vec::from(three(&net, &Order::voters(["a", "b", "c"])).await);
+        for Member { node, .. } in &members {
+            until("the first election", async || {
+                node.has_caught_up_as_voter().await
+            })
+            .await;
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        members.remove(lost).stop().await;
+        let keys = members[0].node.consistent_kv().await.unwrap();
+        keys.put("first", "value").await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_has_one_holder_in_the_whole_cluster() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);

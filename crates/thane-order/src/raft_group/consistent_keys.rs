@@ -11,13 +11,13 @@ use thane::sync::lock;
 use thane::topics::authority::Answer;
 use tokio::time::Instant;
 
+use super::RaftGroup;
 use super::versions::Support;
-use super::{RPC_TIMEOUT, RaftGroup};
 use crate::member::{Member, PlantedBug};
 use crate::recovery::RECOVERED_TERM_MIN;
 use crate::revisions::{GAP_MAX, History, epoch_floor};
 use crate::sequencer::REVISION_JUMP_MAX;
-use crate::types::{CAPACITIES, COMMANDS, LogCommand, VoterResponse};
+use crate::types::{CAPACITIES, COMMANDS, LogCommand};
 
 /// How long a leader waits after its own start before it starts an epoch. If the leader was
 /// restored from a backup, the delay lets members report the higher revisions that they have seen.
@@ -104,9 +104,20 @@ impl<M: Member> RaftGroup<M> {
             return;
         }
         let is_used = self.shared.replica.revision() > 0;
-        if !is_used && let Some(problem) = self.earlier_voter().await {
-            *lock(&self.keys.problem) = Some((problem, Instant::now()));
-            return;
+        if !is_used {
+            match self.support_for(COMMANDS).await {
+                Support::Complete => {}
+                // The member's retry checks again.
+                Support::Unknown => return,
+                Support::MissingOn(name) => {
+                    let problem = format!(
+                        "{name} runs a version of thane without locks and consistent keys; upgrade \
+                         it"
+                    );
+                    *lock(&self.keys.problem) = Some((problem, Instant::now()));
+                    return;
+                }
+            }
         }
         // A leader that has confirmed the keys had already waited for the reports.
         if (is_used || History::of_term(term) == History::Recovered) && !self.was_confirmed() {
@@ -216,33 +227,6 @@ impl<M: Member> RaftGroup<M> {
                 "the leader changed before the voters had agreed; try again",
             ))
         }
-    }
-
-    /// Describes a voter that may not support consistent keys, if there is one. The first command
-    /// requires support from all voters.
-    async fn earlier_voter(&self) -> Option<String> {
-        let hello = self.setup.hello(false);
-        for (disk, name) in self.others(&self.metrics()) {
-            match self.network.call(&name, disk, &hello, RPC_TIMEOUT).await {
-                Ok(VoterResponse::Hello {
-                    commands: COMMANDS..,
-                    ..
-                }) => {}
-                Ok(_) => {
-                    return Some(format!(
-                        "{name} runs a version of thane without locks and consistent keys; upgrade \
-                         it"
-                    ));
-                }
-                Err(_) => {
-                    return Some(format!(
-                        "all voters must be reachable to create the first lock or consistent key, \
-                         and {name} cannot be reached"
-                    ));
-                }
-            }
-        }
-        None
     }
 
     /// Commits the leader's own commands.
