@@ -717,6 +717,25 @@ async fn two_clusters_with_voters_do_not_merge() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_reports_that_it_has_the_log_of_a_peer() {
+    let net = Network::new(1);
+    let settings = Order::voters(["a", "b", "c"]);
+    let [a, b, c] = three(&net, &settings).await;
+    allow_for_log_ids().await;
+    b.stop().await;
+    c.stop().await;
+    for file in ["order.redb", "order.journal"] {
+        std::fs::copy(net.data_dir("c").join(file), net.data_dir("b").join(file)).unwrap();
+    }
+    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
+    until("the report", async || {
+        let problem = b.own_status().await.and_then(|status| status.problem);
+        problem.is_some_and(|it| it.contains("the Raft log of voter c"))
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
     let net = Network::new(1);
     let settings = Order::voters(["a", "b", "c"]);

@@ -201,19 +201,22 @@ impl<M: Member> RaftGroup<M> {
         }
     }
 
-    /// Rejects a copy of another voter's disk, because Raft would treat the two as one voter.
-    fn ensure_own_disk(&self, disk: DiskId, name: &str) -> Result<(), Error> {
+    /// Describes the problem if a member's disk is a copy of another voter's. Raft would treat the
+    /// two as one voter.
+    pub(super) fn copied_disk(&self, disk: DiskId, name: &str) -> Option<String> {
         let configuration = self.metrics().membership_config;
-        match configuration.membership().get_node(&disk) {
-            Some(BasicNode { addr: owner }) if owner != name => {
-                let problem = format!(
-                    "it has the Raft log of voter {owner}; stop its agent, move its data \
-                     directory aside, and start it again"
-                );
-                Err(refusal(name, &problem))
-            }
-            _ => Ok(()),
-        }
+        let owner = &configuration.membership().get_node(&disk)?.addr;
+        (owner != name).then(|| {
+            format!(
+                "it has the Raft log of voter {owner}; correct its node name, or if the log is a \
+                 copy, stop its agent, move its data directory aside, and start it again"
+            )
+        })
+    }
+
+    fn ensure_own_disk(&self, disk: DiskId, name: &str) -> Result<(), Error> {
+        let problem = self.copied_disk(disk, name);
+        problem.map_or(Ok(()), |problem| Err(refusal(name, &problem)))
     }
 
     /// Adds a disk as a learner, and waits until it has caught up. As a voter, it would delay

@@ -99,7 +99,8 @@ impl<M: Member> RaftGroup<M> {
             sync: (median.as_micros() as u64, slowest.as_micros() as u64),
             disk: self.member.offload(move || disk.space()).await,
             problem: (self.was_reverted && members.nodes().next().is_none())
-                .then(|| thane::topics::authority::REVERTED_DISK.to_owned()),
+                .then(|| thane::topics::authority::REVERTED_DISK.to_owned())
+                .or_else(|| self.copied_disk(self.own, &self.member.name())),
         }
     }
 }
