@@ -7,7 +7,7 @@ use std::env;
 use std::path::PathBuf;
 
 const PROBLEM: &str =
-    "this build enables test-only features of dependencies, such as tokio's `test-util`";
+    "this build enables test-only features, such as `thane/testing` and `tokio/test-util`";
 const FIX: &str = "to build the agent for production, add `--package thane-agent`";
 
 fn main() {

@@ -118,7 +118,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
         ],
     ),
     ("thane-bench-launcher", &[]),
-    (FEATURES, &[]),
+    (FEATURES, &["thane"]),
     (TEST_SUPPORT, &[]),
     // It is compiled before the first check runs, so it must not wait for Thane to compile.
     ("xtask", &[]),

@@ -156,20 +156,18 @@ fn built_twice(units: &BTreeSet<Unit>, workspace: &BTreeSet<Unit>) -> Vec<String
             .unwrap_or(features)
             .iter()
             .collect();
+        let source = if name.starts_with("thane") {
+            "workspace = true".to_owned()
+        } else {
+            format!("version = \"{version}\", default-features = false")
+        };
         format!(
             "{MANIFEST}: `{name}` is compiled with several sets of features; add this line to \
              [dependencies], or to [build-dependencies] if macros or build scripts use the crate: \
-             {name} = {{ version = \"{version}\", default-features = false, features = {wanted:?} \
-             }}"
+             {name} = {{ {source}, features = {wanted:?} }}"
         )
     };
-    // Only tests enable `thane/testing`. Enabling it everywhere would make every crate depend on
-    // `thane`.
-    units
-        .difference(workspace)
-        .filter(|unit| !["thane", "thane-node"].contains(&unit.name.as_str()))
-        .map(complaint)
-        .collect()
+    units.difference(workspace).map(complaint).collect()
 }
 
 /// A complaint for each test-only unit in the build of a shipped package.
@@ -222,6 +220,14 @@ mod tests {
             complaints.len() == 1 && complaints[0].ends_with(line),
             "{complaints:?}"
         );
+    }
+
+    #[test]
+    fn a_workspace_crate_with_other_features_is_reported() {
+        let workspace = units("thane v0.1.0 (/r)|testing|");
+        let complaints = built_twice(&units("thane v0.1.0 (/r)||"), &workspace);
+        let line = r#"thane = { workspace = true, features = ["testing"] }"#;
+        assert!(complaints[0].ends_with(line), "{complaints:?}");
     }
 
     #[test]
