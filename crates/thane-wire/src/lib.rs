@@ -29,6 +29,8 @@
 //! `layers` adds [`rpc`] and [`legacy_errors`].
 
 mod compact;
+#[cfg(feature = "layers")]
+mod compat;
 mod compress;
 pub mod coordinate;
 #[doc(hidden)]
@@ -44,8 +46,6 @@ pub mod gossip;
 pub mod keyring;
 pub mod keyring_file;
 mod label;
-#[cfg(feature = "layers")]
-pub mod legacy_errors;
 pub mod limits;
 pub mod msgpack;
 pub mod packet;
@@ -63,6 +63,8 @@ pub mod wire;
 
 #[doc(hidden)]
 pub use compact::{CollectExt, SortExt};
+#[cfg(feature = "layers")]
+pub use compat::legacy_errors;
 pub use error::DecodeError;
 pub use keyring::{Key, KeyError, Keyring};
 pub use packet::{Codec, CodecConfig, PacketError};

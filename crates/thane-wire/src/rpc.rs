@@ -95,13 +95,12 @@ pub use response::{
     KeyReply, Member, MemberList, MemberStatus, Response, ResponseBody, ResponseHeader, Stats,
 };
 pub use services::*;
-pub use thane::{Forwarding, Handler, RpcCommand, Service, ThaneRequest, TimeoutClass};
+pub use thane::{Forwarding, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;
 pub use typed_errors::{LoginOffer, encode_typed_error, encode_typed_handshake, mark_stale};
 
-/// The former name of [`TimeoutClass`].
-#[deprecated(note = "renamed to `TimeoutClass`")]
-pub type Patience = TimeoutClass;
+#[allow(deprecated, reason = "applications may still use them")]
+pub use crate::compat::v0_1_2::{Handler, Patience};
 
 /// The only version of this protocol.
 pub const VERSION: i32 = 1;

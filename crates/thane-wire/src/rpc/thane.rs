@@ -132,12 +132,6 @@ pub trait RpcCommand: Wire {
 }
 
 /// Handles a command, on the agent's side.
-pub trait Handler<C: RpcCommand> {
-    /// Executes the command, and returns its response or an error message.
-    fn answer(&mut self, request: C) -> impl Future<Output = Result<C::Answer, String>> + Send;
-}
-
-/// Like [`Handler`], but its errors have a kind.
 pub trait Service<C: RpcCommand> {
     /// Executes the command.
     fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send;
@@ -173,7 +167,7 @@ macro_rules! is_public {
 ///
 /// A row has the command's name, request type and response type. Each type is either a
 /// [`wire!`](crate::wire::wire) message or has an empty encoding. An agent must implement
-/// [`Service`] or [`Handler`] for every request, or it will not compile.
+/// [`Service`] for every request, or it will not compile.
 macro_rules! commands {
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
@@ -217,7 +211,9 @@ macro_rules! commands {
             }
 
             /// Executes the command with `handler`, and returns the encoded response.
-            pub async fn answer_by<H: $(Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
+            #[deprecated(note = "use `serve` instead")]
+            #[allow(deprecated, reason = "the trait is deprecated with this method")]
+            pub async fn answer_by<H: $(super::Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
                 match self { $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await)),+ }
             }
 
@@ -324,66 +320,6 @@ macro_rules! nothing {
 
 nothing! { (), Diagnose, ListTopics, MemberKeys, RenewMemberKey, OrderStatus, KeysStatus, ListSessions, PageAddress, Reload }
 nothing! { ReadOperatorCoverage, ReadKeySpaces, ConsistentKeysStatus, CheckReady, CheckKeyChange, ReadTokenClock }
-
-/// Maps the [`Request`] variants that predate the table to their request types. External code
-/// constructs and matches these variants.
-macro_rules! variants {
-    ($($command:ident $variant:tt = $request:tt;)+) => {
-        impl From<ThaneRequest> for Request {
-            #[allow(unreachable_patterns, reason = "the last arm only matches commands without a dedicated variant")]
-            fn from(request: ThaneRequest) -> Self {
-                match request {
-                    $(ThaneRequest::$command $request => Self::$command $variant,)+
-                    request => Self::Thane(request),
-                }
-            }
-        }
-
-        impl Request {
-            /// The name of one of Thane's own commands.
-            pub(super) fn thane_name(&self) -> &'static str {
-                match self {
-                    $(Self::$command { .. } => $command::NAME,)+
-                    Self::Thane(request) => request.name(),
-                    _ => "",
-                }
-            }
-        }
-
-        /// Fails with the original request if it is one of Serf's.
-        impl TryFrom<Request> for ThaneRequest {
-            type Error = Request;
-
-            fn try_from(request: Request) -> Result<Self, Request> {
-                match request {
-                    $(Request::$command $variant => Ok(Self::$command $request),)+
-                    Request::Thane(request) => Ok(request),
-                    request => Err(request),
-                }
-            }
-        }
-    };
-}
-
-variants! {
-    Explain { node } = (Explain { node });
-    Diagnose {} = (Diagnose);
-    CreateTopic { name, settings } = (CreateTopic { name, settings });
-    DeleteTopic { name } = (DeleteTopic { name });
-    ListTopics {} = (ListTopics);
-    Publish(publish) = (publish);
-    ReadTopic(read) = (read);
-    MemberKeys {} = (MemberKeys);
-    TrustMemberKey { member, key } = (TrustMemberKey { member, key });
-    DistrustMemberKey { member, key } = (DistrustMemberKey { member, key });
-    RenewMemberKey {} = (RenewMemberKey);
-    OrderStatus {} = (OrderStatus);
-    ChangeOrder { change, member } = (ChangeOrder { change, member });
-    ReadKeys(read) = (read);
-    WriteKeys(edits) = (WriteKeys { edits });
-    WatchKeys(watch) = (watch);
-    KeysStatus {} = (KeysStatus);
-}
 
 #[cfg(test)]
 mod tests {
