@@ -54,6 +54,9 @@ use crate::sync::lock;
 /// Maximum number of calls queued for one service. Further callers receive a busy error.
 pub const QUEUE_MAX: usize = 256;
 
+/// No release gives this number to applications, so earlier releases reject named calls as an
+/// unknown service. The core's keep-alive pings also use it, with an empty body.
+const NAMED_SERVICE: u8 = 0;
 /// The call service for catalog changes that one agent forwards to another.
 #[doc(hidden)]
 pub const CATALOG_SERVICE: u8 = 9;
@@ -65,6 +68,16 @@ pub const FORMER_CATALOG_SERVICE: u8 = 8;
 /// the other voters.
 pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
+/// The agent's call service for `thane doctor -member`.
+#[doc(hidden)]
+pub const DIAGNOSIS_SERVICE: u8 = 29;
+/// The agent's call service for the roster of admitted members.
+#[doc(hidden)]
+pub const ROSTER_SERVICE: u8 = 30;
+/// The agent's call service for surveys. The request is empty or a join token's ID, and the
+/// response is JSON.
+#[doc(hidden)]
+pub const SURVEY_SERVICE: u8 = 31;
 
 /// Maximum length of another member's error message that is passed to the caller.
 const REASON_BYTES_MAX: usize = 512;
@@ -244,7 +257,7 @@ impl PendingCalls {
     }
 
     fn ask_service(&self, service: u8, mut call: Call) {
-        if service == named::SERVICE
+        if service == NAMED_SERVICE
             && let Ok(Envelope {
                 name,
                 body,

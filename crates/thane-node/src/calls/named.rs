@@ -12,13 +12,10 @@ use thane_wire::wire::{self, wire};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, PendingCalls, QUEUE_MAX};
+use super::{BODY_BYTES_MAX, Call, CallError, DISABLED, NAMED_SERVICE, PendingCalls, QUEUE_MAX};
 use crate::member_watch::NOT_JOINED;
 use crate::node::Node;
 
-/// No release gives this number to applications, so earlier releases reject named calls as an
-/// unknown service. The core's keep-alive pings also use it, with an empty body.
-pub(super) const SERVICE: u8 = 0;
 /// A handler is canceled this long after its caller has timed out, so that the caller always sees a
 /// timeout.
 const CANCEL_DELAY_MS: u64 = 100;
@@ -230,7 +227,7 @@ impl Node {
             );
             return Err(CallError::Rejected(Error::invalid(message)));
         }
-        match self.call(member, SERVICE, request, timeout).await {
+        match self.call(member, NAMED_SERVICE, request, timeout).await {
             Ok(response) => decode(&response).map_err(CallError::Failed),
             Err(CallError::NoService(member)) => Err(CallError::UnknownName {
                 member,

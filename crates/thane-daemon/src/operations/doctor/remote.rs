@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thane::Error;
 use thane::access::{Kind, Level};
-use thane::calls::CallError;
+use thane::calls::{CallError, DIAGNOSIS_SERVICE};
 use thane_api::doctor::Severity;
 use thane_wire::rpc::{ExamineMember, MemberFindings};
 use thane_wire::wire;
@@ -14,7 +14,6 @@ use thane_wire::wire;
 use super::AskForKeys;
 use crate::operations::{Backend, Context, Operation, View};
 
-const SERVICE: u8 = 29;
 /// A diagnosis may wait 30 s for the gossip keys of paused members.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -29,7 +28,12 @@ impl Operation for ExamineMember {
         }
         match cx
             .node()
-            .call(&self.member, SERVICE, wire::encode(&self.width), TIMEOUT)
+            .call(
+                &self.member,
+                DIAGNOSIS_SERVICE,
+                wire::encode(&self.width),
+                TIMEOUT,
+            )
             .await
         {
             Ok(response) => {
@@ -59,7 +63,7 @@ pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
     {
         return;
     }
-    let mut calls = node.answer_calls(SERVICE);
+    let mut calls = node.answer_calls(DIAGNOSIS_SERVICE);
     while let Some(call) = calls.next().await {
         if let Ok(width) = wire::decode(&call.body) {
             call.answer(wire::encode(&Box::pin(findings(&backend, width)).await));

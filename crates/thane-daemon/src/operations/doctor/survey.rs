@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thane::access::Enforcement;
-use thane::calls::CallError;
+use thane::calls::{CallError, SURVEY_SERVICE};
 use thane::identity::{Identities, IdentityReport, PublicKey, Standing};
 use thane::sync::lock;
 use thane::{CollectExt, Freshness, Node, State, Status};
@@ -26,9 +26,6 @@ use super::refused::RefusedHost;
 use crate::operations::Agent;
 use crate::replicas::{ConsistentUsage, voter_names};
 
-/// The call service for surveys. The request is empty or a join token's ID, and the response is a
-/// [`Response`] in JSON.
-const SERVICE: u8 = 31;
 /// Maximum number of members in one survey. Each takes one of the node's connections for a few
 /// seconds, and Raft needs some too.
 pub(crate) const SURVEYED_MAX: usize = 32;
@@ -162,7 +159,7 @@ impl Survey {
         let responses = join_all(
             asked
                 .iter()
-                .map(|name| node.call(name, SERVICE, Vec::new(), TIMEOUT)),
+                .map(|name| node.call(name, SURVEY_SERVICE, Vec::new(), TIMEOUT)),
         )
         .await;
         for (name, response) in asked.iter().zip(responses) {
@@ -264,7 +261,7 @@ async fn ask_some(node: &Node, request: &[u8], count: usize) -> Vec<Response> {
     let bodies = join_all(
         asked
             .iter()
-            .map(|name| node.call(name, SERVICE, request.to_vec(), TIMEOUT)),
+            .map(|name| node.call(name, SURVEY_SERVICE, request.to_vec(), TIMEOUT)),
     )
     .await;
     bodies
@@ -340,7 +337,7 @@ fn http_kv(agent: &Agent) -> Option<String> {
 /// Responds to the surveys of other agents until the node stops.
 pub(crate) async fn respond_to_surveys(agent: Arc<Agent>) {
     let node = &agent.node;
-    let mut calls = node.answer_calls(SERVICE);
+    let mut calls = node.answer_calls(SURVEY_SERVICE);
     while let Some(call) = calls.next().await {
         let is_current = node.consistent_freshness() == Some(Freshness::Current);
         let consistent = ConsistentUsage::read(node).filter(|_| is_current);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thane::calls::CallError;
+use thane::calls::{CallError, ROSTER_SERVICE};
 use thane::identity::{Admitted, PublicKey};
 use thane::sync::lock;
 use thane::{Error, Node};
@@ -13,7 +13,6 @@ use tokio::time::sleep;
 use super::{MEMBERS_MAX, Roster};
 use crate::operations::doctor::some_peers;
 
-const SERVICE: u8 = 30;
 const PAGE_MAX: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two copies doubles from the first value to the second, because the first peers
@@ -49,7 +48,7 @@ impl Roster {
     }
 
     pub(super) async fn serve(&self, node: &Node) {
-        let mut calls = node.answer_calls(SERVICE);
+        let mut calls = node.answer_calls(ROSTER_SERVICE);
         while let Some(call) = calls.next().await {
             let Ok(Request { digest, after }) = wire::decode(&call.body) else {
                 continue;
@@ -95,7 +94,7 @@ impl Roster {
                 digest: self.digest(),
                 after,
             });
-            let response = match node.call(peer, SERVICE, request, TIMEOUT).await {
+            let response = match node.call(peer, ROSTER_SERVICE, request, TIMEOUT).await {
                 // An earlier release has no roster to copy.
                 Err(CallError::NoService(_)) => break,
                 response => response?,
