@@ -381,6 +381,25 @@ fn a_recording_without_outcomes_shows_only_its_inputs() {
     );
 }
 
+/// In each recording, `b` joins, the agent creates a topic and sends an event, and `b` is killed.
+#[test]
+fn a_recording_of_an_earlier_release_shows_what_happened_and_names_that_release() {
+    for version in ["0.1.0", "0.1.1", "0.1.2"] {
+        let path = Path::new(FIRST).with_file_name(format!("release-{version}.thanerec"));
+        let answer = run(&["sim", "replay", path.to_str().unwrap()]);
+        assert_eq!(answer.exit_code, Some(0), "{answer:?}");
+        let shown = unwrapped(&answer.stdout);
+        for part in ["b joined", "create topic", "user-event: deploy", "b failed"] {
+            assert!(shown.contains(part), "{part}: {shown}");
+        }
+        let advice = format!("For a full replay, use the build of {version}");
+        assert!(
+            shown.contains("Same as recorded") || shown.contains(&advice),
+            "{shown}"
+        );
+    }
+}
+
 /// The recorded node ran with different settings than the recording states, so the replay's
 /// decisions diverge.
 #[test]

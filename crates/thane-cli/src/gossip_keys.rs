@@ -138,7 +138,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         }
         _ => perform(&mut client, action),
     };
-    // Thane 0.1.1 refuses by itself, and only an agent that has refused is known to support the
+    // An older agent refuses by itself, and only an agent that has refused is known to support the
     // command that forces a change.
     if let (KeyAction::Use(key) | KeyAction::Remove(key), Err(RpcError::Agent(error))) =
         (action, &result)

@@ -8,12 +8,14 @@
 #[cfg(feature = "layers")]
 mod built_in;
 mod dispatch;
+mod extended;
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use thane_wire::tags::Tags;
 
+pub use self::extended::ExtendedInput;
 #[cfg(doc)]
 use crate::Node;
 use crate::api::identity::{Mode, PacketFault};
@@ -33,6 +35,8 @@ use crate::trust::credential::Identity;
 use crate::trust::signature::PublicKey;
 
 /// An external event or an application command. Each variant corresponds to the method it links to.
+///
+/// This enum gets no more variants. Any other kind of input is an [`ExtendedInput`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// [`Node::handle_timeout`].

@@ -65,11 +65,13 @@
 //! | [`layer`] | the interface between a layer and the node |
 //! | `node` | failure detection, gossip and state exchanges, split into components that `node.rs` lists |
 //! | `layers` | the built-in layers, listed below |
-//! | `start` | creates a node with the layers that its settings enable |
 //! | [`relocation`] | the rules for a member's persisted data when it starts in a different cell |
 //! | `input` | inputs as values, and the single entry point that handles them |
+//! | `start` | creates a node with the layers that its settings enable, and lists its first inputs |
 //! | [`identity`] | the public types of member identities, and their contract with the driver |
 //! | [`recording`] | recordings of a node's inputs, for a replay |
+//!
+//! The exception is `compat`, which holds the code that serves only earlier releases.
 //!
 //! # Built-in layers
 //!
@@ -88,6 +90,7 @@
 //! | `replication`, [`stop`] | shared by the replicated layers: rumor mongering, anti-entropy, a journal |
 
 mod api;
+mod compat;
 mod config;
 mod context;
 mod gossip;
@@ -135,7 +138,7 @@ pub use api::stats::{Counters, Stats};
 pub use config::{Config, ConfigError, NAME_BYTES_MAX, USER_EVENT_BYTES_MAX};
 pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
-pub use input::{Answer, Input};
+pub use input::{Answer, ExtendedInput, Input};
 #[cfg(feature = "layers")]
 pub use layers::{calls, cells, consistent, kv, operator, services, stop, topics};
 pub use membership::capabilities::Capabilities;
@@ -147,6 +150,8 @@ pub use membership::networks::{
     NETWORK_NAME_BYTES_MAX, NETWORKS_MAX, NETWORKS_TAG, Network, announced_tags, shared_network,
 };
 pub use node::{Node, Occupancy, Prune, Replay, StreamFailure};
+#[cfg(feature = "layers")]
+pub use start::startup::{Startup, StartupError};
 pub use thane_wire::coordinate::Coordinate;
 pub use thane_wire::tags::Tags;
 pub use thane_wire::{Error, ErrorCode, ErrorKind, Key, KeyError, Keyring};

@@ -40,7 +40,6 @@ mod frames;
 mod happenings;
 mod identity;
 mod input;
-mod overheard;
 mod replay;
 mod story;
 #[cfg(test)]

@@ -4,6 +4,8 @@
 
 #[cfg_attr(not(feature = "layers"), path = "start/without_layers.rs")]
 mod built_in;
+#[cfg(feature = "layers")]
+pub(crate) mod startup;
 
 use crate::config::{Config, ConfigError};
 use crate::layer::{APPLICATIONS, Layer};

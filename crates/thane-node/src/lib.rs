@@ -44,6 +44,8 @@ pub mod calls;
 #[cfg(feature = "layers")]
 pub mod cells;
 #[cfg(feature = "layers")]
+mod compat;
+#[cfg(feature = "layers")]
 pub mod consistent;
 mod disk_writer;
 mod driver;
@@ -162,5 +164,5 @@ pub mod recording {
     pub use thane_core::recording::*;
     #[cfg(feature = "layers")]
     pub use thane_core::topics::command::TopicCommand;
-    pub use thane_core::{Answer, Event, Input, Node, Outcome, Output};
+    pub use thane_core::{Answer, Event, ExtendedInput, Input, Node, Outcome, Output};
 }

@@ -63,8 +63,8 @@ use crate::node::Node;
 const OUTPUT_BYTES_MAX: usize = 128;
 
 /// The state that a node's handles share to access its service directory.
-struct Directory {
-    view: View,
+pub(crate) struct Directory {
+    pub(crate) view: View,
     catalog: Catalog,
     /// How much of this member's records has reached the disk.
     persisted: watch::Receiver<OnDisk>,
@@ -218,7 +218,7 @@ impl Services {
     }
 
     /// Returns the number to pass to [`Services::persisted`].
-    async fn write_to_memory(&self, records: Vec<OwnRecord>) -> Result<u64, WriteError> {
+    pub(crate) async fn write_to_memory(&self, records: Vec<OwnRecord>) -> Result<u64, WriteError> {
         match self.ask(ServicesCommand::Write { records }).await? {
             ServicesAnswer::Written { number } => {
                 self.catalog().refresh();
@@ -228,7 +228,7 @@ impl Services {
         }
     }
 
-    async fn persisted(&self, number: u64) -> Result<(), WriteError> {
+    pub(crate) async fn persisted(&self, number: u64) -> Result<(), WriteError> {
         wait_for_disk(self.directory().persisted.clone(), number).await
     }
 
@@ -332,7 +332,7 @@ impl Services {
         records
     }
 
-    fn directory(&self) -> &Directory {
+    pub(crate) fn directory(&self) -> &Directory {
         self.node.feature()
     }
 
@@ -360,7 +360,7 @@ impl Principal {
 }
 
 impl Record {
-    fn checks_mut(&mut self) -> &mut [Check] {
+    pub(crate) fn checks_mut(&mut self) -> &mut [Check] {
         match self {
             Self::Service(service) => &mut service.checks,
             Self::Node(node) => &mut node.checks,

@@ -9,8 +9,7 @@ use std::net::SocketAddr;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use thane_core::identity::{Identity, IdentityInput, Mode, PacketFault, PublicKey};
-use thane_core::operator::command::OperatorCommand;
-use thane_core::{Answer, Node, Output, OutputHash, StreamFailure, StreamId, Time, operator};
+use thane_core::{Answer, Node, Output, OutputHash, StreamFailure, StreamId, Time};
 use thane_wire::secure::{self, DATAGRAM, DatagramHeader, TLS_FIRST_BYTE};
 
 use crate::drive::Input;
@@ -108,6 +107,17 @@ fn take_hello(received: &mut BytesMut, skipped: usize) -> Option<Bytes> {
 }
 
 impl SecureDriver {
+    pub(crate) fn new(settings: &HostIdentity) -> Self {
+        Self {
+            key: settings.identity.credential().key(),
+            bug: settings.bug,
+            handshakes: BTreeMap::new(),
+            hellos: BTreeMap::new(),
+            exported: None,
+            keys: BTreeMap::new(),
+        }
+    }
+
     fn seal(&mut self, keys: StreamId, plaintext: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.get_mut(&keys)?;
         keys.sent += 1;
@@ -189,54 +199,6 @@ impl<O: Observer> World<O> {
 }
 
 impl Engine<'_> {
-    /// Sends the initial commands to a new process that has an identity.
-    ///
-    /// # Panics
-    /// If the node rejects one of the commands.
-    pub(crate) fn begin_identity(&mut self, host: HostId, node: &mut Node, now: Time) {
-        let it = &mut self.hosts[host];
-        it.secure = None;
-        let Some(HostIdentity {
-            identity,
-            mode,
-            operator_keys,
-            bug,
-        }) = it.identity.as_deref().cloned()
-        else {
-            return;
-        };
-        let mut commands = vec![OperatorCommand::Trust {
-            keys: operator_keys,
-        }];
-        if let Some(disk) = it
-            .disk
-            .as_ref()
-            .filter(|_| bug != Some(TransportBug::ForgetsRecords))
-        {
-            commands.extend([
-                OperatorCommand::Restore {
-                    rows: disk.rows.all(operator::NUMBER),
-                },
-                OperatorCommand::Keep,
-            ]);
-        }
-        for command in commands {
-            if let Err(refused) = node.command_layer(now, operator::NUMBER, &command.encode()) {
-                panic!("{}: {refused}", it.config.name);
-            }
-        }
-        it.secure = Some(Box::new(SecureDriver {
-            key: identity.credential().key(),
-            bug,
-            handshakes: BTreeMap::new(),
-            hellos: BTreeMap::new(),
-            exported: None,
-            keys: BTreeMap::new(),
-        }));
-        let answer = node.handle_identity(now, IdentityInput::Start { identity, mode });
-        assert_eq!(answer, Answer::Identity(Ok(())), "{}", it.config.name);
-    }
-
     /// Executes the outputs that concern identities. Returns the network output that remains to be
     /// executed.
     ///

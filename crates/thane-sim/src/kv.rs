@@ -3,12 +3,12 @@
 use std::sync::MutexGuard;
 
 use thane_core::kv::command::{Action, Edit, KvAnswer, KvCommand};
-use thane_core::kv::{Kv, Memory, NUMBER, SHARED_NUMBER, View};
+use thane_core::kv::{Kv, Memory, NUMBER, View};
 use thane_core::layer::Layer;
-use thane_core::{Config, Node, Time};
+use thane_core::{Config, Time};
 
 use crate::shared_layer::SharedLayer;
-use crate::world::{Engine, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, World};
 
 /// The wall-clock time at which the world starts, in milliseconds since 1970.
 const WORLD_BEGAN: u64 = 1 << 40;
@@ -129,40 +129,6 @@ impl Engine<'_> {
             let shared = SharedLayer::new(store);
             it.kv = Some(shared.clone());
             layers.push(Box::new(shared));
-        }
-    }
-
-    /// Sends the initial commands to a new process's store.
-    ///
-    /// # Panics
-    /// If the store cannot read the rows that an earlier process persisted.
-    pub(crate) fn begin_store(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        if node.config().kv {
-            self.begin_replica(process, node, shown, NUMBER);
-        }
-        if node.config().cell.is_some() {
-            self.begin_replica(process, node, shown, SHARED_NUMBER);
-        }
-    }
-
-    fn begin_replica(&mut self, process: ProcessId, node: &mut Node, shown: Time, layer: u8) {
-        let epoch = self
-            .wall_clock(process.host)
-            .saturating_sub(milliseconds(shown));
-        let it = &mut self.hosts[process.host];
-        let mut commands = vec![KvCommand::Begin { epoch }];
-        if let Some(disk) = &it.disk {
-            commands.extend([
-                KvCommand::Restore {
-                    rows: disk.rows.all(layer),
-                },
-                KvCommand::Keep,
-            ]);
-        }
-        for command in commands {
-            if let Err(refused) = node.command_layer(shown, layer, &command.encode()) {
-                panic!("{}: {refused}", it.config.name);
-            }
         }
     }
 }

@@ -79,6 +79,7 @@ mod shared_layer;
 pub mod shrink;
 mod slow;
 pub mod span;
+mod startup;
 mod streams;
 pub mod sweep;
 mod tally;

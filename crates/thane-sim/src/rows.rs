@@ -38,10 +38,18 @@ impl Rows {
             .sum()
     }
 
-    pub(crate) fn all(&self, layer: u8) -> Vec<(Bytes, Bytes)> {
-        let rows = self.0.get(&layer).into_iter().flatten();
-        rows.map(|(key, value)| (key.clone(), value.clone()))
-            .collect()
+    pub(crate) fn starting_at(
+        &self,
+        layer: u8,
+        key: &[u8],
+    ) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let rows = self
+            .0
+            .get(&layer)
+            .map(|rows| rows.range(Bytes::copy_from_slice(key)..));
+        rows.into_iter()
+            .flatten()
+            .map(|(key, value)| (key.clone(), value.clone()))
     }
 
     fn apply(&mut self, layer: u8, record: &Bytes) {
@@ -51,7 +59,10 @@ impl Rows {
     /// Prepares the rows for the cell in which a process is starting, as the library does. Rows
     /// that belong to another fleet are left unchanged.
     pub(crate) fn claim_for_cell(&mut self, config: &Config) {
-        let plan = Plan::new(config, None, |layer| Ok(self.all(layer))).unwrap_or_default();
+        let plan = Plan::new(config, None, |layer| {
+            Ok(self.starting_at(layer, &[]).collect())
+        })
+        .unwrap_or_default();
         for (layer, changes) in plan.changes {
             self.change(layer, changes);
         }

@@ -2,14 +2,14 @@
 
 use std::sync::MutexGuard;
 
+use thane_core::Config;
+use thane_core::kv::{Kv, SYSTEM_NUMBER, View};
 use thane_core::layer::Layer;
 use thane_core::services::command::{OwnRecord, ServicesAnswer, ServicesCommand};
 use thane_core::services::{NUMBER, Services};
-use thane_core::{Config, Node, Time};
 
-use crate::kv::milliseconds;
 use crate::shared_layer::SharedLayer;
-use crate::world::{Engine, HostId, Observer, ProcessId, World};
+use crate::world::{Engine, HostId, Observer, World};
 
 impl<O: Observer> World<O> {
     /// The service catalog of the host's current or last process.
@@ -21,6 +21,11 @@ impl<O: Observer> World<O> {
         services
             .unwrap_or_else(|| panic!("{host:?} has no services"))
             .lock()
+    }
+
+    /// The system store of the host's current or last process.
+    pub fn system_store(&self, host: HostId) -> Option<&View> {
+        self.hosts[host].system.as_ref()
     }
 
     /// Changes this host's service records. Returns `None` if no process is running there.
@@ -41,7 +46,8 @@ impl<O: Observer> World<O> {
 }
 
 impl Engine<'_> {
-    /// Creates the service catalog for a new process, unless `layers` already contains one.
+    /// Creates the service catalog and the system store for a new process, unless `layers` already
+    /// contains them.
     pub(crate) fn make_services(
         &mut self,
         host: HostId,
@@ -53,33 +59,10 @@ impl Engine<'_> {
             self.hosts[host].services = Some(services.clone());
             layers.push(Box::new(services));
         }
-    }
-
-    /// Sends the initial commands to a new process's service catalog.
-    ///
-    /// # Panics
-    /// If the layer cannot read the rows that an earlier process persisted.
-    pub(crate) fn begin_services(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        if !self.hosts[process.host].config.services {
-            return;
-        }
-        let epoch = self
-            .wall_clock(process.host)
-            .saturating_sub(milliseconds(shown));
-        let it = &mut self.hosts[process.host];
-        let mut commands = vec![ServicesCommand::Begin { epoch }];
-        if let Some(disk) = &it.disk {
-            commands.extend([
-                ServicesCommand::Restore {
-                    rows: disk.rows.all(NUMBER),
-                },
-                ServicesCommand::Keep,
-            ]);
-        }
-        for command in commands {
-            if let Err(refused) = node.command_services(shown, command) {
-                panic!("{}: {refused}", it.config.name);
-            }
+        if config.services && layers.iter().all(|layer| layer.number() != SYSTEM_NUMBER) {
+            let store = Kv::system();
+            self.hosts[host].system = Some(store.view());
+            layers.push(Box::new(store));
         }
     }
 }

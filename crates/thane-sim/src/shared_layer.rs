@@ -32,6 +32,10 @@ impl<L: Layer> Layer for SharedLayer<L> {
         self.lock().number()
     }
 
+    fn has_user_data(&self) -> bool {
+        self.lock().has_user_data()
+    }
+
     fn on_message(&mut self, cx: &mut LayerContext<'_>, from: SocketAddr, message: &[u8]) -> Heard {
         self.lock().on_message(cx, from, message)
     }

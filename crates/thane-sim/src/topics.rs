@@ -1,19 +1,14 @@
-//! Topics on simulated nodes. The simulated application gives each process a signing key, and reads
-//! a topic.
+//! Topics on simulated nodes. The simulated application reads a topic.
 
-use thane_core::topics::NUMBER;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
-use thane_core::{Node, Time};
 
-use crate::kv::milliseconds;
-use crate::rng::SimRng;
 use crate::world::{Engine, HostId, Observer, ProcessId, World};
 
 /// An application that reads a topic.
 #[derive(Debug)]
 pub(crate) struct Reader {
     topic: String,
-    from: StartAt,
+    pub(crate) from: StartAt,
 }
 
 /// The command that reads a topic to its end.
@@ -56,47 +51,5 @@ impl Engine<'_> {
             self.observer.read(self.now, process, &items);
         }
         self.drain(process.host);
-    }
-
-    /// Sends the initial commands to a new process that has topics enabled.
-    ///
-    /// # Panics
-    /// If the layer cannot read the rows that an earlier process persisted.
-    pub(crate) fn begin_topics(&mut self, process: ProcessId, node: &mut Node, shown: Time) {
-        let it = &mut self.hosts[process.host];
-        if !it.config.topics {
-            return;
-        }
-        if let Some(reader) = &mut it.reader {
-            reader.from = StartAt::Oldest;
-        }
-        let now = milliseconds(self.now);
-        let mut commands = vec![TopicCommand::Begin {
-            epoch: now.saturating_sub(milliseconds(shown)),
-        }];
-        if let Some(disk) = &it.disk {
-            commands.extend([
-                TopicCommand::Restore {
-                    rows: disk.rows.all(NUMBER),
-                },
-                TopicCommand::Keep,
-            ]);
-        }
-        let mut chance = SimRng::new(
-            self.seed,
-            "member key",
-            u64::from(process.host.0) << 32 | u64::from(process.life),
-        );
-        let seed: [u8; 32] = std::array::from_fn(|_| chance.below(256) as u8);
-        commands.push(TopicCommand::Key {
-            seed,
-            made: now,
-            renews: false,
-        });
-        for command in commands {
-            if let Err(refused) = node.command_topics(shown, command) {
-                panic!("{}: {refused}", it.config.name);
-            }
-        }
     }
 }

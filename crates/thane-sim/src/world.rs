@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use thane_core::identity::PublicKey;
 use thane_core::kv::{Kv, Memory, View};
 use thane_core::services::Services;
 use thane_core::topics::Delivery;
@@ -271,6 +272,10 @@ pub(crate) struct Host {
     /// The store that is shared between cells, as held by the host's last process, if that process
     /// belonged to a cell.
     pub(crate) shared: Option<View>,
+    /// The system store of the current or last process.
+    pub(crate) system: Option<View>,
+    /// The operator keys that processes without an identity trust.
+    pub(crate) operator_keys: Vec<PublicKey>,
     /// The key-value layer itself, so that its state can be rolled back.
     pub(crate) kv: Option<SharedLayer<Kv>>,
     /// The service catalog of its process, if it has one.
@@ -412,6 +417,8 @@ impl<O: Observer> World<O> {
             reader: None,
             store: None,
             shared: None,
+            system: None,
+            operator_keys: Vec::new(),
             kv: None,
             services: None,
             wall_ahead: 0,
@@ -871,11 +878,8 @@ impl Engine<'_> {
         self.tally.starts += 1;
         self.tally.skewed_starts += u64::from(it.clock != Clock::RIGHT);
         self.observer.started(now, process, &node);
-        self.begin_identity(host, &mut node, shown);
+        self.run_startup(process, &mut node, shown);
         self.read_disk(host, &mut node, shown);
-        self.begin_topics(process, &mut node, shown);
-        self.begin_store(process, &mut node, shown);
-        self.begin_services(process, &mut node, shown);
         self.hosts[host].node = Some(Box::new(node));
         self.drain(host);
         process

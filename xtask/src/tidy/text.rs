@@ -61,7 +61,16 @@ pub(super) fn check(source: &Source) -> Vec<String> {
     let deterministic = DETERMINISTIC
         .iter()
         .any(|folder| source.path.starts_with(folder));
+    let mut is_current_code = source.path.starts_with("crates")
+        && source.path.extension().is_some_and(|it| it == "rs")
+        && !source
+            .path
+            .with_extension("")
+            .iter()
+            .any(|it| it == "compat")
+        && !is_test(&source.path);
     for (number, line) in source.text.lines().enumerate() {
+        is_current_code &= line != "mod tests {";
         for marker in MARKERS.iter().filter(|marker| line.contains(**marker)) {
             complain(
                 number,
@@ -100,6 +109,12 @@ pub(super) fn check(source: &Source) -> Vec<String> {
                 format!("tests must not be ignored; fix this one, or mark it with `{LONG}`"),
             );
         }
+        if is_current_code && names_a_release(line) {
+            complain(
+                number,
+                "code for one release belongs in the crate's `compat` module".to_owned(),
+            );
+        }
         if deterministic && !is_comment(line) && !is_test(&source.path) {
             for name in NOT_DETERMINISTIC
                 .iter()
@@ -113,6 +128,16 @@ pub(super) fn check(source: &Source) -> Vec<String> {
         }
     }
     complaints
+}
+
+/// Whether an identifier or an ordinary comment has a release number. Documentation and messages
+/// may name a release, because users need to know it.
+fn names_a_release(line: &str) -> bool {
+    let line = line.trim_start();
+    if line.starts_with("// ") {
+        return line.contains(" 0.1.");
+    }
+    line.replace("compat::v0_1_", "").contains("0_1_")
 }
 
 fn is_comment(line: &str) -> bool {
@@ -169,6 +194,13 @@ mod tests {
             [ours, client].map(|path| complaints(path, LONG).len()),
             [0, 1]
         );
+    }
+
+    #[test]
+    fn only_compat_modules_have_code_for_one_release() {
+        let text = "use crate::compat::v0_1_1::Stamp;\n// As in 0.1.1.\nlet is_0_1_1 = true;\n";
+        assert_eq!(complaints("crates/thane/src/kv.rs", text).len(), 2);
+        assert_eq!(complaints("crates/thane/src/compat/a.rs", text).len(), 0);
     }
 
     #[test]

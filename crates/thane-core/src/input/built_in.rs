@@ -5,7 +5,8 @@ use thane_wire::wire;
 
 use crate::api::output::CommandError;
 use crate::input::Input;
-use crate::layers::command::{execute, execute_bytes};
+use crate::layers::command::{execute, execute_any, execute_bytes, execute_encoded};
+use crate::layers::kv::backup::BackupCommand;
 use crate::layers::kv::command::{KvAnswer, KvCommand};
 use crate::layers::operator::{self, command::OperatorCommand};
 use crate::layers::services::command::{ServicesAnswer, ServicesCommand};
@@ -46,13 +47,15 @@ impl Node {
         layer: u8,
         command: &Bytes,
     ) -> Result<Bytes, CommandError> {
+        if let Some(result) = self.handle_former_command(now, layer, command) {
+            return result;
+        }
         match layer {
-            kv::SHARED_NUMBER | kv::SYSTEM_NUMBER if !kv::backup::is_command(command) => self
-                .ask_layer(now, layer, |target, cx| {
-                    execute_bytes::<KvCommand>(target, cx, command)
-                }),
+            kv::SHARED_NUMBER | kv::SYSTEM_NUMBER => self.ask_layer(now, layer, |target, cx| {
+                execute_bytes(target, cx, command, execute_any::<KvCommand, BackupCommand>)
+            }),
             operator::NUMBER => self.ask_layer(now, layer, |target, cx| {
-                execute_bytes::<OperatorCommand>(target, cx, command)
+                execute_bytes(target, cx, command, execute_encoded::<OperatorCommand>)
             }),
             _ => self.command_layer(now, layer, command),
         }
@@ -72,8 +75,7 @@ impl Node {
         })
     }
 
-    /// Returns a handle to the freshness of the topic definitions. They are always current without
-    /// [`topics::TRACK_FRESHNESS`].
+    /// Returns a handle to the freshness of the topic definitions.
     pub fn topics_view(&self) -> topics::View {
         self.layer::<topics::Topics>()
             .map(|topics| topics.view.clone())

@@ -2,7 +2,13 @@
 //!
 //! Nothing imports this module, so it can depend on every layer.
 
-use crate::input::{Answer, IdentityInput, Input};
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::wire;
+
+use crate::api::output::CommandError;
+use crate::input::{Answer, ExtendedInput, IdentityInput, Input};
 use crate::node::Node;
 use crate::util::time::Time;
 
@@ -100,6 +106,47 @@ impl Node {
             Input::Call(command) => return Answer::Call(self.command_calls(now, command)),
         }
         Answer::Nothing
+    }
+
+    /// Executes an encoded application command on a layer, and returns the encoded result.
+    ///
+    /// # Errors
+    /// Fails if the layer does not exist or rejects the command.
+    pub fn command_layer(
+        &mut self,
+        now: Time,
+        layer: u8,
+        command: &[u8],
+    ) -> Result<Bytes, CommandError> {
+        if layer == ExtendedInput::LAYER {
+            return self.handle_extended(now, command);
+        }
+        #[cfg(feature = "layers")]
+        if let Some(result) = self.handle_former_command(now, layer, command) {
+            return result;
+        }
+        self.ask_layer(now, layer, |target, cx| {
+            target.command(cx, command).map_err(CommandError::Layer)
+        })
+    }
+
+    /// Handles an encoded [`ExtendedInput`], and returns its encoded result.
+    pub(crate) fn handle_extended(
+        &mut self,
+        now: Time,
+        input: &[u8],
+    ) -> Result<Bytes, CommandError> {
+        let Ok(input) = wire::decode(&Bytes::copy_from_slice(input)) else {
+            return Err(CommandError::NoLayer {
+                number: ExtendedInput::LAYER,
+            });
+        };
+        match input {
+            ExtendedInput::ExpectJoin { timeout_ms } => {
+                self.expect_join(now, Duration::from_millis(timeout_ms));
+            }
+        }
+        Ok(Bytes::new())
     }
 
     /// Handles a command or an event that concerns [member identities](crate::identity).

@@ -18,21 +18,18 @@ use bytes::Bytes;
 use thane_wire::wire::{self, Byte, Last, wire};
 use thane_wire::{CollectExt, DecodeError};
 
-use self::reconnect::Attempts;
 pub use self::reconnect::Reconnect;
+use self::reconnect::{Attempts, InternalCommand};
 use crate::api::output::StreamId;
+#[allow(deprecated, reason = "applications may still use it")]
+pub use crate::compat::v0_1_2::DEFER_TO_VOTERS;
 use crate::layer::{Layer, LayerContext, Refused, Talk};
-use crate::layers::command::{self, execute_encoded};
+use crate::layers::command::{self, execute_any};
 use crate::trust::grant::Role;
 use crate::{Error, config};
 
 /// The layer's number.
 pub const NUMBER: u8 = thane_wire::stream::CALLS_LAYER;
-
-/// An encoded command that lets the voters decide which side of a partition has current replicas. A
-/// driver sends it once, at the start. It is not the default, because recordings of earlier
-/// releases must replay unchanged.
-pub const DEFER_TO_VOTERS: &[u8] = &[3];
 
 /// Maximum size of a request or response body.
 pub const BODY_BYTES_MAX: usize = crate::layer::limits::SECTION_BYTES_MAX - 1024;
@@ -137,7 +134,6 @@ pub struct Calls {
     silent: BTreeSet<StreamId>,
     looks: bool,
     reconnects: Attempts,
-    defers_to_voters: bool,
 }
 
 /// The former name of [`Notification`].
@@ -354,23 +350,12 @@ impl Layer for Calls {
     }
 
     fn voters(&mut self, cx: &mut LayerContext<'_>) -> Vec<String> {
-        if self.defers_to_voters {
-            callers::voters(cx)
-        } else {
-            Vec::new()
-        }
+        callers::voters(cx)
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if command == DEFER_TO_VOTERS {
-            self.defers_to_voters = true;
-            return Ok(Bytes::new());
-        }
-        if let Some(reconnect) = Reconnect::decode(command) {
-            self.reconnects.start(cx, &reconnect);
-            return Ok(Bytes::new());
-        }
-        execute_encoded::<Command>(self, cx, command).map_err(|error| error.to_string())
+        execute_any::<Command, InternalCommand>(self, cx, command)
+            .map_err(|error| error.to_string())
     }
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {

@@ -40,15 +40,17 @@ pub(crate) fn execute<C: Command>(
     wire::decode(&answer).map_err(|error| CommandError::Layer(error.to_string()))
 }
 
-/// Like [`execute`], but the command and its result are encoded.
-pub(crate) fn execute_bytes<C: Command>(
+/// Like [`execute`], but the command and its result are encoded. `run` is the layer's
+/// implementation of [`Layer::command`].
+pub(crate) fn execute_bytes<L: Layer>(
     layer: &mut dyn Layer,
     cx: &mut LayerContext<'_>,
     command: &[u8],
+    run: impl FnOnce(&mut L, &mut LayerContext<'_>, &[u8]) -> Result<Bytes, Error>,
 ) -> Result<Bytes, CommandError> {
     let own: &mut dyn Any = layer;
     match own.downcast_mut() {
-        Some(own) => execute_encoded::<C>(own, cx, command).map_err(CommandError::Typed),
+        Some(own) => run(own, cx, command).map_err(CommandError::Typed),
         None => layer.command(cx, command).map_err(CommandError::Layer),
     }
 }
@@ -62,4 +64,18 @@ pub(crate) fn execute_encoded<C: Command>(
     let command: C = wire::decode(&Bytes::copy_from_slice(command))
         .map_err(|error| Error::invalid(error.to_string()))?;
     Ok(wire::encode(&command.execute(layer, cx)?).into())
+}
+
+/// Like [`execute_encoded`], for a layer that has an enum of internal commands too. The public enum
+/// cannot grow, so new commands go into the internal one. Their numbers must not overlap.
+pub(crate) fn execute_any<Public: Command, Internal: Command<Layer = Public::Layer>>(
+    layer: &mut Public::Layer,
+    cx: &mut LayerContext<'_>,
+    command: &[u8],
+) -> Result<Bytes, Error> {
+    let number = Bytes::copy_from_slice(command.get(..1).unwrap_or_default());
+    match wire::decode::<Internal>(&number) {
+        Err(wire::UNKNOWN) => execute_encoded::<Public>(layer, cx, command),
+        _ => execute_encoded::<Internal>(layer, cx, command),
+    }
 }

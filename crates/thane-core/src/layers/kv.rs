@@ -22,7 +22,7 @@ mod anti_entropy;
 #[doc(hidden)]
 pub mod backup;
 pub mod command;
-mod contents;
+pub(crate) mod contents;
 mod counters;
 mod entry;
 mod execute;
@@ -30,15 +30,14 @@ mod execute;
 mod golden;
 mod hash_tree;
 mod identity;
-mod key_table;
-mod legacy;
+pub(crate) mod key_table;
 pub mod limits;
 mod lineage;
-mod messages;
+pub(crate) mod messages;
 mod overflow;
 mod packed_counter;
 mod persistence;
-mod replica;
+pub(crate) mod replica;
 mod session;
 mod shared;
 mod slices;
@@ -46,7 +45,7 @@ mod steps;
 mod version_vector;
 mod view;
 mod watches;
-mod write;
+pub(crate) mod write;
 
 use std::net::SocketAddr;
 
@@ -59,7 +58,6 @@ use self::contents::Contents;
 pub use self::counters::RESETS_PREFIX;
 pub use self::entry::{Entry, Value};
 use self::identity::Identity;
-pub use self::legacy::SET_ASIDE_PREFIX;
 pub(crate) use self::messages::Digests;
 pub(crate) use self::persistence::{persisted_values, remove_all};
 pub use self::replica::PlantedBug;
@@ -71,10 +69,11 @@ pub use self::view::{Update, View, Watch};
 pub use self::write::{Dot, Kind};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
+pub use crate::compat::v0_1_1::SET_ASIDE_PREFIX;
+pub use crate::compat::v0_1_2::expect_join;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
-pub use crate::layers::replication::expect_join;
-use crate::layers::replication::{PeerState, execute_judged};
+use crate::layers::command::execute_any;
+use crate::layers::replication::PeerState;
 
 /// The layer's number on the wire.
 pub const NUMBER: u8 = 18;
@@ -111,8 +110,8 @@ pub struct Kv {
 
 impl Kv {
     /// The system store: a separate instance for the records that Thane itself keeps for the whole
-    /// cluster, such as external services. A node runs it if its
-    /// [capabilities](crate::Config::abilities) include this layer.
+    /// cluster, such as external services. Every node with [services](crate::Config::services) runs
+    /// it.
     pub fn system() -> Self {
         let mut kv = Self::default();
         kv.replica.scope = Scope::System;
@@ -246,12 +245,8 @@ impl Layer for Kv {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        let answer = if backup::is_command(command) {
-            execute_encoded::<BackupCommand>(self, cx, command)
-        } else {
-            execute_judged::<KvCommand>(self, cx, command)
-        };
-        answer.map_err(|error| error.to_string())
+        execute_any::<KvCommand, BackupCommand>(self, cx, command)
+            .map_err(|error| error.to_string())
     }
 
     fn on_persisted(

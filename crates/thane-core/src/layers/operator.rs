@@ -44,7 +44,7 @@ pub use self::view::View;
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::replication::execute_judged;
+use crate::layers::command::execute_encoded;
 use crate::trust::record::LAYER;
 pub use crate::trust::record::{Record, SigningKey, is_login, kind};
 pub use crate::trust::signature::PublicKey;
@@ -107,7 +107,7 @@ impl Layer for Operator {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_judged::<OperatorCommand>(self, cx, command).map_err(|error| error.to_string())
+        execute_encoded::<OperatorCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(

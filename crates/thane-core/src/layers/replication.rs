@@ -13,9 +13,8 @@ mod rumors;
 mod schedule;
 
 pub(crate) use self::comparisons::{Comparisons, Incoming, respond};
-pub use self::freshness::expect_join;
 pub(crate) use self::freshness::{
-    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, execute_judged, has_majority,
+    Behind, Judge, Judged, PeerState, Published, Quorum, Verdict, has_majority,
 };
 pub use self::journal::OnDisk;
 pub(crate) use self::journal::{Journal, Notices, RECORD_BYTES_MAX, VERSION_ROW};

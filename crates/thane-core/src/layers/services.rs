@@ -49,7 +49,8 @@ pub use self::view::{Change, Doubts, View};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::replication::{Judged, Verdict, execute_judged};
+use crate::layers::command::execute_encoded;
+use crate::layers::replication::{Judged, Verdict};
 use crate::util::time::Time;
 
 /// The layer's number on the wire.
@@ -257,7 +258,7 @@ impl Layer for Services {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_judged::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
+        execute_encoded::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
     }
 
     fn on_persisted(

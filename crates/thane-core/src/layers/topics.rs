@@ -62,7 +62,7 @@ pub use self::batch::Sender;
 use self::batch::{BatchId, MessageBatch};
 use self::command::TopicCommand;
 use self::forgetting::Forgetting;
-pub use self::freshness::{TRACK_FRESHNESS, View};
+pub use self::freshness::View;
 use self::generations::Generations;
 use self::keys::{Claim, ClaimResult, KeyDirectory, OwnKey};
 #[deprecated(note = "renamed to Delivery")]
@@ -90,8 +90,11 @@ pub use self::version_vector::{PortableCursor, VersionVector};
 use crate::api::event::Event;
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
+#[allow(deprecated, reason = "applications may still use it")]
+pub use crate::compat::v0_1_2::TRACK_FRESHNESS;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::replication::{AntiEntropySchedule, Judge, Rumors, execute_judged};
+use crate::layers::command::execute_any;
+use crate::layers::replication::{AntiEntropySchedule, Judge, Rumors};
 pub use crate::layers::stop;
 use crate::layers::stop::Rule;
 use crate::util::time::{Time, milliseconds};
@@ -126,8 +129,7 @@ pub struct Topics {
     registry: Registry,
     /// Whether another member's definitions have arrived since this process started.
     has_peer_definitions: bool,
-    /// `None` until the driver sends [`TRACK_FRESHNESS`].
-    judge: Option<Judge>,
+    judge: Judge,
     pub(crate) view: View,
     /// Archived topics, which lost a name conflict with another member's topic.
     archive: Archive,
@@ -436,18 +438,8 @@ impl Layer for Topics {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        if command == TRACK_FRESHNESS {
-            self.judge.get_or_insert_default();
-            return Ok(Bytes::new());
-        }
-        if let Ok(RebuildCommand::Begin { backup_time, names }) =
-            wire::decode(&Bytes::copy_from_slice(command))
-        {
-            let unprotected = self.begin_rebuild(cx, backup_time, names);
-            self.persist_and_notify(cx);
-            return Ok(wire::encode(&unprotected).into());
-        }
-        execute_judged::<TopicCommand>(self, cx, command).map_err(|error| error.to_string())
+        execute_any::<TopicCommand, RebuildCommand>(self, cx, command)
+            .map_err(|error| error.to_string())
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {

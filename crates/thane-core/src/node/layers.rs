@@ -1,6 +1,6 @@
 //! Commands to this node's layers, and the results of persisting their records.
 
-use bytes::Bytes;
+use std::time::Duration;
 
 use super::Node;
 use crate::api::output::CommandError;
@@ -8,19 +8,11 @@ use crate::layer::{Layer, LayerContext};
 use crate::util::time::Time;
 
 impl Node {
-    /// Executes an encoded application command on a layer, and returns the encoded result.
-    ///
-    /// # Errors
-    /// Fails if the layer does not exist or rejects the command.
-    pub fn command_layer(
-        &mut self,
-        now: Time,
-        layer: u8,
-        command: &[u8],
-    ) -> Result<Bytes, CommandError> {
-        self.ask_layer(now, layer, |target, cx| {
-            target.command(cx, command).map_err(CommandError::Layer)
-        })
+    /// Keeps the replicated layers loading until a join has ended, or `timeout` has passed.
+    pub(crate) fn expect_join(&mut self, now: Time, timeout: Duration) {
+        self.input(now, |node| {
+            node.cx.search.seeds.begin(node.cx.now + timeout)
+        });
     }
 
     /// Makes the built-in layers report [`CommandError::Typed`], which has a kind, instead of

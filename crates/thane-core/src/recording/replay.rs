@@ -106,8 +106,8 @@ impl fmt::Display for Difference {
         if *version == here {
             write!(
                 f,
-                ". It was recorded by this version, {version}; if this same binary recorded it, \
-                 please report a bug"
+                ". Replay it with the build of {version} that recorded it; if that is this \
+                 binary, please report a bug"
             )
         } else {
             write!(
@@ -281,6 +281,9 @@ impl<'a> Replay<'a> {
 
 /// Briefly describes an input.
 fn describe(input: &Input) -> String {
+    if let Some(input) = input.extended() {
+        return input.describe();
+    }
     match input {
         Input::Entropy(_) => "fresh entropy".to_owned(),
         Input::Timeout => "time passed".to_owned(),

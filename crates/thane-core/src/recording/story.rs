@@ -1,8 +1,8 @@
 //! Reading what happened in a recording without replaying the node's decisions.
 
 use super::frames::Piece;
-use super::overheard::MessageObserver;
 use super::{End, Happening, Header, Recording, RecordingError};
+use crate::compat::v0_1_0::MessageObserver;
 use crate::input::Input;
 use crate::node::codec;
 use crate::util::time::Time;

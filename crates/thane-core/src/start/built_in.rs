@@ -3,12 +3,14 @@
 use crate::config::{Config, ConfigError};
 use crate::layer::Layer;
 use crate::layers::calls::{self, Calls};
-use crate::layers::cells::{self, Cells};
+use crate::layers::cells::Cells;
 use crate::layers::kv::{self, Kv};
 use crate::layers::operator::{self, Operator};
 use crate::layers::services::{self, Services};
 use crate::layers::topics::{self, Topics};
 use crate::membership::capabilities::Capabilities;
+
+type Constructor = fn() -> Box<dyn Layer>;
 
 /// Whether the settings enable this built-in layer. A driver that reads the store or the service
 /// catalog passes in its own instance.
@@ -17,6 +19,7 @@ pub(super) fn is_enabled(number: u8, config: &Config) -> bool {
         topics::NUMBER => config.topics,
         kv::NUMBER => config.kv,
         kv::SHARED_NUMBER => config.cell.is_some(),
+        kv::SYSTEM_NUMBER if config.services => true,
         kv::SYSTEM_NUMBER | operator::NUMBER => config.abilities.has(Capabilities::layer(number)),
         services::NUMBER => config.services,
         _ => false,
@@ -33,40 +36,31 @@ pub(super) fn add(
     config: &Config,
     mut taken: Capabilities,
 ) -> Result<Capabilities, Vec<ConfigError>> {
-    let system_store = Capabilities::layer(kv::SYSTEM_NUMBER);
-    let operator_records = Capabilities::layer(operator::NUMBER);
-    if config.topics {
-        if !taken.has(Capabilities::layer(topics::NUMBER)) {
-            layers.push(Box::new(Topics::default()));
+    let built_in: [(u8, Constructor); 6] = [
+        (topics::NUMBER, || Box::new(Topics::default())),
+        (kv::NUMBER, || Box::new(Kv::default())),
+        (kv::SHARED_NUMBER, || Box::new(Kv::shared())),
+        (kv::SYSTEM_NUMBER, || Box::new(Kv::system())),
+        (services::NUMBER, || Box::new(Services::default())),
+        (operator::NUMBER, || Box::new(Operator::default())),
+    ];
+    for (number, create) in built_in {
+        if is_enabled(number, config) && !taken.has(Capabilities::layer(number)) {
+            layers.push(create());
         }
+    }
+    if config.topics || config.abilities.has(Capabilities::layer(calls::NUMBER)) {
         layers.push(Box::new(Calls::default()));
-        taken = taken | Capabilities::layer(topics::NUMBER) | Capabilities::layer(calls::NUMBER);
-        taken = taken | Capabilities::SIGNED_CALLS;
-    } else if config.abilities.has(Capabilities::layer(calls::NUMBER)) {
-        layers.push(Box::new(Calls::default()));
-    }
-    if config.kv && !taken.has(Capabilities::layer(kv::NUMBER)) {
-        layers.push(Box::new(Kv::default()));
-        taken = taken | Capabilities::layer(kv::NUMBER);
-    }
-    if config.services && !taken.has(Capabilities::layer(services::NUMBER)) {
-        layers.push(Box::new(Services::default()));
-        taken = taken | Capabilities::layer(services::NUMBER);
-    }
-    // `config.services` does not imply the system store, because recordings of nodes without that
-    // store must replay unchanged.
-    if config.abilities.has(system_store) && !taken.has(system_store) {
-        layers.push(Box::new(Kv::system()));
-    }
-    if config.abilities.has(operator_records) && !taken.has(operator_records) {
-        layers.push(Box::new(Operator::default()));
     }
     if let Some(cell) = &config.cell {
-        if !taken.has(Capabilities::layer(kv::SHARED_NUMBER)) {
-            layers.push(Box::new(Kv::shared()));
-        }
         layers.push(Box::new(Cells::new(cell.clone())));
-        taken = taken | Capabilities::layer(kv::SHARED_NUMBER) | Capabilities::layer(cells::NUMBER);
+    }
+
+    for layer in layers {
+        taken = taken | Capabilities::layer(layer.number());
+    }
+    if config.topics {
+        taken = taken | Capabilities::SIGNED_CALLS;
     }
     Ok(taken)
 }

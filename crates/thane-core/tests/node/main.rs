@@ -30,6 +30,7 @@ mod rush;
 mod seeds;
 mod serf_rules;
 mod settings;
+mod startup;
 mod steady;
 mod strangers;
 mod support;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
 use std::time::{Instant, SystemTime};
 
 use bytes::Bytes;
+use thane_core::identity::PublicKey;
 use thane_core::operator::command::{Notification, OnDisk, OperatorAnswer, OperatorCommand, Tally};
 use thane_core::operator::limits::{GRANT_BYTES_MAX, GRANTS_MAX, KEYS_MAX};
 use thane_core::operator::{NUMBER, Record, Status, View};
@@ -233,19 +234,20 @@ impl Access {
     /// # Errors
     /// If there are more than [`KEYS_MAX`] keys, or the node has stopped.
     pub async fn trust(&self, keys: &[OperatorPublicKey]) -> Result<(), Error> {
-        self.command(Self::trust_command(keys)?).await.map(drop)
+        let keys = Self::checked_keys(keys)?;
+        self.command(OperatorCommand::Trust { keys })
+            .await
+            .map(drop)
     }
 
-    pub(crate) fn trust_command(keys: &[OperatorPublicKey]) -> Result<OperatorCommand, Error> {
+    pub(crate) fn checked_keys(keys: &[OperatorPublicKey]) -> Result<Vec<PublicKey>, Error> {
         if keys.len() > KEYS_MAX {
             let count = keys.len();
             return Err(Error::invalid(format!(
                 "{count} operator keys were given, but the maximum is {KEYS_MAX}"
             )));
         }
-        Ok(OperatorCommand::Trust {
-            keys: keys.iter().map(|key| key.0).collect(),
-        })
+        Ok(keys.iter().map(|key| key.0).collect())
     }
 
     /// Stores signed records, and spreads them to all members of all cells. Each record is accepted

@@ -28,10 +28,9 @@
 //! that is listed but missing counts as critical, so an instance never looks healthier than it was
 //! registered.
 
-mod copies;
-pub(super) mod item;
-mod plan;
-pub(super) mod records;
+pub(crate) mod item;
+pub(crate) mod plan;
+pub(crate) mod records;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -175,7 +174,7 @@ pub fn resolve_conflict(entry: &mut Entry) {
 /// the other members by gossip.
 #[derive(Debug, Clone)]
 pub struct ExternalServices {
-    services: Services,
+    pub(crate) services: Services,
 }
 
 impl Services {
@@ -219,7 +218,7 @@ impl ExternalServices {
         .await
     }
 
-    fn node(&self) -> &Node {
+    pub(crate) fn node(&self) -> &Node {
         &self.services.node
     }
 
@@ -257,7 +256,7 @@ impl ExternalServices {
     }
 
     /// Returns the write number to wait on for the edits to be durable.
-    async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<u64, WriteError> {
+    pub(crate) async fn write_to_memory(&self, edits: Vec<Edit>) -> Result<u64, WriteError> {
         let system = self.node().system();
         let mut last = 0;
         for batch in edits.chunks(EDITS_MAX) {

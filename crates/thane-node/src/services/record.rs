@@ -186,7 +186,7 @@ impl RecordId {
         }
     }
 
-    pub(super) fn encode(&self) -> Arc<str> {
+    pub(crate) fn encode(&self) -> Arc<str> {
         format!(
             "{}{SEPARATOR}{}{SEPARATOR}{}",
             self.node, self.service, self.check
@@ -255,7 +255,7 @@ impl Record {
     }
 
     /// Encodes a copy that only members without a system store add to their catalog.
-    pub(super) fn encode_as_copy(&self) -> Bytes {
+    pub(crate) fn encode_as_copy(&self) -> Bytes {
         [&COPY_MARK[..], &self.encode()].concat().into()
     }
 

@@ -9,7 +9,7 @@ use thane_core::layer::{Heard, Layer, LayerContext, Talk};
 use thane_core::operator::{self, Operator};
 use thane_core::services::Services;
 use thane_core::topics::Topics;
-use thane_core::{Capabilities, Config, Event, Node, StreamId, calls};
+use thane_core::{Capabilities, Config, Event, Node, StreamId};
 
 use super::{Aging, Setup, Violation};
 use crate::HostId;
@@ -107,6 +107,7 @@ impl Aging {
         }
         config.abilities = config.abilities | Capabilities::layer(operator::NUMBER);
         let host = self.world.add_host(config);
+        self.world.hosts[host].operator_keys = vec![self.tokens.key.public_key()];
         let setup = self.setup;
         let views = self.tokens.views();
         self.world.add_disk(host, false);
@@ -133,11 +134,6 @@ impl Aging {
     }
 
     fn join(&mut self, host: HostId) -> Result<(), Violation> {
-        self.begin_records(host)?;
-        let answer = self.world.command(host, |node, now| {
-            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS)
-        });
-        self.accepted(host, answer)?;
         let running = self
             .residents
             .iter()

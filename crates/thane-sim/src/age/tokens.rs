@@ -35,7 +35,7 @@ impl Views {
 
 #[derive(Debug)]
 pub(super) struct Tokens {
-    key: SigningKey,
+    pub(super) key: SigningKey,
     views: Views,
     /// The ID of the only token that never expires, until it is revoked.
     lasting: Option<[u8; 32]>,
@@ -59,23 +59,6 @@ impl Tokens {
 }
 
 impl Aging {
-    /// Sends the initial commands to a new process's operator records, if it has that layer.
-    pub(super) fn begin_records(&mut self, host: HostId) -> Result<(), Violation> {
-        if self.tokens.views.of(host).is_none() {
-            return Ok(());
-        }
-        let keys = vec![self.tokens.key.public_key()];
-        let rows = self.world.rows(host).all(NUMBER);
-        let commands = [
-            OperatorCommand::Trust { keys },
-            OperatorCommand::Restore { rows },
-            OperatorCommand::Keep,
-        ];
-        commands
-            .iter()
-            .try_for_each(|command| self.command_records(host, command))
-    }
-
     fn command_records(
         &mut self,
         host: HostId,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use thane_core::Freshness;
 use thane_core::topics::Delivery;
 use thane_core::topics::command::{StartAt, TopicAnswer, TopicCommand};
 use thane_core::topics::keys::{MemberKey, Trust};
@@ -122,8 +123,28 @@ impl Run<'_> {
         }
     }
 
-    /// Waits until all members have the same messages, except for reported gaps. The ordering
-    /// guarantee must hold throughout the wait.
+    /// Describes each member whose list of topics is loading or stale, although most of the
+    /// members that it knows are alive.
+    fn outdated_topic_lists(&mut self) -> Vec<String> {
+        let mut outdated = Vec::new();
+        for host in self.running() {
+            self.world.command(host, |node, now| {
+                let freshness = node.topics_view().freshness(now);
+                let stats = node.stats();
+                let has_majority = stats.live > stats.failed.max(1);
+                if has_majority && freshness != Freshness::Current {
+                    outdated.push(format!(
+                        "the topics of {} are {freshness:?}",
+                        node.config().name
+                    ));
+                }
+            });
+        }
+        outdated
+    }
+
+    /// Waits until all members are current and have the same messages, except for reported gaps.
+    /// The ordering guarantee must hold throughout the wait.
     pub(super) fn topics_agree(&mut self) -> Result<(), FailureCause> {
         let bound = event_spread_bound(self.config(), self.running().len());
         let deadline = self.world.now() + bound;
@@ -138,7 +159,8 @@ impl Run<'_> {
             }
             let broken =
                 topic_kept_its_promises(self.scenario.order(), &self.published, &delivered, false);
-            let missing = missing(&delivered);
+            let mut missing = missing(&delivered);
+            missing.extend(self.outdated_topic_lists());
             if broken.is_empty() && missing.is_empty() {
                 return Ok(());
             }

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::kv::SYSTEM_NUMBER;
+use thane_core::kv::command::{Action, Edit, KvCommand};
 use thane_core::layer::{Heard, Layer, LayerContext, Talk};
 use thane_core::services::command::{OwnRecord, ServicesAnswer};
 use thane_core::services::limits::{RECORD_BYTES_MAX, RECORDS_MAX};
@@ -24,6 +26,7 @@ const UNWRITTEN: Duration = Duration::from_millis(100);
 const REMEMBERED: Duration = Duration::from_secs(600);
 /// Maximum time to converge once all members can reach each other.
 const SETTLED_MAX: Duration = Duration::from_secs(180);
+const EXTERNAL_KEYS: u64 = 4;
 
 type Records = BTreeMap<Arc<str>, Bytes>;
 
@@ -180,6 +183,31 @@ impl Cluster {
         self.write(at, &id, (!rng.chance(0.3)).then(|| record.into()));
     }
 
+    /// Writes to the system store, as the registration of an external service does.
+    fn register_external(&mut self, at: usize) {
+        self.written += 1;
+        let edit = Edit {
+            key: format!("catalog/{}", self.written % EXTERNAL_KEYS),
+            action: Action::Put(self.written.to_string().into()),
+            expects: None,
+            lasts: None,
+        };
+        let write = KvCommand::Write {
+            now: self.written,
+            edits: vec![edit],
+        }
+        .encode();
+        self.world.command(self.hosts[at], |node, now| {
+            node.command_layer(now, SYSTEM_NUMBER, &write).unwrap()
+        });
+    }
+
+    fn external(&self, at: usize) -> Vec<Option<u64>> {
+        let store = self.world.system_store(self.hosts[at]).unwrap();
+        let entries = (0..EXTERNAL_KEYS).map(|key| store.get(&format!("catalog/{key}")));
+        entries.map(|entry| Some(entry?.version)).collect()
+    }
+
     fn crash(&mut self, at: usize, crash: Crash) {
         if self.is_up(at) {
             self.is_kept[at] = self.world.now().since(self.said[at].1) > UNWRITTEN;
@@ -247,7 +275,7 @@ impl Cluster {
         let said = self.all_said();
         (0..self.hosts.len()).all(|at| {
             self.look(at);
-            self.catalogs[at].records == said
+            self.catalogs[at].records == said && self.external(at) == self.external(0)
         })
     }
 
@@ -257,7 +285,8 @@ impl Cluster {
         while !self.is_settled() {
             assert!(
                 self.world.now().since(since) < most,
-                "seed {}: the catalogs are still wrong after {most:?}: {:?}; the owners have {:?}",
+                "seed {}: the catalogs or the system stores are still wrong after {most:?}: {:?}; \
+                 the owners have {:?}",
                 self.world.seed(),
                 self.catalogs.iter().map(short).collect::<Vec<_>>(),
                 self.all_said().keys().collect::<Vec<_>>()
@@ -322,7 +351,8 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
             plant(&mut cluster.world.services(host));
         }
         match rng.below(100) {
-            0..=54 => cluster.change(at, &mut rng),
+            0..=4 => cluster.register_external(at),
+            5..=54 => cluster.change(at, &mut rng),
             55..=58 => {
                 let some: Vec<_> = cluster
                     .hosts

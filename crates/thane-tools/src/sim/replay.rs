@@ -609,18 +609,17 @@ fn not_played(rest: &Rest<'_>, header: &Header, clocks: &Clocks) -> String {
         }
         _ => "from the start".to_owned(),
     };
-    if rest.story.has_outcomes() {
-        format!(
-            "Showing the recorded outcomes {from}, because this version ({here}) makes different \
-             decisions than the version that made the recording ({version})"
-        )
+    let shown = if rest.story.has_outcomes() {
+        format!("Showing the recorded outcomes {from}, because")
     } else {
         format!(
-            "Showing only the agent's inputs {from}, because this version ({here}) makes different \
-             decisions and recording format 1 has no outcomes. For a full replay, use the build of \
-             {version} that made the recording"
+            "Showing only the agent's inputs {from}, because recording format 1 has no outcomes and"
         )
-    }
+    };
+    format!(
+        "{shown} this build ({here}) makes different decisions. For a full replay, use the build \
+         of {version} that made the recording"
+    )
 }
 
 /// The JSON form. Times are RFC 3339 in UTC.

@@ -6,16 +6,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_wire::Error;
 use thane_wire::wire::{self, wire};
 
+use super::Calls;
 use crate::context::LifeState;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
 use crate::layer::LayerContext;
+use crate::layers::command::Command;
 use crate::util::time::Time;
 
-/// This command's tag, which follows the tags of [`Command`](super::Command).
-const TAG: u8 = 2;
 /// Minimum time between two attempts.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -26,19 +27,31 @@ pub struct Reconnect {
     pub members: Vec<String>,
 }
 
+#[derive(Debug)]
+pub(super) enum InternalCommand {
+    Reconnect(Reconnect),
+}
+
 wire! {
     struct Reconnect { members }
+    enum InternalCommand { 2 Reconnect(reconnect) }
 }
 
 impl Reconnect {
     /// Encodes the command for [`crate::Node::command_layer`].
     pub fn encode(&self) -> Bytes {
-        [vec![TAG], wire::encode(self)].concat().into()
+        wire::encode(&InternalCommand::Reconnect(self.clone())).into()
     }
+}
 
-    /// Returns `None` for any other command.
-    pub(super) fn decode(command: &[u8]) -> Option<Self> {
-        wire::decode(&Bytes::copy_from_slice(command.strip_prefix(&[TAG])?)).ok()
+impl Command for InternalCommand {
+    type Layer = Calls;
+    type Answer = ();
+
+    fn execute(self, calls: &mut Calls, cx: &mut LayerContext<'_>) -> Result<(), Error> {
+        let Self::Reconnect(reconnect) = self;
+        calls.reconnects.start(cx, &reconnect);
+        Ok(())
     }
 }
 
@@ -49,7 +62,7 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn start(&mut self, cx: &mut LayerContext<'_>, Reconnect { members }: &Reconnect) {
+    fn start(&mut self, cx: &mut LayerContext<'_>, Reconnect { members }: &Reconnect) {
         let cx = &mut *cx.cx;
         let known: Vec<_> = members
             .iter()

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
-use super::legacy::{Branches, reported_branches};
 use super::messages::{Digests, Message, Part};
 use super::replica::Replica;
 use super::session::Purpose;
 use super::shared::Scope;
 use super::steps::Step;
 use super::timer;
+use crate::compat::v0_1_1::{Branches, reported_branches};
 use crate::layer::LayerContext;
 use crate::layers::replication::{Judged, PeerState};
 use crate::util::time::Time;
@@ -100,7 +100,7 @@ impl Replica {
     }
 
     /// Restarts the comparisons after this replica has changed.
-    pub(super) fn restart_comparisons(&mut self, cx: &mut LayerContext<'_>) {
+    pub(crate) fn restart_comparisons(&mut self, cx: &mut LayerContext<'_>) {
         self.anti_entropy.last_change = cx.now();
         self.comparisons.schedule.restart(cx);
     }

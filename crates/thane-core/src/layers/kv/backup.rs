@@ -15,13 +15,13 @@ use super::contents::Contents;
 use super::counters::Reset;
 use super::entry::{Value, version_of};
 use super::key_table::Key;
-use super::legacy::Branches;
 use super::lineage::Lineage;
 use super::messages::is_key;
 use super::overflow::Overflow;
 use super::replica::Replica;
 use super::write::{Dot, Kind, Payload, Write};
 use super::{Kv, View};
+use crate::compat::v0_1_1::Branches;
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::util::interval_set::{IntervalSet, NUMBER_MAX};
@@ -127,11 +127,6 @@ pub(super) struct Restoring {
     branches: Branches,
     /// Whether the store was too full for a write, which the version vector then must not claim.
     is_incomplete: bool,
-}
-
-/// Whether these bytes are a [`BackupCommand`] rather than another command of the store.
-pub(crate) fn is_command(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(96..=99))
 }
 
 /// Returns the [version](super::Entry::version) of a key that has exactly these saved writes.

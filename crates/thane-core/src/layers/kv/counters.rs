@@ -16,10 +16,10 @@ use std::ops::Bound;
 use super::command::Action;
 use super::contents::Contents;
 use super::key_table::{Key, hash_of};
-use super::legacy::FOLD_PREFIX;
 use super::messages::Change;
 use super::replica::{PlantedBug, Replica};
 use super::write::{Dot, Payload, Write};
+use crate::compat::v0_1_1::FOLD_PREFIX;
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
 

@@ -8,9 +8,7 @@ use super::Kv;
 use super::command::{Action, Edit, KvAnswer, KvCommand, Status};
 use super::contents::Contents;
 use super::counters::RESETS_PREFIX;
-use super::identity::keeps_writers;
 use super::key_table::Key;
-use super::legacy::{DAY, FOLD_PREFIX};
 use super::limits::{
     COUNTER_PARTS_MAX, EDITS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX, PARTS_MAX, WRITE_COST, WRITERS_MAX,
 };
@@ -19,6 +17,8 @@ use super::replica::Replica;
 use super::shared::{DIRECTORY_PREFIX, Parameters, Scope};
 use super::write::{Dot, Kind, Payload, Write};
 use crate::Error;
+use crate::compat::v0_1_1::keeps_writers;
+use crate::compat::v0_1_1::{DAY, FOLD_PREFIX};
 use crate::layer::LayerContext;
 use crate::layers::command::Command;
 use crate::layers::replication::Verdict;
@@ -310,7 +310,7 @@ impl Replica {
     }
 
     /// Applies an edit that the layer makes of its own accord.
-    pub(super) fn perform(
+    pub(crate) fn perform(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,

@@ -29,8 +29,8 @@ use super::lineage::ancestors;
 use super::messages::{Change, Part};
 use super::replica::{PlantedBug, Replica};
 use super::write::{Dot, Write};
+use crate::compat::v0_1_1::keeps_writers;
 use crate::layer::LayerContext;
-use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::time::Time;
 
@@ -538,12 +538,6 @@ impl Identity {
             self.double_counted.clear();
         }
     }
-}
-
-/// Returns false for a node that replays the recording of an earlier release, and must behave like
-/// that release.
-pub(super) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
-    cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
 }
 
 impl Replica {

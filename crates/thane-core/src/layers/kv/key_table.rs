@@ -12,11 +12,11 @@ use std::ops::{Bound, RangeInclusive};
 
 use thane_wire::wire::{self, Reader, Wire, Writer};
 
-use super::legacy::{Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::packed_counter::{PackedCounter, Subtotal};
 use super::write::{Dot, Payload, Write};
+use crate::compat::v0_1_1::{Period, Stamp};
 use crate::util::arena::{Arena, RECORD_BYTES_MAX, RecordId};
 use crate::util::digest::mix;
 use crate::util::interner::Interner;

@@ -8,13 +8,13 @@ use thane_wire::msgpack::Kind;
 use thane_wire::wire::{self, Flat, Form, Last, Most, Reader, Unbounded, Wire, Writer, wire};
 
 use super::hash_tree::{self, HashRange};
-use super::legacy::{Branches, Period, Stamp};
 use super::limits::{KEY_BYTES_MAX, TURN_BYTES_MAX};
 use super::lineage::Lineage;
 use super::packed_counter::Subtotal;
 use super::slices::{RangeHash, Slice, Writers};
 use super::version_vector::{self, Gapless};
 use super::write::{Dot, Write};
+use crate::compat::v0_1_1::{Branches, Period, Stamp};
 use crate::layers::replication::{self, Behind, MessagePart};
 use crate::util::interval_set::IntervalSet;
 use crate::util::packed_table::{FANOUT, PackedRows};
@@ -93,7 +93,7 @@ pub(crate) enum Part {
     /// The sender is loading or stale. `has_own_data` is false if all of its data was copied from
     /// other members.
     Behind { has_own_data: bool },
-    /// The sender's [horizons](super::legacy). Only Thane 0.1.1 reads `now`.
+    /// The sender's [horizons](crate::compat::v0_1_1). Only Thane 0.1.1 reads `now`.
     Timeline { now: Stamp, branches: Branches },
     /// The stamps and periods of the writes in the preceding part. Decoding moves them into those
     /// writes.
@@ -168,7 +168,7 @@ pub(crate) enum Part {
     },
 }
 
-// Thane 0.1.1 also sends the parts 22 and 24, so those numbers must not be reused.
+// Earlier releases also send the parts 22 and 24, so those numbers must not be reused.
 wire! {
     struct Digests { contents, seen }
     struct ChangeId { dot, deletes }
@@ -281,7 +281,7 @@ impl MessagePart for Part {
             let writes = previous.writes_mut().iter_mut();
             match part {
                 Self::Stamps(stamps) => {
-                    // A pending stamp would make Thane 0.1.1 date the write.
+                    // A pending stamp would make an earlier release date the write.
                     for (write, stamp) in writes
                         .zip(stamps)
                         .filter(|(_, (stamp, _))| stamp.branch != 0)

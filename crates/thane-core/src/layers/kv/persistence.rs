@@ -13,7 +13,6 @@ use thane_wire::{DecodeError, Error};
 
 use super::contents::Contents;
 use super::key_table::{Key, hash_of};
-use super::legacy::{Base, Horizons, Legacy, Period, Stamp};
 use super::limits::KEY_BYTES_MAX;
 use super::lineage::Lineage;
 use super::replica::Replica;
@@ -21,6 +20,7 @@ use super::steps::STEPS_MAX;
 use super::version_vector::VersionVector;
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
+use crate::compat::v0_1_1::{Base, Horizons, Legacy, Period, Stamp};
 use crate::layer::LayerContext;
 use crate::layer::rows::Changes;
 use crate::layers::replication::{Journal, Notices, VERSION_ROW};
@@ -46,7 +46,7 @@ const NOTICES: Notices = Notices {
 
 /// The first byte of each row's key. Rows are restored in this order, after the version.
 mod row {
-    /// The [horizons](super::super::legacy).
+    /// The [horizons](crate::compat::v0_1_1).
     pub(super) const BRANCHES: u8 = b'b';
     /// One range in the overflow of the version vector.
     pub(super) const OVERFLOW: u8 = b'o';
@@ -104,7 +104,7 @@ impl Item {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Persistence {
+pub(crate) struct Persistence {
     pub(super) journal: Journal<Item>,
     /// A damaged row had unknown dots, so the persisted version vector must not be restored.
     has_lost_dots: bool,
@@ -115,7 +115,7 @@ impl Persistence {
         self.journal.version() == BLOCKS_VERSION
     }
 
-    pub(super) fn write_changed(&mut self, key: &str, dot: Dot) {
+    pub(crate) fn write_changed(&mut self, key: &str, dot: Dot) {
         let is_backed_up = !self.journal.is_healthy() || self.journal.backlog() > SINGLE_WRITES_MAX;
         let item = if is_backed_up {
             KeyItem::All
@@ -126,11 +126,11 @@ impl Persistence {
     }
 
     /// Writes all rows of a key in one record.
-    pub(super) fn key_changed(&mut self, key: &str) {
+    pub(crate) fn key_changed(&mut self, key: &str) {
         self.journal.changed(|| Item::Key(key.into(), KeyItem::All));
     }
 
-    pub(super) fn horizons_changed(&mut self) {
+    pub(crate) fn horizons_changed(&mut self) {
         self.journal.changed(|| Item::Branches);
     }
 
@@ -142,7 +142,7 @@ impl Persistence {
             .restored_outdated(Item::Seen(SeenItem::Writer(dot.writer)));
     }
 
-    pub(super) fn writer_changed(&mut self, writer: u64) {
+    pub(crate) fn writer_changed(&mut self, writer: u64) {
         self.journal
             .changed(|| Item::Seen(SeenItem::Writer(writer)));
     }

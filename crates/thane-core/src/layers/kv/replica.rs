@@ -11,7 +11,6 @@ use super::contents::Contents;
 use super::counters::{OwnParts, Reset};
 use super::identity::{Identity, short_fingerprint};
 use super::key_table::hash_of;
-use super::legacy::{Legacy, RETENTION};
 use super::limits::WRITERS_MAX;
 use super::messages::{Change, ChangeId, Digests, Message, Part, WriteRef};
 use super::persistence::Persistence;
@@ -22,6 +21,7 @@ use super::timer;
 use super::version_vector::VersionVector;
 use super::write::{Dot, TIME_MAX, Write};
 use crate::api::notice::Level;
+use crate::compat::v0_1_1::{Legacy, RETENTION};
 use crate::layer::{Heard, LayerContext};
 use crate::layers::replication::{
     Comparisons, Encoded, HOT_MAX, Judge, MessagePart, REQUEST_TIMEOUT, Rumor, Rumors,
@@ -71,10 +71,10 @@ pub enum PlantedBug {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Replica {
-    pub(super) scope: Scope,
+pub(crate) struct Replica {
+    pub(crate) scope: Scope,
     pub(super) imports: Imports,
-    pub(super) seen: VersionVector,
+    pub(crate) seen: VersionVector,
     pub(super) identity: Identity,
     /// The latest timestamp that was seen, in microseconds since 1970.
     pub(super) latest: u64,
@@ -85,10 +85,10 @@ pub(super) struct Replica {
     pub(super) comparisons: Comparisons<Session>,
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
-    pub(super) persistence: Persistence,
+    pub(crate) persistence: Persistence,
     pub(super) own_parts: OwnParts,
     pub(super) restoring: Restoring,
-    pub(super) legacy: Legacy,
+    pub(crate) legacy: Legacy,
     /// Some writes were rejected because the store is full.
     pub(super) has_rejected_writes: bool,
     pub(super) planted_bug: Option<PlantedBug>,
@@ -183,13 +183,13 @@ impl Replica {
     // ---- merging ----
 
     /// Whether a write was applied before.
-    pub(super) fn has_seen(&self, contents: &Contents, key: &str, dot: Dot) -> bool {
+    pub(crate) fn has_seen(&self, contents: &Contents, key: &str, dot: Dot) -> bool {
         self.seen.has(dot) || contents.has(key, dot)
     }
 
     /// Removes a write that was replaced or deleted. Returns true if this replica did not know that
     /// yet.
-    pub(super) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
+    pub(crate) fn remove(&mut self, contents: &mut Contents, key: &str, dot: Dot) -> bool {
         self.discard(contents, key, dot).is_some()
             || !self.seen.is_exhausted() && self.mark_seen(dot)
     }
@@ -220,7 +220,7 @@ impl Replica {
     }
 
     /// Adds a set of a writer's numbers to the version vector.
-    pub(super) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet) {
+    pub(crate) fn mark_all_seen(&mut self, writer: u64, numbers: &IntervalSet) {
         let had_row = self.has_own_row(writer);
         if !self.seen.is_exhausted()
             && self.seen.add_all(writer, numbers)
@@ -233,7 +233,7 @@ impl Replica {
     /// Applies a write unless it was seen before, and returns true if it is new. `is_covered` means
     /// that a version vector containing its dot is merged later. `remaining` is the remaining time
     /// of a lease, if the sender provided it.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,

@@ -24,9 +24,7 @@ use thane_wire::CollectExt;
 
 use super::contents::Contents;
 use super::hash_tree::HashRange;
-use super::identity::keeps_writers;
 use super::key_table::hash_of;
-use super::legacy::{Branches, reported_branches};
 use super::limits::{FETCHES_MAX, LISTED_MAX, OVERFLOW_MAX, WRITERS_MAX};
 use super::messages::{ChangeId, Message, Part, WriteRef};
 use super::replica::{PlantedBug, Replica};
@@ -38,6 +36,8 @@ use super::steps::{
 use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::api::output::StreamId;
+use crate::compat::v0_1_1::keeps_writers;
+use crate::compat::v0_1_1::{Branches, reported_branches};
 use crate::layer::{LayerContext, Talk};
 use crate::layers::replication::{Incoming, PeerState, respond};
 use crate::util::interval_set::{GAPS_MAX, IntervalSet};

@@ -36,7 +36,7 @@ const RESTORED_SUMMARY_MIN: Duration = Duration::from_secs(86_400);
 
 /// The members that replicate a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     #[default]
     Cluster,
     Fleet,
@@ -46,9 +46,9 @@ pub(super) enum Scope {
 
 /// The differences between the stores.
 #[derive(Debug)]
-pub(super) struct Parameters {
+pub(crate) struct Parameters {
     pub(super) layer: u8,
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     pub(super) keys_max: usize,
     pub(super) bytes_max: u64,
     pub(super) value_bytes_max: usize,
@@ -66,7 +66,7 @@ impl Scope {
         }
     }
 
-    pub(super) fn parameters(self) -> Parameters {
+    pub(crate) fn parameters(self) -> Parameters {
         match self {
             Self::Cluster => Parameters {
                 layer: NUMBER,

@@ -19,10 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane_wire::Error;
 use thane_wire::stream::CALLS_LAYER;
-use thane_wire::wire::{self, wire};
 
 use crate::api::event::Event;
 use crate::api::freshness::Freshness;
@@ -30,8 +27,7 @@ use crate::api::member::Status;
 use crate::api::notice::Level;
 use crate::context::search::{Attempt, Placing};
 use crate::layer::{Layer, LayerContext};
-use crate::layers::command::{Command, execute_encoded};
-use crate::util::time::{Time, milliseconds};
+use crate::util::time::Time;
 
 /// Maximum number of peers to compare with if all of them are behind.
 const PEERS_MAX: usize = 64;
@@ -50,43 +46,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const OUTAGE_WINDOW: Duration = Duration::from_secs(300);
 /// How often a replica that is cut off checks whether the set of voters has changed.
 const VOTERS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Driver commands that every layer with a [`Judge`] accepts. Their tags do not overlap with the
-/// layer's own commands.
-#[derive(Debug)]
-enum DriverCommand {
-    ExpectJoin { timeout_ms: u64 },
-}
-
-wire! {
-    enum DriverCommand { 64 ExpectJoin { timeout_ms } }
-}
-
-/// Encodes a command that announces that the application is about to join a cluster. Topics, the
-/// store and the service catalog are loading until that join has ended or `timeout` has passed, as
-/// if the node had seeds. Send it to any one of these layers.
-pub fn expect_join(timeout: Duration) -> Bytes {
-    wire::encode(&DriverCommand::ExpectJoin {
-        timeout_ms: milliseconds(timeout),
-    })
-    .into()
-}
-
-/// Like [`execute_encoded`], but also accepts the result of [`expect_join`].
-pub(crate) fn execute_judged<C: Command>(
-    layer: &mut C::Layer,
-    cx: &mut LayerContext<'_>,
-    command: &[u8],
-) -> Result<Bytes, Error> {
-    let Ok(DriverCommand::ExpectJoin { timeout_ms }) =
-        wire::decode(&Bytes::copy_from_slice(command))
-    else {
-        return execute_encoded::<C>(layer, cx, command);
-    };
-    let deadline = cx.now() + Duration::from_millis(timeout_ms);
-    cx.cx.search.seeds.begin(deadline);
-    Ok(Bytes::new())
-}
 
 /// The replica that a [`Judge`] is responsible for.
 #[derive(Debug, Clone, Copy)]

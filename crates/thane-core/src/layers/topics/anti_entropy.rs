@@ -23,8 +23,8 @@ use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMe
 use super::settings::Token;
 use super::{Topic, Topics, send_parts};
 use crate::api::notice::Level;
+use crate::compat::v0_1_1::keeps_writers;
 use crate::layer::LayerContext;
-use crate::membership::capabilities::Capabilities;
 
 /// Maximum number of publishers that are sent a request for missing messages in one pass.
 const QUERIED_PUBLISHERS_MAX: usize = 16;
@@ -39,16 +39,9 @@ pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange)
     _ = cx.open(from, &turn.encode());
 }
 
-/// Returns false for a node that replays the recording of an older release, and must behave like
-/// that release.
-fn forgets(cx: &LayerContext<'_>) -> bool {
-    let abilities = cx.config().abilities;
-    abilities.has(Capabilities::KEEPS_WRITERS) || abilities.has(Capabilities::FORGETS)
-}
-
 impl SyncMessage {
     fn lists(&mut self, cx: &LayerContext<'_>) -> Option<&mut Lists> {
-        forgets(cx).then(|| self.trailer.lists.get_or_insert_default())
+        keeps_writers(cx).then(|| self.trailer.lists.get_or_insert_default())
     }
 
     /// Adds a topic's list of publishers, unless the lists already fill the message.
@@ -286,7 +279,7 @@ impl Topics {
         let has_drafts = self.registry.has_drafts() && received.topics.is_some();
         // Any other list of definitions is partial. Responding to it with the rest, as older
         // releases do, repeats without end if the peer does the same.
-        let is_complete = received.topics.is_some() || !forgets(cx);
+        let is_complete = received.topics.is_some() || !keeps_writers(cx);
         if has_drafts || is_complete && !received.definitions.is_empty() {
             answer.definitions = self.registry.newer_than(&received.definitions);
         }

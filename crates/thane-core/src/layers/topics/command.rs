@@ -144,6 +144,9 @@ pub(super) const ON_DISK: &[u8] = b" ";
 /// The notification that a topic was created, changed or deleted, or that the voters have changed.
 #[doc(hidden)]
 pub const REDEFINED: &[u8] = b"";
+/// The notification that a publisher that got [`TopicAnswer::Busy`] should try again.
+#[doc(hidden)]
+pub const HAS_ROOM: &[u8] = b"\t";
 
 /// Decodes an [`crate::Output::Told`] from the layer. Returns `None` if it announces new messages
 /// instead.

@@ -61,14 +61,9 @@ pub(crate) enum Compared {
 
 impl Compared {
     pub(super) fn in_cluster(cx: &LayerContext<'_>) -> Self {
-        // Thane 0.1.1 compares live state only if all members announce its own capability.
-        let is_recorded_by_0_1_1 = cx.config().abilities.has(Capabilities::FORGETS);
-        let needed = if is_recorded_by_0_1_1 {
-            Capabilities::FORGETS
-        } else {
-            Capabilities::KEEPS_WRITERS
-        };
-        let all_forget = cx.entries().all(|entry| entry.abilities.has(needed));
+        let all_forget = cx
+            .entries()
+            .all(|entry| entry.abilities.has(Capabilities::KEEPS_WRITERS));
         if all_forget {
             Self::LiveState
         } else {

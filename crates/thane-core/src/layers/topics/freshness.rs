@@ -11,10 +11,6 @@ use crate::layer::LayerContext;
 use crate::layers::replication::{Judge, Judged, PeerState, Published};
 use crate::util::time::Time;
 
-/// An encoded command that makes the layer track its freshness. A driver sends it once, at the
-/// start. It is not the default, because recordings of earlier releases must replay unchanged.
-pub const TRACK_FRESHNESS: &[u8] = &[65];
-
 const JUDGED: Judged = Judged {
     name: "the list of topics",
     stale_notice: "topics_stale",
@@ -52,19 +48,16 @@ impl Topics {
         }
     }
 
-    /// Updates the judge, if freshness is tracked, and publishes its verdict.
+    /// Updates the judge, and publishes its verdict.
     pub(super) fn with_judge(&mut self, update: impl FnOnce(&mut Judge, Judged)) {
-        if let Some(judge) = &mut self.judge {
-            update(judge, JUDGED);
-            self.view.0.set(judge.verdict());
-        }
+        update(&mut self.judge, JUDGED);
+        self.view.0.set(self.judge.verdict());
     }
 
     /// Asks a few more peers to compare, because the exchange after a join may have gone to a dead
     /// member.
     pub(super) fn freshness_round(&mut self, cx: &mut LayerContext<'_>) {
-        let Some(judge) = &mut self.judge else { return };
-        for peer in judge.begin_round(cx, false) {
+        for peer in self.judge.begin_round(cx, false) {
             self.send_digests(cx, &peer);
         }
         self.with_judge(|judge, judged| judge.review(cx, judged));
@@ -97,7 +90,7 @@ impl Topics {
 
     /// The response to a member that has the same digests.
     pub(super) fn confirmation(&self) -> &'static [Part] {
-        match self.judge.as_ref().and_then(Judge::report) {
+        match self.judge.report() {
             Some(_behind) => &[Part::Behind, Part::Same],
             None => &[Part::Same],
         }

@@ -7,6 +7,7 @@
 
 use std::cmp::max;
 
+use thane_wire::Error;
 use thane_wire::wire::wire;
 
 use super::authority::GROUPS_MAX;
@@ -17,6 +18,7 @@ use super::settings::{Order, Words};
 use super::{Topic, Topics};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
+use crate::layers::command::Command;
 
 /// An encoded command for the agent's restore. Its tag differs from those of all other commands.
 #[doc(hidden)]
@@ -34,6 +36,18 @@ pub enum RebuildCommand {
 
 wire! {
     enum RebuildCommand { 66 Begin { backup_time, names } }
+}
+
+impl Command for RebuildCommand {
+    type Layer = Topics;
+    type Answer = Vec<String>;
+
+    fn execute(self, topics: &mut Topics, cx: &mut LayerContext<'_>) -> Result<Vec<String>, Error> {
+        let Self::Begin { backup_time, names } = self;
+        let unprotected = topics.begin_rebuild(cx, backup_time, names);
+        topics.persist_and_notify(cx);
+        Ok(unprotected)
+    }
 }
 
 /// The name of the [`Floor`] among the topic definitions.

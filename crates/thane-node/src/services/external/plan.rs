@@ -418,7 +418,7 @@ fn stored_items<'a>(records: &'a Records, node: &str, part: &Part) -> Vec<&'a St
 }
 
 /// Converts an external node that a member announces itself, as earlier releases do, into items.
-pub(super) fn items_of<'a>(
+pub(crate) fn items_of<'a>(
     index: &'a Index,
     node: &'a Node,
     stamp: u64,

@@ -9,9 +9,9 @@ use thane_core::kv::{Kv, SYSTEM_NUMBER, Watch};
 use thane_core::services::{self, Change};
 use thane_core::{Answer, Capabilities, Config, Input, Member, Status, Time};
 
-use super::copies::{Holder, Peers, TURN};
 use super::item::Item;
 use super::*;
+use crate::compat::v0_1_0::{Holder, Peers, TURN};
 use crate::kv::Update;
 use crate::services::{Health, Index, MEMBER_CHECK, NodeRecord, Record, RecordId};
 

@@ -1,17 +1,12 @@
-//! Background work for external services: the import after an upgrade, copies for earlier releases,
-//! and obsolete removals.
+//! Background work for external services: copies for earlier releases, and obsolete removals.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use thane_core::services::command::OwnRecord;
 use thane_core::{CommandError, Status};
-use thane_wire::gossip::digest;
 
-use super::copies::{self, Changes, Holder, Peers, TURN};
-use super::item::{self, Stamped};
-use super::{ExternalServices, plan};
-use crate::kv::{Action, WriteError};
+use super::ExternalServices;
+use crate::compat::v0_1_0::{Holder, Peers, TURN};
+use crate::kv::WriteError;
 
 /// Minimum time between two passes, so that a burst of changes needs few of them.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -20,60 +15,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 const INTERVAL: Duration = Duration::from_secs(10);
 
 impl ExternalServices {
-    /// Imports the external services that an earlier release persisted as this member's own
-    /// records, and moves them into the system store. Call this before the member serves clients.
-    /// If it fails, the records are unchanged and the call can be retried.
-    ///
-    /// # Errors
-    /// If the system store is full, or the disk fails.
-    pub async fn import(&self) -> Result<(), WriteError> {
-        let catalog = self.services.catalog();
-        let system = self.node().system();
-        let own = self.node().name();
-        catalog.refresh();
-        let mut edits = Vec::new();
-        let mut replacements = Vec::new();
-        {
-            let index = catalog.read();
-            for node in index
-                .nodes()
-                .filter(|node| *node.owner == *own && !node.is_member())
-            {
-                edits.extend(plan::items_of(&index, node, Stamped::IMPORTED).map(Stamped::put));
-                replacements.extend(copies::difference(
-                    &node.name,
-                    None,
-                    copies::copies_of(&index, node),
-                ));
-            }
-        }
-        let receipt_key = item::receipt_key(own);
-        if !replacements.is_empty() {
-            // The two writes below are not atomic. After a crash between them, the receipt prevents
-            // a second import, which would undo any deregistrations since the first import.
-            let hashes = replacements
-                .iter()
-                .filter_map(|(_, copy)| copy.as_deref().map(digest));
-            let receipt = Bytes::copy_from_slice(&hashes.fold(0, u64::wrapping_add).to_be_bytes());
-            if system
-                .get(&receipt_key)
-                .is_some_and(|entry| entry.value.bytes() == Some(&receipt))
-            {
-                edits.clear();
-            }
-            edits.push(item::edit(receipt_key.clone(), Action::Put(receipt)));
-            system.persisted(self.write_to_memory(edits).await?).await?;
-            self.services
-                .persisted(self.write_copies(replacements).await?)
-                .await?;
-            tracing::info!(target: "thane::serf", "the external services of this member now belong to the cluster");
-        }
-        if system.get(&receipt_key).is_some() {
-            system.delete(&receipt_key).await?;
-        }
-        Ok(())
-    }
-
     /// Does this member's share of the background work, until the node stops. It sleeps while the
     /// cluster has no external services.
     ///
@@ -145,25 +86,5 @@ impl ExternalServices {
             Ok::<_, WriteError>(())
         });
         result.and(settled.await)
-    }
-
-    /// Returns the write number to wait on for the copies to be durable.
-    async fn write_copies(&self, changes: Changes) -> Result<u64, WriteError> {
-        let view = &self.services.directory().view;
-        let own = |id, record| OwnRecord {
-            id,
-            record,
-            private: Bytes::new(),
-        };
-        let mut records = Vec::new();
-        for (id, copy) in changes {
-            let id = id.encode();
-            // A copy includes its outputs, whereas the original may have had separate records for
-            // them.
-            let outputs = view.own_names(&id).into_iter().filter(|name| *name != id);
-            records.extend(outputs.map(|output| own(output, None)));
-            records.push(own(id, copy));
-        }
-        self.services.write_to_memory(records).await
     }
 }

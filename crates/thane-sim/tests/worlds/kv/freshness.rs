@@ -275,10 +275,6 @@ fn with_voters(members: usize, voters: usize) -> (World, Vec<HostId>) {
             ..config
         });
         world.start(host);
-        world.command(host, |node, now| {
-            node.command_layer(now, calls::NUMBER, calls::DEFER_TO_VOTERS)
-                .unwrap()
-        });
         if at > 0 {
             join(&mut world, host, &hosts);
         }

@@ -293,6 +293,9 @@ fn input(input: &Input) -> Option<Description<'_>> {
     let notable = |kind, text: String| Some((kind, None, text, false));
     let command = |text: String| notable("command", text);
     let ordinary = |kind, text: String| Some((kind, None, text, true));
+    if let Some(input) = input.extended() {
+        return ordinary("command", input.describe());
+    }
     match input {
         Input::Timeout
         | Input::Entropy(_)

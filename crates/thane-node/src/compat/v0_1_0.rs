@@ -14,35 +14,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::kv::SYSTEM_NUMBER;
+use thane_core::services::command::OwnRecord;
 use thane_core::services::limits::RECORD_BYTES_MAX;
 use thane_core::{Capabilities, Member, Status, Time, calls, services};
 use thane_wire::CollectExt;
 use thane_wire::gossip::digest;
 
-use super::records::Copies;
+use crate::kv::{Action, WriteError};
 use crate::services::catalog::Node;
+use crate::services::external::item::{self, Stamped};
+use crate::services::external::records::Copies;
+use crate::services::external::{ExternalServices, plan};
 use crate::services::{Index, NodeRecord, Record, RecordId, Service};
 
 /// How long each member waits for the previous candidate to adopt a node.
-pub(super) const TURN: Duration = Duration::from_secs(1);
+pub(crate) const TURN: Duration = Duration::from_secs(1);
 
 /// Changes to this member's copies of one node. `None` removes a copy.
-pub(super) type Changes = Vec<(RecordId, Option<Bytes>)>;
+pub(crate) type Changes = Vec<(RecordId, Option<Bytes>)>;
 
 /// The members with services, by release.
 #[derive(Debug, Default)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     /// Members without a system store. Failed members are included, so that they find the copies as
     /// soon as they restart.
-    pub(super) earlier: BTreeMap<Arc<str>, Status>,
+    pub(crate) earlier: BTreeMap<Arc<str>, Status>,
     /// The live members that can be holders.
-    pub(super) candidates: BTreeSet<Arc<str>>,
+    pub(crate) candidates: BTreeSet<Arc<str>>,
     /// The number of candidates whose turn comes before this member's.
-    pub(super) rank: usize,
+    pub(crate) rank: usize,
 }
 
 impl Peers {
-    pub(super) fn new(own: &str, members: impl Iterator<Item = (Member, Capabilities)>) -> Self {
+    pub(crate) fn new(own: &str, members: impl Iterator<Item = (Member, Capabilities)>) -> Self {
         let mut earlier = BTreeMap::new();
         let mut order = Vec::new();
         for (member, capabilities) in members {
@@ -67,16 +71,16 @@ impl Peers {
 
 /// Decides which copies one member announces.
 #[derive(Debug, Default)]
-pub(super) struct Holder {
+pub(crate) struct Holder {
     /// The time at which each node lost its holder.
     vacant: BTreeMap<Arc<str>, Time>,
     /// Whether this member is waiting for its turn to pick up a node.
-    pub(super) is_waiting: bool,
+    pub(crate) is_waiting: bool,
 }
 
 impl Holder {
     /// Returns the changes that bring this member's copies up to date, grouped by node.
-    pub(super) fn review(
+    pub(crate) fn review(
         &mut self,
         index: &Index,
         own: &str,
@@ -127,7 +131,7 @@ impl Holder {
 }
 
 /// The encoded copies of a node and its services, by service ID.
-pub(super) fn copies_of(index: &Index, node: &Node) -> BTreeMap<String, Bytes> {
+fn copies_of(index: &Index, node: &Node) -> BTreeMap<String, Bytes> {
     let about = NodeRecord {
         address: node.address.clone(),
         meta: node.meta.clone(),
@@ -170,11 +174,7 @@ fn without(mut copies: BTreeMap<String, Bytes>, abandoned: &[&Copies]) -> BTreeM
     copies
 }
 
-pub(super) fn difference(
-    node: &str,
-    held: Option<&Copies>,
-    wanted: BTreeMap<String, Bytes>,
-) -> Changes {
+fn difference(node: &str, held: Option<&Copies>, wanted: BTreeMap<String, Bytes>) -> Changes {
     let record_id = |service| RecordId {
         node: node.to_owned(),
         service,
@@ -190,4 +190,76 @@ pub(super) fn difference(
         .filter(|(id, copy)| held.and_then(|held| held.get(id)) != Some(&digest(copy)));
     changes.extend(outdated.map(|(id, copy)| (record_id(id), Some(copy))));
     changes
+}
+
+impl ExternalServices {
+    /// Imports the external services that an earlier release persisted as this member's own
+    /// records, and moves them into the system store. Call this before the member serves clients.
+    /// If it fails, the records are unchanged and the call can be retried.
+    ///
+    /// # Errors
+    /// If the system store is full, or the disk fails.
+    pub async fn import(&self) -> Result<(), WriteError> {
+        let catalog = self.services.catalog();
+        let system = self.node().system();
+        let own = self.node().name();
+        catalog.refresh();
+        let mut edits = Vec::new();
+        let mut replacements = Vec::new();
+        {
+            let index = catalog.read();
+            for node in index
+                .nodes()
+                .filter(|node| *node.owner == *own && !node.is_member())
+            {
+                edits.extend(plan::items_of(&index, node, Stamped::IMPORTED).map(Stamped::put));
+                replacements.extend(difference(&node.name, None, copies_of(&index, node)));
+            }
+        }
+        let receipt_key = item::receipt_key(own);
+        if !replacements.is_empty() {
+            // The two writes below are not atomic. After a crash between them, the receipt prevents
+            // a second import, which would undo any deregistrations since the first import.
+            let hashes = replacements
+                .iter()
+                .filter_map(|(_, copy)| copy.as_deref().map(digest));
+            let receipt = Bytes::copy_from_slice(&hashes.fold(0, u64::wrapping_add).to_be_bytes());
+            if system
+                .get(&receipt_key)
+                .is_some_and(|entry| entry.value.bytes() == Some(&receipt))
+            {
+                edits.clear();
+            }
+            edits.push(item::edit(receipt_key.clone(), Action::Put(receipt)));
+            system.persisted(self.write_to_memory(edits).await?).await?;
+            self.services
+                .persisted(self.write_copies(replacements).await?)
+                .await?;
+            tracing::info!(target: "thane::serf", "the external services of this member now belong to the cluster");
+        }
+        if system.get(&receipt_key).is_some() {
+            system.delete(&receipt_key).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the write number to wait on for the copies to be durable.
+    pub(crate) async fn write_copies(&self, changes: Changes) -> Result<u64, WriteError> {
+        let view = &self.services.directory().view;
+        let own = |id, record| OwnRecord {
+            id,
+            record,
+            private: Bytes::new(),
+        };
+        let mut records = Vec::new();
+        for (id, copy) in changes {
+            let id = id.encode();
+            // A copy includes its outputs, whereas the original may have had separate records for
+            // them.
+            let outputs = view.own_names(&id).into_iter().filter(|name| *name != id);
+            records.extend(outputs.map(|output| own(output, None)));
+            records.push(own(id, copy));
+        }
+        self.services.write_to_memory(records).await
+    }
 }

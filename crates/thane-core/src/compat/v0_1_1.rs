@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use thane_wire::wire::wire;
 
-use super::command::Action;
-use super::contents::Contents;
-use super::key_table::hash_of;
-use super::limits::KEY_BYTES_MAX;
-use super::messages::{Message, Part, WriteRef};
-use super::replica::Replica;
-use super::write::{Dot, Write};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
+use crate::layers::kv::command::Action;
+use crate::layers::kv::contents::Contents;
+use crate::layers::kv::key_table::hash_of;
+use crate::layers::kv::limits::KEY_BYTES_MAX;
+use crate::layers::kv::messages::{Message, Part, WriteRef};
+use crate::layers::kv::replica::Replica;
+use crate::layers::kv::write::{Dot, Write};
 use crate::membership::capabilities::Capabilities;
 use crate::util::digest::mix;
 use crate::util::interval_set::NUMBER_MAX;
@@ -30,44 +30,44 @@ use crate::util::interval_set::NUMBER_MAX;
 /// original key.
 pub const SET_ASIDE_PREFIX: &str = ".thane/set-aside/";
 
-pub(super) const DAY: u64 = 86_400_000;
+pub(crate) const DAY: u64 = 86_400_000;
 /// The distance between a branch's age and its horizon, in milliseconds.
-pub(super) const RETENTION: u64 = 14 * DAY;
+pub(crate) const RETENTION: u64 = 14 * DAY;
 /// Maximum number of branches that a replica keeps.
 const BRANCHES_MAX: usize = 32;
 /// The high bits of the writer ID of a fold. No process has such an ID.
-pub(super) const FOLD_PREFIX: u64 = 0xffff << 48;
+pub(crate) const FOLD_PREFIX: u64 = 0xffff << 48;
 
 /// The moment at which a write first reached a second replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Stamp {
     /// The period of uninterrupted operation, or 0 if the write has no stamp.
-    pub(super) branch: u64,
+    pub(crate) branch: u64,
     /// Milliseconds since the branch began.
-    pub(super) time: u64,
+    pub(crate) time: u64,
 }
 
 impl Stamp {
     /// No stamp. Thane 0.1.1 never forgets the writer of such a write.
     pub(crate) const NONE: Self = Self { branch: 0, time: 0 };
     /// The stamp with which Thane 0.1.1 marks a write that no other replica is known to have.
-    pub(super) const PENDING: Self = Self { branch: 0, time: 1 };
+    pub(crate) const PENDING: Self = Self { branch: 0, time: 1 };
 }
 
 /// The hour in which a counter part was written. Replicas of Thane 0.1.1 need it to compute equal
 /// folds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Period {
-    pub(super) bits: u32,
+    pub(crate) bits: u32,
 }
 
 /// A replica's progress on one branch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Branch {
     /// The replica claims to have seen every write that was stamped before this time.
-    pub(super) complete: u64,
+    pub(crate) complete: u64,
     /// Milliseconds of running time since the branch began.
-    pub(super) age: u64,
+    pub(crate) age: u64,
 }
 
 impl Branch {
@@ -84,9 +84,9 @@ pub(crate) type Branches = Vec<(u64, Branch)>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Base {
     /// The sequence number of that subtotal's write.
-    pub(super) number: u64,
-    pub(super) sum: i64,
-    pub(super) stamp: Stamp,
+    pub(crate) number: u64,
+    pub(crate) sum: i64,
+    pub(crate) stamp: Stamp,
 }
 
 impl Base {
@@ -104,10 +104,10 @@ wire! {
 
 /// The branches that have a horizon.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Horizons(BTreeMap<u64, Branch>);
+pub(crate) struct Horizons(BTreeMap<u64, Branch>);
 
 impl Horizons {
-    pub(super) fn branches(&self) -> Branches {
+    pub(crate) fn branches(&self) -> Branches {
         self.0.iter().map(|(id, branch)| (*id, *branch)).collect()
     }
 
@@ -118,7 +118,7 @@ impl Horizons {
     }
 
     /// Returns whether a horizon has moved.
-    pub(super) fn merge(&mut self, theirs: &[(u64, Branch)]) -> bool {
+    pub(crate) fn merge(&mut self, theirs: &[(u64, Branch)]) -> bool {
         let mut has_moved = false;
         for (id, branch) in theirs.iter().filter(|(id, _)| *id != 0) {
             if branch.horizon() > self.0.get(id).map_or(0, |ours| ours.horizon()) {
@@ -132,25 +132,25 @@ impl Horizons {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Legacy {
+pub(crate) struct Legacy {
     /// The horizons behind which this replica's version vector may be missing writers.
-    pub(super) horizons: Horizons,
+    pub(crate) horizons: Horizons,
     /// The horizons that peers have reported.
     reported: Horizons,
     /// Writes that this replica dropped while loading, and that are not ambiguous when a peer sends
     /// them again.
-    pub(super) awaited: BTreeSet<Dot>,
+    pub(crate) awaited: BTreeSet<Dot>,
     /// Restored counter parts that continue a subtotal which peers may have folded, with their
     /// keys.
-    pub(super) bases: BTreeMap<Dot, (Arc<str>, Base)>,
+    pub(crate) bases: BTreeMap<Dot, (Arc<str>, Base)>,
 }
 
 impl Legacy {
-    pub(super) fn is_ambiguous(&self, write: &Write) -> bool {
+    pub(crate) fn is_ambiguous(&self, write: &Write) -> bool {
         self.horizons.covers(write.stamp) && !self.awaited.contains(&write.dot)
     }
 
-    pub(super) fn report(&self, message: &mut Message) {
+    pub(crate) fn report(&self, message: &mut Message) {
         if !self.horizons.0.is_empty() {
             message.push(&Part::Timeline {
                 now: Stamp::PENDING,
@@ -160,8 +160,13 @@ impl Legacy {
     }
 }
 
+/// Returns false for a node that imitates an earlier release, as simulations of mixed clusters do.
+pub(crate) fn keeps_writers(cx: &LayerContext<'_>) -> bool {
+    cx.config().abilities.has(Capabilities::KEEPS_WRITERS)
+}
+
 /// Returns the branches that the sender of a message reports.
-pub(super) fn reported_branches(parts: &[Part]) -> Branches {
+pub(crate) fn reported_branches(parts: &[Part]) -> Branches {
     let reported = parts.iter().find_map(|part| match part {
         Part::Timeline { branches, .. } => Some(branches.clone()),
         _ => None,
@@ -190,7 +195,7 @@ fn set_aside_key(key: &str) -> String {
 
 impl Replica {
     /// Adopts the horizons of a peer whose writes this replica has all seen.
-    pub(super) fn adopt_horizons(&mut self, theirs: &[(u64, Branch)]) {
+    pub(crate) fn adopt_horizons(&mut self, theirs: &[(u64, Branch)]) {
         if self.legacy.horizons.merge(theirs) {
             self.persistence.horizons_changed();
         }
@@ -198,7 +203,7 @@ impl Replica {
 
     /// Copies an ambiguous write to a key under [`SET_ASIDE_PREFIX`]. Returns the copy, or `None`
     /// if the store is full.
-    pub(super) fn set_aside(
+    pub(crate) fn set_aside(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -232,7 +237,7 @@ impl Replica {
 
     /// Sets a write aside if the peer that reports its deletion may only have guessed that from its
     /// age. Returns whether the write may be removed.
-    pub(super) fn preserve_if_ambiguous(
+    pub(crate) fn preserve_if_ambiguous(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -248,7 +253,7 @@ impl Replica {
 
     /// If `write` is a fold, keeps only the larger of it and the present fold of its branch,
     /// because a later fold contains every earlier one. Returns false if `write` loses.
-    pub(super) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
+    pub(crate) fn admit_fold(&mut self, contents: &mut Contents, key: &str, write: &Write) -> bool {
         let Some(tag) = fold_tag(write) else {
             return true;
         };
@@ -272,7 +277,7 @@ impl Replica {
 
     /// Marks the successors of a deleted fold as seen, since other replicas may already have made
     /// them.
-    pub(super) fn delete_fold(&mut self, write: &Write) {
+    pub(crate) fn delete_fold(&mut self, write: &Write) {
         if fold_tag(write).is_some() {
             self.mark_all_seen(write.dot.writer, &std::iter::once(1..NUMBER_MAX).collect());
         }
@@ -281,7 +286,7 @@ impl Replica {
     /// Handles the branches in a message, and splits each pending counter part whose base may have
     /// been folded. Its later increments become a new part. The base comes back from the peer,
     /// folded or not.
-    pub(super) fn read_branches(
+    pub(crate) fn read_branches(
         &mut self,
         cx: &mut LayerContext<'_>,
         contents: &mut Contents,
@@ -320,7 +325,7 @@ impl Replica {
     }
 
     /// Drops the bases, because another replica has the parts that continue them.
-    pub(super) fn confirm_bases(&mut self) {
+    pub(crate) fn confirm_bases(&mut self) {
         for (dot, (key, _)) in std::mem::take(&mut self.legacy.bases) {
             self.persistence.write_changed(&key, dot);
         }

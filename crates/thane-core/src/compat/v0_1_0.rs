@@ -11,15 +11,15 @@ use thane_wire::packet::Codec;
 use thane_wire::serf::{SerfMessage, UserEvent};
 use thane_wire::stream::{PushPull, Role, StreamDecoder, StreamMessage};
 
-use super::Happening;
 use crate::api::delegate;
 use crate::api::event::Path;
 use crate::api::member::State;
 use crate::input::Input;
+use crate::recording::Happening;
 
 /// Decodes the messages that a node has received.
 #[derive(Debug)]
-pub(super) struct MessageObserver {
+pub(crate) struct MessageObserver {
     codec: Codec,
     port: u16,
     /// A recording does not show which side opened a stream, and the two sides decode differently.
@@ -31,7 +31,7 @@ pub(super) struct MessageObserver {
 
 impl MessageObserver {
     /// `port` is used for members that announce no port.
-    pub(super) fn new(codec: Codec, port: u16) -> Self {
+    pub(crate) fn new(codec: Codec, port: u16) -> Self {
         Self {
             codec,
             port,
@@ -42,7 +42,7 @@ impl MessageObserver {
     }
 
     /// The new statements in this input.
-    pub(super) fn observe(&mut self, input: &Input) -> Vec<Happening> {
+    pub(crate) fn observe(&mut self, input: &Input) -> Vec<Happening> {
         let mut news = Vec::new();
         match input {
             Input::Packet { from, packet } => {

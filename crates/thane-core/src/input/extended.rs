@@ -1,0 +1,74 @@
+//! The inputs that have no variant in [`Input`].
+
+use bytes::Bytes;
+use thane_wire::wire::{self, wire};
+
+use super::Input;
+
+/// An input that has no variant in [`Input`], because applications match on that enum exhaustively.
+///
+/// It converts into an [`Input::Layer`] for [`ExtendedInput::LAYER`], and is handled, recorded and
+/// replayed in that form. A release that does not know the input rejects it, and can still open the
+/// recording.
+///
+/// ```
+/// use thane_core::{ExtendedInput, Input};
+///
+/// let expect_join = ExtendedInput::ExpectJoin { timeout_ms: 15_000 };
+/// let input = Input::from(expect_join.clone());
+/// assert_eq!(input.extended(), Some(expect_join));
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExtendedInput {
+    /// The application is about to join a cluster. The replicated layers are loading until that
+    /// join has ended, as if the node had seeds.
+    ExpectJoin {
+        /// Maximum time to wait for the join, in milliseconds.
+        timeout_ms: u64,
+    },
+}
+
+// Recordings contain these numbers, so they must never change.
+wire! {
+    enum ExtendedInput { 64 ExpectJoin { timeout_ms } }
+}
+
+impl ExtendedInput {
+    /// The layer number that addresses the node itself.
+    pub const LAYER: u8 = 0;
+
+    /// Encodes the input for [`Node::command_layer`](crate::Node::command_layer).
+    pub fn encode(&self) -> Bytes {
+        wire::encode(self).into()
+    }
+
+    /// Describes the input in a few words, without any secret.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
+        }
+    }
+}
+
+impl From<ExtendedInput> for Input {
+    fn from(input: ExtendedInput) -> Self {
+        Self::Layer {
+            layer: ExtendedInput::LAYER,
+            command: input.encode(),
+        }
+    }
+}
+
+impl Input {
+    /// Returns the [`ExtendedInput`] that this input carries, if this release knows it.
+    pub fn extended(&self) -> Option<ExtendedInput> {
+        match self {
+            Self::Layer {
+                layer: ExtendedInput::LAYER,
+                command,
+            } => wire::decode(command).ok(),
+            _ => None,
+        }
+    }
+}
