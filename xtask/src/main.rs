@@ -23,6 +23,7 @@ mod test;
 mod tidy;
 mod toolchain;
 mod tools;
+mod upgrade;
 
 use anyhow::{Context as _, Result, bail};
 use std::{env, os::unix::process::CommandExt as _, process::ExitCode};
@@ -79,6 +80,14 @@ Usage: cargo xtask TASK [OPTIONS]
              armv7, arm64        a static agent under qemu-user, in clusters with native agents and Serf
              --profile NAME      Cargo profile of the ARM agents (dev)
              --program PATH      use this native binary instead of the debug build
+
+  upgrade [plain|init] --from PATH
+           Upgrades a plain cluster and one from `thane init`, with restarts, kills and changes of leader, while clients write
+           through every member. Fails if an acknowledged write is lost or a workload stalls. The logs stay in target/upgrade.
+             --from PATH         the binary of the earlier release, 0.1.1 or later
+             --program PATH      upgrade to this binary instead of the debug build
+             --plant KIND        delete acknowledged data, so that the task must fail: causal, busy or ordered (topics),
+                                 kv, consistent, counter, services or locks
 
   release [STEP...]
            Builds and tests the artifacts of a release, and writes them with their checksums to target/artifacts/VERSION. The steps
@@ -259,6 +268,7 @@ fn run(mut arguments: arguments::Arguments) -> Result<Outcome> {
         "kubernetes" => kubernetes::run(arguments),
         "platforms" => platforms::run(arguments),
         "release" => release::run(arguments),
+        "upgrade" => upgrade::run(arguments),
         "tidy" => tidy::run(arguments),
         "fuzz" => fuzz::run(arguments),
         "story" => story::run(arguments),

@@ -90,7 +90,8 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     })
 }
 
-fn build_agent() -> Result<PathBuf> {
+/// Builds the debug agent as `cargo run` does, and returns the path of the binary.
+pub fn build_agent() -> Result<PathBuf> {
     ensure!(
         process::succeeds(cargo().arg("build"))?,
         "the agent does not compile"

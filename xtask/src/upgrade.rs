@@ -1,0 +1,109 @@
+//! `cargo xtask upgrade`: upgrades a cluster from an earlier release while clients write through
+//! every member, and checks that no acknowledged write is lost.
+
+mod cluster;
+mod ledger;
+mod load;
+#[path = "../test-support/src/loopback.rs"]
+#[allow(
+    dead_code,
+    unreachable_pub,
+    reason = "a dependency on its crate would make every task wait for tokio to compile"
+)]
+mod loopback;
+mod workload;
+
+use self::{
+    cluster::{Cluster, Setup},
+    load::Load,
+    workload::Workload,
+};
+use crate::{
+    Outcome,
+    arguments::Arguments,
+    packages::build_agent,
+    process::output_of,
+    steps::{self, Step},
+};
+use anyhow::{Context as _, Result, ensure};
+use std::{
+    path::{self, PathBuf},
+    process::Command,
+};
+
+const STEPS: &[Step<Options>] = &[
+    ("plain", |options| upgrade(options, Setup::Plain)),
+    ("init", |options| upgrade(options, Setup::Init)),
+];
+
+struct Options {
+    old: PathBuf,
+    new: PathBuf,
+    plant: Option<Workload>,
+}
+
+pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
+    let old = arguments.value("--from", String::new())?;
+    let new = arguments.value("--program", String::new())?;
+    let plant = match arguments.value("--plant", String::new())?.as_str() {
+        "" => None,
+        name => Some(Workload::named(name)?),
+    };
+    let steps = steps::select(STEPS, arguments)?;
+
+    ensure!(
+        !old.is_empty(),
+        "name the binary of an earlier release with --from"
+    );
+    let old = supported(old.into())?;
+    let new = supported(if new.is_empty() {
+        build_agent()?
+    } else {
+        new.into()
+    })?;
+    Ok(steps::run(&steps, &Options { old, new, plant }))
+}
+
+/// Checks that a binary has the features that this task uses, and returns its absolute path.
+fn supported(program: PathBuf) -> Result<PathBuf> {
+    let program = path::absolute(program)?;
+    output_of(Command::new(&program).arg("version"))?;
+    ensure!(
+        output_of(Command::new(&program).args(["help", "init"])).is_ok(),
+        "{} has no `thane init`; use Thane 0.1.1 or later",
+        program.display()
+    );
+    Ok(program)
+}
+
+fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
+    let mut cluster = Cluster::create(old, setup)?;
+    cluster.start("abcd", old)?;
+    let load = Load::start(&cluster)?;
+    load.phase("all members are old", &cluster, 'a')?;
+
+    cluster.restart("b", "TERM", new)?;
+    load.phase("an old leader has a new follower", &cluster, 'a')?;
+    cluster.start("e", new)?;
+    load.phase("a new member has joined", &cluster, 'a')?;
+    load.phase("a new leader has old followers", &cluster, 'b')?;
+    cluster.restart("cd", "TERM", old)?;
+    load.phase("old members have restarted", &cluster, 'b')?;
+    cluster.restart("b", "KILL", new)?;
+    load.phase("the new leader was killed", &cluster, 'c')?;
+    load.verify(&cluster, *plant)
+        .context("in the mixed cluster")?;
+
+    cluster.restart("c", "KILL", new)?;
+    load.phase("an old leader was killed and upgraded", &cluster, 'a')?;
+    cluster.restart("a", "TERM", new)?;
+    load.phase("only a non-voter is old", &cluster, 'c')?;
+    load.verify(&cluster, None).context("with new voters")?;
+    cluster.restart("d", "TERM", new)?;
+    load.phase("all members are new", &cluster, 'a')?;
+
+    // Until now, a member could have copied from its peers whatever its disk had lost.
+    cluster.restart("abcde", "KILL", new)?;
+    load.phase("all members were killed together", &cluster, 'b')?;
+    load.verify(&cluster, None).context("after the upgrade")
+}
