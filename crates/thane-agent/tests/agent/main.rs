@@ -64,6 +64,7 @@ mod pipelining;
 mod prepared_queries;
 mod queries;
 mod recorded;
+mod releases;
 mod reload;
 mod restarts;
 mod seeds;
