@@ -84,6 +84,7 @@ fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
 
     cluster.restart("b", "TERM", new)?;
     load.phase("an old leader has a new follower", &cluster, 'a')?;
+    load.verify(&cluster, *plant)?;
     cluster.start("e", new)?;
     load.phase("a new member has joined", &cluster, 'a')?;
     load.phase("a new leader has old followers", &cluster, 'b')?;
@@ -91,7 +92,7 @@ fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
     load.phase("old members have restarted", &cluster, 'b')?;
     cluster.restart("b", "KILL", new)?;
     load.phase("the new leader was killed", &cluster, 'c')?;
-    load.verify(&cluster, *plant)
+    load.verify(&cluster, None)
         .context("in the mixed cluster")?;
 
     cluster.restart("c", "KILL", new)?;

@@ -11,17 +11,22 @@ use serde_json::Value;
 use std::{
     sync::{Arc, Mutex, MutexGuard, Weak},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// Minimum number of acknowledged writes of each writer in each phase.
-const WRITES_MIN: usize = 8;
+const WRITES_MIN: u32 = 8;
+
+/// In each phase and restart, a writer runs at its full rate for this long, and then trickles.
+/// Gossiped writes do not wait for peers, so a starved debug agent would otherwise never catch up.
+const BURST: Duration = Duration::from_secs(2);
+const TRICKLE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// Holding a worker's mutex pauses its thread, and dropping the worker ends it.
 struct Worker {
     writer: Writer,
-    /// The number of acknowledged writes in this phase.
-    writes: usize,
+    /// The number of acknowledged writes in this phase or restart.
+    writes: u32,
     last_error: String,
 }
 
@@ -66,9 +71,7 @@ impl Load {
         println!("    {name}");
         let transfer = format!("PUT thane/order/leader/{leader}");
         eventually(|| cluster.client(leader).call(&transfer))?;
-        for worker in &self.workers {
-            pause(worker).writes = 0;
-        }
+        self.reset_progress();
         for worker in &self.workers {
             eventually(|| {
                 let Worker {
@@ -86,7 +89,15 @@ impl Load {
                 Ok(())
             })?;
         }
+        self.reset_progress();
         Ok(())
+    }
+
+    fn reset_progress(&self) {
+        // The lock's waiters take longest to pause, and must not use up the others' bursts.
+        for worker in self.workers.iter().rev() {
+            pause(worker).writes = 0;
+        }
     }
 
     /// Pauses the writers, and waits until every member has all that they wrote.
@@ -151,13 +162,18 @@ fn create_topics(client: &Client) -> Result<()> {
 }
 
 fn work(worker: &Weak<Mutex<Worker>>, interval: Duration) {
+    let mut wrote_at = Instant::now();
     while let Some(worker) = worker.upgrade() {
         thread::sleep(interval);
         let mut worker = pause(&worker);
+        if interval * worker.writes >= BURST && wrote_at.elapsed() < TRICKLE_INTERVAL {
+            continue;
+        }
         match worker.writer.step() {
             Ok(()) => worker.writes += 1,
             Err(error) => worker.last_error = format!("{error:#}"),
         }
+        wrote_at = Instant::now();
     }
 }
 

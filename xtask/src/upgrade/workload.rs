@@ -129,7 +129,7 @@ impl Writer {
     /// Makes the next write. After every fourth key or service, also deletes an earlier one.
     pub(super) fn step(&mut self) -> Result<()> {
         let number = self.ledger.items.len();
-        let count = if self.workload == BUSY { 5 } else { 1 };
+        let count = if self.workload == BUSY { 3 } else { 1 };
         let items: Vec<_> = (number..number + count)
             .map(|number| self.item(number))
             .collect();
