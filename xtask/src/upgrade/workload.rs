@@ -72,7 +72,7 @@ impl Workload {
                 found = strings(&keys, "/value");
             }
             Self::Services => {
-                found = strings(&client.call("GET catalog/service/web")?, "/ServiceID")
+                found = strings(&client.call("GET catalog/service/web")?, "/ServiceID");
             }
             Self::Counter => {
                 let key = client.call("GET thane/kv/counter")?;
