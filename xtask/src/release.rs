@@ -7,7 +7,7 @@ mod binaries;
 mod sources;
 
 use crate::{
-    Outcome,
+    Outcome, api,
     arguments::Arguments,
     process::{self, output_of, target_folder},
     root,
@@ -25,7 +25,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const CHECKSUMS: &str = "SHA256SUMS";
 const LICENSES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 
-const STEPS: [Step<Release>; 7] = [
+const STEPS: [Step<Release>; 8] = [
+    ("api", |_| api::check()),
     ("archives", binaries::archives),
     ("debian", binaries::debian_packages),
     ("image", binaries::image),
@@ -103,7 +104,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     // A run that fails must not leave a directory that looks complete.
     _ = fs::remove_file(release.out.join(CHECKSUMS));
     let outcome = steps::run(&selected, &release);
-    if outcome == Outcome::Held {
+    if outcome == Outcome::Held && fs::read_dir(&release.out)?.next().is_some() {
         release.write_checksums()?;
     }
     Ok(outcome)
@@ -111,7 +112,8 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
 
 /// Returns a complaint for each file that does not have the workspace's version.
 pub(crate) fn check_versions() -> Result<Vec<String>> {
-    let mut complaints = Vec::new();
+    let changelog = fs::read_to_string("CHANGELOG.md")?;
+    let mut complaints = Vec::from_iter(api::check_baseline(&changelog));
     for (path, expected) in [
         ("CHANGELOG.md", format!("## {VERSION}")),
         ("charts/thane/Chart.yaml", format!("version: {VERSION}")),

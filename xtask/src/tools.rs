@@ -29,28 +29,38 @@ pub(crate) fn helm() -> Result<PathBuf> {
     process::find("helm").map_or_else(|| Ok(conda("helm", "kubernetes-helm")?.join("helm")), Ok)
 }
 
-pub(crate) fn cargo_deb() -> Result<Command> {
+/// Returns a program, and builds it into the target directory first if it is missing.
+pub(crate) fn from_crates_io(name: &str, version: &str) -> Result<PathBuf> {
     let prefix = crate::root()
         .join(process::target_folder())
-        .join("clients/cargo-deb");
-    let program = process::find("cargo-deb").unwrap_or_else(|| prefix.join("bin/cargo-deb"));
+        .join("clients")
+        .join(name);
+    let program = process::find(name).unwrap_or_else(|| prefix.join("bin").join(name));
     if !program.exists() {
         let mut install = process::cargo();
         install
             .args([
                 "install",
                 "--debug",
+                "--locked",
                 "--no-default-features",
-                "cargo-deb@^3",
+                name,
+                "--version",
+                version,
                 "--root",
             ])
-            .arg(prefix);
+            .arg(prefix)
+            .env("CARGO_PROFILE_DEV_DEBUG", "0");
         ensure!(
             process::succeeds(&mut install)?,
-            "`cargo-deb` is missing; run `cargo install cargo-deb`"
+            "`{name}` is missing; run `cargo install {name}`"
         );
     }
-    Ok(Command::new(program))
+    Ok(program)
+}
+
+pub(crate) fn cargo_deb() -> Result<Command> {
+    from_crates_io("cargo-deb", "^3").map(Command::new)
 }
 
 /// Returns a `PATH` that searches this directory first.
