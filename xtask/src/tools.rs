@@ -50,6 +50,8 @@ pub(crate) fn from_crates_io(name: &str, version: &str) -> Result<PathBuf> {
                 "--root",
             ])
             .arg(prefix)
+            // Some tools optimize their dependencies even in a debug build.
+            .arg(r#"--config=profile.dev.package."*".opt-level=0"#)
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
         ensure!(
             process::succeeds(&mut install)?,
