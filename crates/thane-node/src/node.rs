@@ -827,6 +827,19 @@ impl Node {
         answer.await.ok()
     }
 
+    /// Until the first join, this node knows no peers and its Lamport clocks are behind, so the
+    /// others would drop its messages as old. Returns `None` if the node has stopped.
+    pub(crate) async fn wait_for_first_join(&self) -> Option<()> {
+        while self.inner.start.elapsed() < TURN_MAX
+            && let Search::Alone {
+                is_retrying: false, ..
+            } = self.ask(|reply| Command::Search { reply }).await?
+        {
+            self.pause_until(Instant::now() + SEARCH_CHECK).await?;
+        }
+        Some(())
+    }
+
     /// Retries `send` until the cluster can absorb the message. Returns `None` if the node has
     /// stopped.
     pub(crate) async fn in_turn<T, F>(
@@ -838,15 +851,7 @@ impl Node {
         F: Future<Output = Option<Result<T, CommandError>>>,
     {
         let deadline = Instant::now() + TURN_MAX;
-        // Until the first join, this node knows no peers and its Lamport clocks are behind, so the
-        // others would drop the message as old.
-        while self.inner.start.elapsed() < TURN_MAX
-            && let Search::Alone {
-                is_retrying: false, ..
-            } = self.ask(|reply| Command::Search { reply }).await?
-        {
-            self.pause_until(Instant::now() + SEARCH_CHECK).await?;
-        }
+        self.wait_for_first_join().await?;
         let _turn = match turns.try_lock() {
             Ok(turn) => Some(turn),
             Err(_taken) => tokio::select! {

@@ -24,6 +24,8 @@
 
 #[doc(hidden)]
 pub mod authority;
+#[doc(hidden)]
+pub mod batches;
 mod combining;
 mod history;
 mod notifications;
@@ -61,7 +63,7 @@ pub use thane_core::topics::{
 use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};
 use thane_wire::CollectExt;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use self::notifications::{Notifications, Notifier};
@@ -79,19 +81,19 @@ const AT_ONCE: (u32, u32) = (1024, 1 << 20);
 /// Maximum time that the first read after an unread burst waits for the rest of that burst to reach
 /// the disk.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
-/// The delay between attempts to publish while gossip is backlogged.
+/// The delay between attempts to publish to a busy topic, unless the layer reports room earlier.
 const RETRY: Duration = Duration::from_millis(20);
 /// The delay between polls for other members' verdicts on a new key.
 const VERDICT_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum time that creating a topic waits for the cluster's topics. It outlasts the first attempt
 /// to reach the seeds, so that a node can be provisioned while its seeds are down.
 const CREATE_WAIT_MAX: Duration = Duration::from_secs(16);
+/// The start of the error for a publish whose disk write fails.
+const PUBLISHED: &str = "the message was published";
 
 /// The state that a node's publishers share.
 #[derive(Default)]
 struct Shared {
-    /// The FIFO queue of callers that are waiting until gossip can absorb more messages.
-    turn: Mutex<()>,
     queues: combining::Queues,
     /// See [`Node::track_highest_revision`].
     highest_revision: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
@@ -404,14 +406,27 @@ impl Node {
     /// Waits until all earlier commands are durable, if the node has storage. Concurrent callers
     /// share an fsync. `done` describes what has happened even if the disk fails.
     async fn commit_topics(&self, done: &str) -> Result<(), CommandError> {
+        let number = self.request_commit().await?;
+        self.wait_for_commit(number, done).await
+    }
+
+    /// Returns the number of the disk write that covers all earlier commands.
+    async fn request_commit(&self) -> Result<u64, CommandError> {
+        let notifications = self.feature::<Notifications>();
+        if notifications.persisted.is_none() {
+            return Ok(0);
+        }
+        // An earlier write may have used up the first request.
+        notifications.pacer.expedite();
+        match self.ask_topics(TopicCommand::Commit).await? {
+            TopicAnswer::Committing(number) => Ok(number),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn wait_for_commit(&self, number: u64, done: &str) -> Result<(), CommandError> {
         let Some(persisted) = &self.feature::<Notifications>().persisted else {
             return Ok(());
-        };
-        // An earlier write may have used up the first request.
-        self.feature::<Notifications>().pacer.expedite();
-        let number = match self.ask_topics(TopicCommand::Commit).await? {
-            TopicAnswer::Committing(number) => number,
-            other => return Err(unexpected(&other)),
         };
         wait_for_disk(persisted.clone(), number)
             .await
@@ -461,16 +476,16 @@ impl Topic {
         &self.name
     }
 
-    /// Publishes a message. Waits up to 10 s while gossip is backlogged. If the node has
-    /// [storage](crate::Builder::storage), also waits until the message is durable.
+    /// Publishes a message. While the topic is backlogged, waits behind its earlier publishers. If
+    /// the node has [storage](crate::Builder::storage), also waits until the message is durable.
     ///
     /// If the future is dropped, the message may or may not be published.
     ///
     /// # Errors
-    /// [`CommandError::NotYet`] if gossip stays backlogged, or [`CommandError::Layer`] if the topic
-    /// does not exist or the message is too long. Nothing is published in these cases. If the disk
-    /// fails, the message is published, but the result is a [`CommandError::Layer`], because the
-    /// message would not survive a crash.
+    /// [`CommandError::NotYet`] if the topic accepts nothing for 10 s, or [`CommandError::Layer`]
+    /// if the topic does not exist or the message is too long. Nothing is published in these cases.
+    /// If the disk fails, the message is published, but the result is a [`CommandError::Layer`],
+    /// because the message would not survive a crash.
     pub async fn publish(&self, payload: impl Into<Bytes>) -> Result<Published, CommandError> {
         self.publish_all([payload.into()]).await
     }
@@ -497,12 +512,7 @@ impl Topic {
         key: Option<Bytes>,
         payloads: impl IntoIterator<Item = Bytes>,
     ) -> Result<Published, CommandError> {
-        let published = self.route(key, payloads.into_iter().collect()).await?;
-        // The voters have already persisted the messages that they ordered.
-        if published.group.is_none() {
-            self.node.commit_topics("the message was published").await?;
-        }
-        Ok(published)
+        self.route(key, payloads.into_iter().collect()).await
     }
 
     /// Publishes directly or through the voters, as the topic requires.
@@ -520,19 +530,29 @@ impl Topic {
         if self.node.feature::<Orderer>().orders(&self.name)
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
-            return outcome;
+            return self.commit_unless_ordered(outcome?).await;
         }
-        self.node.feature::<Notifications>().pacer.expedite();
-        if let Some(published) = self.send_combined(payloads.clone()).await? {
+        let payloads = Arc::new(payloads);
+        if let Some((published, commit)) = self.send_combined(Arc::clone(&payloads)).await? {
+            self.node.wait_for_commit(commit, PUBLISHED).await?;
             return Ok(published);
         }
         self.node.feature::<Orderer>().note(&self.name, true);
-        self.order(key, payloads).await.unwrap_or_else(|| {
-            Err(self.node.layer_error(Error::unavailable(format!(
+        match self.order(key, Arc::unwrap_or_clone(payloads)).await {
+            Some(outcome) => self.commit_unless_ordered(outcome?).await,
+            None => Err(self.node.layer_error(Error::unavailable(format!(
                 "topic {:?} was just replaced; try again",
                 self.name
-            ))))
-        })
+            )))),
+        }
+    }
+
+    /// The voters have already persisted the messages that they ordered.
+    async fn commit_unless_ordered(&self, published: Published) -> Result<Published, CommandError> {
+        if published.group.is_none() {
+            self.node.commit_topics(PUBLISHED).await?;
+        }
+        Ok(published)
     }
 
     /// Like [`Topic::publish_all`], but waits neither for gossip nor for the disk. Fails for a
@@ -624,7 +644,7 @@ impl Topic {
     pub fn subscribe(&self, from: StartAt) -> Messages {
         Messages {
             node: Arc::downgrade(&self.node.inner),
-            news: self.node.feature::<Notifications>().news.clone(),
+            news: self.node.feature::<Notifications>().news(&self.name),
             topic: Arc::clone(&self.name),
             from,
             read: VecDeque::new(),

@@ -1,135 +1,170 @@
-//! Sends concurrent publishes to one topic as one batch, so that they share a command and a
-//! signature.
+//! The queue of each topic's publishers. They wait in order while the topic is busy, and concurrent
+//! publishes share a command and a signature.
 //!
-//! A publish that finds no other in progress is sent immediately, so a lone publisher never waits
-//! for company.
+//! A task on the node's runtime empties the queue, so a publish crosses to the node's thread once,
+//! however many commands and attempts it takes. A lone publisher never waits for company.
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::topics::limits::MESSAGE_BYTES_MAX;
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 
-use super::{Published, Shared, Topic};
+use super::{Notifications, Published, RETRY, Shared, Topic};
 use crate::sync::lock;
 
 /// A batch takes no further publishes once it has this size.
 const BATCH_BYTES: usize = 256 << 10;
+/// Maximum time that a publish waits while its topic accepts nothing.
+const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// `None` if nothing was published because the topic is totally ordered.
-type Sent = Result<Option<Published>, CommandError>;
+/// The IDs of the messages, and the number of the disk write that covers them. `None` if nothing
+/// was published because the topic is totally ordered.
+type Sent = Result<Option<(Published, u64)>, CommandError>;
 
-/// For each topic with a publish in progress, the publishes that wait for it.
+type ByTopic = HashMap<Arc<str>, VecDeque<Waiting>>;
+
+/// The waiting publishes. A topic has an entry exactly while it has a [`Drainer`].
 #[derive(Debug, Default)]
-pub(super) struct Queues(Mutex<HashMap<Arc<str>, VecDeque<Waiting>>>);
+pub(super) struct Queues(Mutex<ByTopic>);
 
 #[derive(Debug)]
 struct Waiting {
-    payloads: Vec<Bytes>,
+    payloads: Arc<Vec<Bytes>>,
+    since: Instant,
     reply: oneshot::Sender<Sent>,
 }
 
-/// Hands the queue to a task when a publish ends or is canceled.
-struct InProgress<'a>(&'a Topic);
-
-impl Drop for InProgress<'_> {
-    fn drop(&mut self) {
-        let batch = self.0.next_batch();
-        if !batch.is_empty() {
-            self.0.node.runtime().spawn(self.0.clone().drain(batch));
-        }
-    }
-}
-
 impl Topic {
-    pub(super) async fn send_combined(&self, payloads: Vec<Bytes>) -> Sent {
+    pub(super) async fn send_combined(&self, payloads: Arc<Vec<Bytes>>) -> Sent {
         // An invalid publish must not fail the others.
         if payloads
             .iter()
             .any(|payload| payload.len() > MESSAGE_BYTES_MAX)
         {
-            return self.send_in_turn(payloads).await;
+            return Box::pin(self.send_and_commit(payloads.to_vec())).await;
         }
-        let queued =
-            match lock(&self.node.feature::<Shared>().queues.0).entry(Arc::clone(&self.name)) {
-                Entry::Occupied(mut queue) => {
-                    let (reply, result) = oneshot::channel();
-                    queue.get_mut().push_back(Waiting { payloads, reply });
-                    Ok(result)
-                }
-                Entry::Vacant(idle) => {
-                    idle.insert(VecDeque::new());
-                    Err(payloads)
-                }
+        let (reply, result) = oneshot::channel();
+        let since = Instant::now();
+        let is_idle = {
+            let mut queues = self.queues();
+            let is_idle = !queues.contains_key(&self.name);
+            let queue = queues.entry(Arc::clone(&self.name)).or_default();
+            queue.push_back(Waiting {
+                payloads,
+                since,
+                reply,
+            });
+            is_idle
+        };
+        if is_idle {
+            let drainer = Drainer {
+                topic: self.clone(),
+                is_done: false,
             };
-        match queued {
-            Ok(result) => result.await.unwrap_or(Err(CommandError::Stopped)),
-            Err(payloads) => {
-                let _in_progress = InProgress(self);
-                self.send_in_turn(payloads).await
+            self.node.runtime().spawn(Box::pin(drainer.run()));
+        }
+        result.await.unwrap_or(Err(CommandError::Stopped))
+    }
+
+    async fn send_and_commit(&self, payloads: Vec<Bytes>) -> Sent {
+        self.node.feature::<Notifications>().pacer.expedite();
+        let Some(published) = self.send(self.publish_command(payloads)).await? else {
+            return Ok(None);
+        };
+        Ok(Some((published, self.node.request_commit().await?)))
+    }
+
+    fn queues(&self) -> MutexGuard<'_, ByTopic> {
+        lock(&self.node.feature::<Shared>().queues.0)
+    }
+}
+
+/// The task that empties one topic's queue.
+struct Drainer {
+    topic: Topic,
+    is_done: bool,
+}
+
+impl Drainer {
+    async fn run(mut self) {
+        let mut room = self.topic.node.feature::<Notifications>().room.clone();
+        let mut progress = Instant::now();
+        let mut batch = Vec::new();
+        self.topic.node.wait_for_first_join().await;
+        while self.fill(&mut batch) {
+            let mut payloads = Vec::new();
+            for waiting in &batch {
+                payloads.extend_from_slice(&waiting.payloads);
+            }
+            room.mark_unchanged();
+            let mut sent = self.topic.send_and_commit(payloads).await;
+            let is_busy = matches!(sent, Err(CommandError::NotYet { .. }));
+            if !is_busy {
+                progress = Instant::now();
+            }
+
+            let ended = batch.extract_if(.., |waiting| {
+                !is_busy || waiting.since.max(progress).elapsed() >= STALL_MAX
+            });
+            for Waiting {
+                payloads, reply, ..
+            } in ended
+            {
+                let count = payloads.len() as u64;
+                // The caller can reuse its buffer only once nothing else refers to it.
+                drop(payloads);
+                _ = reply.send(sent.clone());
+                if let Ok(Some((published, _))) = &mut sent {
+                    published.first += count;
+                }
+            }
+            if !batch.is_empty() {
+                _ = timeout(RETRY, room.changed()).await;
             }
         }
     }
 
-    async fn send_in_turn(&self, payloads: Vec<Bytes>) -> Sent {
-        let send = || async { Some(self.send(self.publish_command(payloads.clone())).await) };
-        let sent = self
-            .node
-            .in_turn(&self.node.feature::<Shared>().turn, send)
-            .await;
-        sent.unwrap_or(Err(CommandError::Stopped))
-    }
-
-    /// Takes the next publishes from the queue. If there are none, the topic becomes idle.
-    fn next_batch(&self) -> Vec<Waiting> {
-        let mut queues = lock(&self.node.feature::<Shared>().queues.0);
-        let mut batch = Vec::new();
-        let mut bytes = 0;
+    /// Drops canceled publishes, and adds the next ones from the queue. If none remain, returns
+    /// false, and the topic becomes idle.
+    fn fill(&mut self, batch: &mut Vec<Waiting>) -> bool {
+        batch.retain(|waiting| !waiting.reply.is_closed());
+        let mut bytes: usize = batch.iter().map(Waiting::bytes).sum();
+        let mut queues = self.topic.queues();
         while bytes < BATCH_BYTES
-            && let Some(waiting) = queues.get_mut(&self.name).and_then(VecDeque::pop_front)
+            && let Some(waiting) = queues
+                .get_mut(&self.topic.name)
+                .and_then(VecDeque::pop_front)
         {
             if !waiting.reply.is_closed() {
-                bytes += waiting
-                    .payloads
-                    .iter()
-                    .map(|payload| size_of::<Bytes>() + payload.len())
-                    .sum::<usize>();
+                bytes += waiting.bytes();
                 batch.push(waiting);
             }
         }
         if batch.is_empty() {
-            queues.remove(&self.name);
+            queues.remove(&self.topic.name);
+            self.is_done = true;
         }
-        batch
+        !self.is_done
     }
+}
 
-    async fn drain(self, mut batch: Vec<Waiting>) {
-        while !batch.is_empty() {
-            let payloads = batch
-                .iter()
-                .flat_map(|waiting| waiting.payloads.iter().cloned());
-            let mut sent = self.send_in_turn(payloads.collect()).await;
-            if matches!(sent, Err(CommandError::NotYet { .. })) {
-                // The rest would otherwise wait for the backlog once for each batch.
-                let mut queues = lock(&self.node.feature::<Shared>().queues.0);
-                batch.extend(
-                    queues
-                        .get_mut(&self.name)
-                        .map(std::mem::take)
-                        .unwrap_or_default(),
-                );
-            }
-            for Waiting { payloads, reply } in batch {
-                _ = reply.send(sent.clone());
-                if let Ok(Some(published)) = &mut sent {
-                    published.first += payloads.len() as u64;
-                }
-            }
-            batch = self.next_batch();
+/// Releases the waiting publishers if the node's runtime shuts down.
+impl Drop for Drainer {
+    fn drop(&mut self) {
+        if !self.is_done {
+            self.topic.queues().remove(&self.topic.name);
         }
+    }
+}
+
+impl Waiting {
+    fn bytes(&self) -> usize {
+        size_of_val(&self.payloads[..]) + self.payloads.iter().map(Bytes::len).sum::<usize>()
     }
 }
 

@@ -256,6 +256,28 @@ impl From<Cursor> for PortableCursor {
 }
 
 impl PortableCursor {
+    /// Whether the message that was just read, with this number, is the newest that was read from
+    /// its publisher. The text of a cursor with a vector then ends with the next number.
+    #[doc(hidden)]
+    pub fn is_at_newest(&self, number: u64) -> bool {
+        let last = self.read.as_ref().and_then(|read| read.publishers.last());
+        last.is_none_or(|(_, numbers)| numbers.end() == number + 1)
+    }
+
+    /// Advances past messages that directly follow the [newest](Self::is_at_newest) message, both
+    /// in the log and in their publisher's numbering.
+    #[doc(hidden)]
+    pub fn advance_by(&mut self, count: u64) {
+        self.cursor.position += count;
+        if let Some((_, numbers)) = self
+            .read
+            .as_mut()
+            .and_then(|read| read.publishers.last_mut())
+        {
+            numbers.add(numbers.end()..numbers.end() + count);
+        }
+    }
+
     /// Advances past an item that was read. `cursor` is the position after the item.
     pub fn advance(&mut self, item: &Delivery, cursor: Cursor) {
         // A topic that was created again reuses the numbers in the vector.

@@ -166,7 +166,7 @@ impl Topic {
                 self.node.pause(RETRY_DELAY).await;
             };
             let notifications = self.node.feature::<Notifications>();
-            let mut news = notifications.news.clone();
+            let mut news = notifications.news(&self.name);
             loop {
                 news.borrow_and_update();
                 notifications.pacer.note_read();

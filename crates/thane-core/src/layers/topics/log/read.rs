@@ -223,13 +223,7 @@ impl Log {
 
     fn read_all(&self, from: u64, count: usize, bytes: usize) -> (Vec<Delivery>, u64) {
         let mut items = Vec::new();
-        let next = self.scan(
-            from,
-            count,
-            bytes,
-            |_, _| false,
-            |item, _, _| items.push(item),
-        );
+        let next = self.scan(from, count, bytes, None, |item, _, _| items.push(item));
         (items, next)
     }
 
@@ -259,9 +253,8 @@ impl Log {
             });
             return (found.collect(), next);
         };
-        let is_read = |batch: &MessageBatch, number| self.seen(read, batch, number) == Seen::Yes;
         let mut items = Vec::new();
-        let next = self.scan(from, count, bytes, is_read, |item, end, time| {
+        let next = self.scan(from, count, bytes, Some(read), |item, end, time| {
             items.push(Found { item, end, time });
         });
         (items, next)
@@ -274,7 +267,7 @@ impl Log {
         from: u64,
         count: usize,
         mut bytes: usize,
-        is_read: impl Fn(&MessageBatch, u64) -> bool,
+        read: Option<&VersionVector>,
         mut take: impl FnMut(Delivery, u64, u64),
     ) -> u64 {
         let mut at = from.min(self.next);
@@ -311,10 +304,15 @@ impl Log {
                     );
                 }
                 EntryKind::Batch(batch) => {
-                    for index in at.saturating_sub(entry.position)..batch.payloads.len() as u64 {
+                    let skipped = at.saturating_sub(entry.position);
+                    let rest = batch.id.first + skipped..batch.numbers().end;
+                    let read =
+                        read.filter(|read| self.may_have_read(read, &batch.id.sender, &rest));
+                    let placed = self.placed(&batch.id.sender);
+                    for index in skipped..batch.payloads.len() as u64 {
                         let payload = &batch.payloads[index as usize];
                         let number = batch.id.first + index;
-                        if is_read(batch, number) {
+                        if read.is_some_and(|read| self.seen(read, batch, number) == Seen::Yes) {
                             at += 1;
                             continue;
                         }
@@ -329,7 +327,7 @@ impl Log {
                             number,
                             time: batch.time,
                             payload: payload.clone(),
-                            placed: self.placed(&batch.id.sender),
+                            placed,
                         };
                         take(item, at, batch.time.min(entry.at));
                     }
@@ -340,6 +338,17 @@ impl Log {
     }
 
     // ---- subscribers that switch members ----
+
+    /// Rules out [`Seen::Yes`] for a whole batch, which saves a lookup for each of its messages.
+    fn may_have_read(&self, read: &VersionVector, sender: &Sender, numbers: &Range<u64>) -> bool {
+        match read.of(sender) {
+            Some(read) => read.has_any(numbers),
+            None => self
+                .senders
+                .get(sender)
+                .is_some_and(|publisher| is_settled(read, sender, publisher)),
+        }
+    }
 
     /// Whether a subscriber has read a message, or was past it when its publisher's entry was
     /// dropped.
