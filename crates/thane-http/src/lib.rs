@@ -38,7 +38,7 @@ pub use self::error::{ApiError, ERROR_KIND};
 pub use self::params::Params;
 pub use self::server::{
     Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener, Observer, Refusal,
-    Responded, Silence, Site, Socket, Tls, serve, serve_all,
+    Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all, upgrade,
 };
 
 /// The media type of most responses.

@@ -21,6 +21,7 @@ pub(crate) mod size;
 mod socket;
 mod stall_budget;
 mod tls;
+mod upgrade;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -54,6 +55,8 @@ use self::refusals::RefusalLog;
 pub use self::site::Site;
 pub use self::socket::{Listener, Socket};
 pub use self::tls::Tls;
+use self::upgrade::Successor;
+pub use self::upgrade::{Upgraded, upgrade};
 use crate::consul::prepared;
 use crate::{ApiError, ERROR_KIND};
 
@@ -228,6 +231,7 @@ impl Server {
         let exchange = &Exchange::default();
         let caller = &Caller::new(Client::Address(client));
         let silence = Silence::default();
+        let successor = &Mutex::new(None::<Successor>);
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
             if request.uri().path().starts_with(prepared::PATH) {
                 request.extensions_mut().insert(prepared::ClientIp(client));
@@ -262,7 +266,9 @@ impl Server {
             };
             async move {
                 let mut response = upload::respond(request, serve).await;
-                if self.site.drain.has_started() {
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    *lock(successor) = response.extensions_mut().remove();
+                } else if self.site.drain.has_started() {
                     response
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -277,14 +283,25 @@ impl Server {
             }
         });
         let mut connection = Connection::new(transport, exchange.clone(), silence.clone());
-        let served = http1::Builder::new()
+        let mut served = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.limits.header_time)
             .max_buf_size(self.limits.header_bytes)
             // Some clients, such as nginx-upsync, only recognize Go's spelling.
             .title_case_headers(true)
             .serve_connection(TokioIo::new(&mut connection), service);
-        let Err(error) = served.await else { return };
+        let result = (&mut served).await;
+        // Bytes that preceded the switch were parsed as HTTP, and may have been escaped.
+        let can_switch = served.into_parts().read_buf.is_empty();
+        let Err(error) = result else {
+            let successor = lock(successor).take().filter(|_| can_switch);
+            let protocol =
+                successor.and_then(|next| next.start(Box::new(connection.into_transport())));
+            if let Some(protocol) = protocol {
+                protocol.await;
+            }
+            return;
+        };
         if connection.has_timed_out() {
             self.report(Refusal::WriteTimeout, client);
         } else {

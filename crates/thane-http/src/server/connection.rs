@@ -33,7 +33,7 @@ const PROBE_DELAY: Duration = Duration::from_secs(1);
 const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A connection, with or without TLS.
-pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin {
+pub(super) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn socket(&self) -> &Socket;
 }
 
@@ -79,6 +79,10 @@ impl<T: Transport> Connection<T> {
             has_timed_out: false,
             silence,
         }
+    }
+
+    pub(super) fn into_transport(self) -> T {
+        self.transport
     }
 
     /// Returns whether the client stopped reading its response.
