@@ -244,6 +244,12 @@ pub const TARGETS: &[Target] = &[
         run: agent::texts,
     },
     Target {
+        name: "topic_stream",
+        about: "a client's frames on a topic stream, in pieces of any size",
+        bytes_max: 2048,
+        run: agent::topic_stream,
+    },
+    Target {
         name: "topics",
         about: "topics of three members, with damaged packets",
         bytes_max: 1024,

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use thane_daemon::agent::readers;
 use thane_daemon::events::filter::EventFilter;
+pub use thane_daemon::topic_frames::take_batch as topic_batch;
 use thane_daemon::{base64_key, mdns};
 use thane_term::goflags::parse_duration;
 use thane_term::hostport;

@@ -13,7 +13,7 @@ use thane_api::documents::topics::MessageDocument;
 use thane_term::exit::Exit;
 use thane_term::goflags::{FlagSet, GoDuration, Parsed};
 use thane_term::output::{CommandResult, Failure, Output, complain};
-use thane_wire::rpc::{Message, ReadTopic};
+use thane_wire::rpc::{Message, ReadPayloads, ReadTopic, TopicPart};
 
 use super::connection::{OrFailed as _, connect, failed, try_connect, with_connection};
 use super::encoding::{FORMAT, Format, as_json_line};
@@ -108,6 +108,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let mut is_waiting = false;
     when_interrupted(Exit::Success, None);
     let mut shown = 0;
+    let mut reader = Reader::new(format);
     let mut last = Instant::now();
     let shows_portable = parsed[PORTABLE];
     let is_portable = shows_portable || file.is_some() || reconnects;
@@ -132,10 +133,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             catches_up: false,
             portable: is_portable,
         };
-        let response = match &mut client {
-            Some(client) => client.call(&read),
-            None => reconnect(parsed).and_then(|connected| client.insert(connected).call(&read)),
-        };
+        let response = reader.read(parsed, &mut client, &read);
         let mut part = match response {
             Ok(part) => part,
             Err(error) if error.code() == Some(ErrorCode::InvalidCursor) && has_vector(&from) => {
@@ -216,6 +214,70 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             )));
         }
     }
+}
+
+/// Chooses the command for each read. On a fast topic, a cursor and a sender for every message
+/// would cost more than publishing it, and the subscriber would fall behind.
+struct Reader {
+    wants_only_payloads: bool,
+    is_behind: bool,
+}
+
+impl Reader {
+    /// Minimum number of messages in a response that suggests that more are waiting.
+    const BEHIND_MIN: usize = 64;
+
+    fn new(format: Format) -> Self {
+        Self {
+            wants_only_payloads: format == Format::Text,
+            is_behind: false,
+        }
+    }
+
+    fn read(
+        &mut self,
+        parsed: &Parsed,
+        client: &mut Option<Client>,
+        read: &ReadTopic,
+    ) -> Result<TopicPart, RpcError> {
+        let client = match client {
+            Some(client) => client,
+            None => client.insert(reconnect(parsed)?),
+        };
+        let mut part = TopicPart::default();
+        if std::mem::take(&mut self.is_behind) && self.wants_only_payloads {
+            match read_payloads(client, read) {
+                Err(error) if error.code() == Some(ErrorCode::UnsupportedCommand) => {
+                    self.wants_only_payloads = false;
+                    // An agent closes the connection after a command that it does not know.
+                    *client = reconnect(parsed)?;
+                }
+                result => part = result?,
+            }
+        }
+        if part.messages.is_empty() {
+            part = client.call(read)?;
+        }
+        self.is_behind = part.messages.len() >= Self::BEHIND_MIN;
+        Ok(part)
+    }
+}
+
+fn read_payloads(client: &mut Client, read: &ReadTopic) -> Result<TopicPart, RpcError> {
+    let mut request = ReadPayloads::default();
+    request.topic.clone_from(&read.topic);
+    request.from.clone_from(&read.from);
+    request.count = read.count;
+    let response = client.call(&request)?;
+    let messages = response.payloads.into_iter().map(|payload| Message {
+        payload: Some(payload),
+        ..Message::default()
+    });
+    Ok(TopicPart {
+        messages: messages.collect(),
+        cursor: response.cursor,
+        note: String::new(),
+    })
 }
 
 fn reconnect(parsed: &Parsed) -> Result<Client, RpcError> {

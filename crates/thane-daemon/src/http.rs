@@ -25,6 +25,7 @@ mod store;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod topic_stream;
 mod topics;
 mod watch;
 
@@ -92,6 +93,7 @@ struct Context {
     pending: Arc<PendingQueries>,
     /// A permit for each stream.
     streams: Arc<Semaphore>,
+    topic_streams: Arc<metrics::TopicStreams>,
 }
 
 impl FromRequestParts<Context> for Caller {
@@ -112,6 +114,10 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
         store: Store::Own,
         pending: Arc::default(),
         streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+        topic_streams: backend
+            .metrics()
+            .map(metrics::Metrics::topic_streams)
+            .unwrap_or_default(),
     };
     let routes = declared()
         .router(&context)

@@ -31,6 +31,7 @@ pub mod page;
 mod replicas;
 mod rpc_server;
 pub mod systemd;
+pub mod topic_frames;
 mod unix_listener;
 
 #[cfg(all(test, target_os = "linux"))]

@@ -32,6 +32,7 @@ mod requests;
 mod scrape;
 mod sinks;
 mod text;
+mod topic_streams;
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -55,6 +56,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
+pub(crate) use topic_streams::TopicStreams;
 use tracing::{debug, warn};
 
 use crate::events::event::AgentEvent;

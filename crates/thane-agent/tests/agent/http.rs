@@ -9,6 +9,7 @@ mod freshness;
 mod locks;
 mod servers;
 mod streams;
+mod topic_stream;
 mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

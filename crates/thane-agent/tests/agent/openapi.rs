@@ -304,6 +304,8 @@ fn topics(client: &mut Client, agent: &Served) {
            200 GET /v1/thane/topics/signed/messages?count=5&portable
            200 GET /v1/thane/topics/ordered/messages?wait=30s
            404 GET /v1/thane/topics/none/messages
+           400 GET /v1/thane/topics/signed/stream?key=a
+           404 GET /v1/thane/topics/none/stream?from=now
            200 POST /v1/thane/member-keys
            200 GET /v1/thane/member-keys"#,
     );

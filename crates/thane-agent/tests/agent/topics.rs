@@ -296,3 +296,22 @@ fn an_agent_without_topics_reports_that_they_are_disabled() {
         "{said}"
     );
 }
+
+#[test]
+fn a_subscriber_that_is_far_behind_stops_and_resumes_at_the_exact_message() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = format!("-cursor-file={}", directory.path().join("cursor").display());
+    let agent = agent("a", None, &[]);
+    assert!(thane(&agent, &["topics", "create", "t", "-keep=20000"]).0);
+    let numbers: Vec<_> = (0..15_000).map(|number| number.to_string()).collect();
+    let lines = numbers.join("\n") + "\n";
+    assert!(publish_lines(&agent, "t", lines.as_bytes()));
+
+    let (_, first) = thane(
+        &agent,
+        &["subscribe", "t", "-from=oldest", "-count=2500", &file],
+    );
+    let (_, rest) = thane(&agent, &["subscribe", "t", "-until-now", &file]);
+    assert_eq!(first.lines().count(), 2500);
+    assert_eq!(first + &rest, lines);
+}

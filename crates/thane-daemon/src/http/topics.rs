@@ -124,6 +124,7 @@ pub(super) fn routes(api: &mut Routes) {
     .takes(named("PayloadInput").or(list(named("PayloadInput"))))
     .returns(named("Published"))
     .errors("not-found conflict overloaded in-doubt");
+    super::topic_stream::route(api);
     api.schemas(schemas);
 }
 

@@ -9,6 +9,7 @@ use thane::sync::lock;
 use thane_dns::RequestCounts;
 use thane_http::{Observer, Refusal, Responded};
 
+use super::TopicStreams;
 use super::text::{Histogram, Text};
 
 /// The values of the `route` label, except for `other`. Clients choose the rest of a path, so it
@@ -67,6 +68,7 @@ struct Totals {
     counts: BTreeMap<(&'static str, &'static str, u16), u64>,
     durations: BTreeMap<&'static str, Histogram>,
     refusals: BTreeMap<Refusal, u64>,
+    topic_streams: Arc<TopicStreams>,
 }
 
 /// A request in progress. It is counted when it is dropped, so that abandoned requests are counted
@@ -126,8 +128,13 @@ impl Observer for HttpRequests {
 }
 
 impl HttpRequests {
+    pub(super) fn topic_streams(&self) -> Arc<TopicStreams> {
+        Arc::clone(&lock(&self.0).topic_streams)
+    }
+
     pub(super) fn write(&self, text: &mut Text) {
         let totals = lock(&self.0);
+        totals.topic_streams.write(text);
         let help = "HTTP requests that are waiting for a response, including blocking queries.";
         text.gauge("thane_http_requests_in_flight", help, totals.in_flight);
         let codes: Vec<_> = totals

@@ -19,7 +19,7 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, identity, operator, prepared_queries, replicas};
+use super::{Metrics, TopicStreams, identity, operator, prepared_queries, replicas};
 use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
@@ -62,6 +62,11 @@ impl Metrics {
     /// Includes the expiry of the HTTPS certificate in every later scrape.
     pub(crate) fn report_certificate(&self, tls: &Tls) {
         self.shared.sources.tls.get_or_init(|| tls.clone());
+    }
+
+    pub(crate) fn topic_streams(&self) -> Arc<TopicStreams> {
+        let http = self.shared.sources.http.get_or_init(HttpRequests::default);
+        http.topic_streams()
     }
 
     /// Returns the observer that counts the HTTP server's requests.

@@ -1,15 +1,14 @@
 //! Topics and their messages.
 
 mod signing_keys;
+pub(crate) mod streaming;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use thane::access::{Kind, Need};
-use thane::topics::{
-    Delivery, GapReason, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority,
-};
+use thane::topics::{Delivery, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
 use thane::{Error, ErrorCode};
 use thane_wire::rpc::{
     CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
@@ -17,6 +16,7 @@ use thane_wire::rpc::{
 use tokio::time::timeout;
 
 use super::{Agent, Context, Operation, Pipelined, Started, View, doubtful_if_stopped};
+use crate::topic_frames::gap_reason;
 
 /// Maximum number of messages in one response.
 const MESSAGES_MAX: usize = 1024;
@@ -174,16 +174,8 @@ impl Operation for ReadTopic {
 
     async fn run(self, cx: Context<'_>) -> Result<TopicPart, Error> {
         let topic = cx.node().topic(&self.topic);
-        let (from, mut note) = match self.from.as_str() {
-            "" | "now" => (Ok(StartAt::Now), ""),
-            "oldest" => (Ok(StartAt::Oldest), ""),
-            cursor => (
-                Err(cursor
-                    .parse::<PortableCursor>()
-                    .map_err(|reason| Error::coded(ErrorCode::InvalidCursor, reason))?),
-                "",
-            ),
-        };
+        let from = parse_from(&self.from)?;
+        let mut note = "";
         let most = match usize::try_from(self.count) {
             Ok(count @ 1..MESSAGES_MAX) => count,
             _ => MESSAGES_MAX,
@@ -230,8 +222,20 @@ impl Operation for ReadTopic {
     }
 }
 
+/// Parses `now`, `oldest` or a cursor.
+fn parse_from(from: &str) -> Result<Result<StartAt, PortableCursor>, Error> {
+    match from {
+        "" | "now" => Ok(Ok(StartAt::Now)),
+        "oldest" => Ok(Ok(StartAt::Oldest)),
+        cursor => cursor
+            .parse::<PortableCursor>()
+            .map(Err)
+            .map_err(|reason| Error::coded(ErrorCode::InvalidCursor, reason)),
+    }
+}
+
 /// Explains to the client why reading could not resume exactly at its cursor.
-fn why_moved(moved: Moved) -> &'static str {
+pub(crate) fn why_moved(moved: Moved) -> &'static str {
     match moved {
         Moved::OtherTopic => {
             "the cursor belongs to another topic, or the topic was deleted and re-created; all \
@@ -282,11 +286,7 @@ fn message(item: Delivery, cursor: String) -> Message {
                 .unwrap_or_default(),
             life: sender.map_or(0, |sender| sender.life.into()),
             missing: count,
-            why: match why {
-                GapReason::Trimmed => "trimmed",
-                GapReason::Lost => "lost",
-            }
-            .to_owned(),
+            why: gap_reason(why).to_owned(),
             cursor,
             ..Message::default()
         },

@@ -38,7 +38,8 @@ use super::services::{
     RegisterServices, ServiceEntry, ServicesChanged, WaitForServices,
 };
 use super::topics::{
-    CreateTopic, DeleteTopic, ListTopics, Publish, Published, ReadTopic, Topic, TopicPart,
+    CreateTopic, DeleteTopic, ListTopics, Payloads, Publish, Published, ReadPayloads, ReadTopic,
+    Topic, TopicPart,
 };
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
 use crate::msgpack::{Reader, Writer};
@@ -237,6 +238,7 @@ commands! {
     "list-topics"         ListTopics        -> Vec<Topic> as "Topics" => Allowed;
     "publish"             Publish           -> Published, Long => Allowed;
     "read-topic"          ReadTopic         -> TopicPart, Long;
+    "read-payloads"       ReadPayloads      -> Payloads, Long;
     "member-keys"         MemberKeys        -> Vec<MemberKey> as "Keys";
     "trust-member-key"    TrustMemberKey    -> Vec<MemberKey> as "Keys";
     "distrust-member-key" DistrustMemberKey -> Vec<MemberKey> as "Keys";

@@ -127,7 +127,32 @@ pub struct TopicPart {
     pub note: String,
 }
 
+/// Reads only the payloads after a cursor, which is far cheaper than [`ReadTopic`]. It never waits,
+/// and stops before a gap or a note, which [`ReadTopic`] then reports.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ReadPayloads {
+    /// The topic's name.
+    pub topic: String,
+    /// A cursor.
+    pub from: String,
+    /// Maximum number of payloads, or 0 for the agent's limit.
+    pub count: u64,
+}
+
+/// The result of [`ReadPayloads`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Payloads {
+    /// The payloads, in the topic's order.
+    pub payloads: Vec<Vec<u8>>,
+    /// The cursor from which to resume.
+    pub cursor: String,
+}
+
 wire! {
+    map ReadPayloads { count: "Count", from: "From", topic: "Topic" }
+    map Payloads { cursor: "Cursor", payloads: "Payloads" }
     map CreateTopic { name: "Name", settings: "Settings" }
     map DeleteTopic { name: "Name" }
     // Agents on earlier versions do not use the shard key.
