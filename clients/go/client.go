@@ -30,11 +30,13 @@ type Client struct {
 	token   string
 	logf    func(format string, args ...any)
 	setting *keySetting
+
+	publishers *publishers
 }
 
 // New creates a client. It does not contact the agent.
 func New(config Config) (*Client, error) {
-	c := &Client{logf: config.Logf, setting: new(keySetting)}
+	c := &Client{logf: config.Logf, setting: new(keySetting), publishers: &publishers{byTopic: map[string]*publisher{}}}
 	var err error
 	if c.http, c.base, err = newHTTPClient(config); err != nil {
 		return nil, fmt.Errorf("thane: %w", err)

@@ -46,13 +46,16 @@ func loadPosition(start, path string) (*position, error) {
 
 // save replaces the file atomically and durably, if its content has changed.
 func (p *position) save() error {
+	if p.path == "" {
+		return nil
+	}
 	lines := []string{p.cursor}
 	for id := range p.unacknowledged {
 		lines = append(lines, id)
 	}
 	sort.Strings(lines[1:])
 	text := strings.Join(lines, "\n") + "\n"
-	if p.path == "" || text == p.saved {
+	if text == p.saved {
 		return nil
 	}
 	partial := p.path + ".new"

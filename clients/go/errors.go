@@ -99,10 +99,15 @@ func responseError(r request, response *http.Response) *Error {
 		Code:    response.Header.Get("X-Thane-Error-Code"),
 		Message: firstSet(strings.TrimSpace(string(text)), response.Status),
 	}
+	return classify(r.method, err)
+}
+
+// classify sets the class of an error from the agent.
+func classify(method string, err *Error) *Error {
 	switch {
 	case err.Kind != "in-doubt" && err.Kind != "internal":
 		err.class = classes[err.Kind]
-	case r.method == http.MethodGet:
+	case method == http.MethodGet:
 		err.class = ErrUnavailable
 	default:
 		err.class = ErrInDoubt

@@ -2,16 +2,11 @@ package thane
 
 import (
 	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
 )
-
-// bodyBytesMax is the maximum size of a request body that the agent accepts.
-const bodyBytesMax = 8 << 20
 
 // Message is a message from a topic.
 type Message struct {
@@ -42,6 +37,9 @@ type SubscribeOptions struct {
 	Start string
 	// CursorFile persists the position across restarts. Each subscriber needs its own file.
 	CursorFile string
+	// SavePerBatch writes the cursor file after each batch of messages, instead of before each message, which is far faster.
+	// After a crash, the last batch is delivered again without Redelivered.
+	SavePerBatch bool
 	// OnGap is called before the messages that follow a gap. If it returns an error, the subscription ends before the gap.
 	// By default, gaps are logged.
 	OnGap func(Gap) error
@@ -57,36 +55,6 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, settings map[str
 	return c.call(ctx, request{method: http.MethodPut, path: "topics/" + url.PathEscape(topic), query: query}, nil)
 }
 
-// Publish publishes a message to an existing topic. Repeating the call after [ErrInDoubt] may duplicate the message.
-func (c *Client) Publish(ctx context.Context, topic string, payload []byte) error {
-	return c.call(ctx, request{method: http.MethodPost, path: messagesPath(topic), body: payload}, nil)
-}
-
-// PublishMany publishes messages to an existing topic, in order and in one request. An empty list sends nothing.
-//
-// The request may have 8 MiB, which is just under 6 MiB of large payloads. If it is larger, PublishMany fails and publishes
-// nothing. After [ErrInDoubt], any number of the messages may have been published.
-func (c *Client) PublishMany(ctx context.Context, topic string, payloads [][]byte) error {
-	if len(payloads) == 0 {
-		return nil
-	}
-	documents := make([]struct {
-		Base64 string `json:"base64"`
-	}, len(payloads))
-	for i, payload := range payloads {
-		documents[i].Base64 = base64.StdEncoding.EncodeToString(payload)
-	}
-	body, err := json.Marshal(documents)
-	if err != nil {
-		return err
-	}
-	// The agent may close the connection before it has read a larger body, which would leave the write in doubt.
-	if len(body) > bodyBytesMax {
-		return invalid(fmt.Sprintf("the request has %d bytes, but the maximum is %d: publish fewer messages per call", len(body), bodyBytesMax))
-	}
-	return c.call(ctx, request{method: http.MethodPost, path: messagesPath(topic), body: body, isJSON: true}, nil)
-}
-
 // Subscribe calls handle for each message of a topic. If the topic does not exist, Subscribe waits for it. A message is
 // acknowledged when handle returns nil, so a message whose handling failed is delivered again by the next subscription.
 //
@@ -96,7 +64,7 @@ func (c *Client) Subscribe(ctx context.Context, topic string, options SubscribeO
 	if err != nil {
 		return err
 	}
-	s := subscription{client: c, topic: topic, position: position, handle: handle, onGap: options.OnGap}
+	s := subscription{client: c, topic: topic, position: position, handle: handle, onGap: options.OnGap, savesPerBatch: options.SavePerBatch}
 	if s.onGap == nil {
 		s.onGap = func(gap Gap) error {
 			c.logf("thane: gap in topic %q: %s", topic, gap.Detail)
@@ -104,16 +72,14 @@ func (c *Client) Subscribe(ctx context.Context, topic string, options SubscribeO
 		}
 	}
 	for {
+		if err := s.follow(ctx); err != nil {
+			return err
+		}
 		next, err := s.poll(ctx)
 		if err != nil {
 			return err
 		}
-		err = s.deliver(ctx, next)
-		// Save even after an error, to keep the acknowledgments that preceded it.
-		if saveErr := position.save(); err == nil {
-			err = saveErr
-		}
-		if err != nil {
+		if err := s.deliverAndSave(ctx, next); err != nil {
 			return err
 		}
 	}
@@ -121,17 +87,31 @@ func (c *Client) Subscribe(ctx context.Context, topic string, options SubscribeO
 
 func messagesPath(topic string) string { return "topics/" + url.PathEscape(topic) + "/messages" }
 
-// subscription uses long polls instead of a stream: only their responses carry error kinds, and the note that says a cursor
-// could not be resumed exactly.
+// subscription reads from a stream while it can, and otherwise polls from the same cursor. Only polls retry and report errors.
 type subscription struct {
-	client   *Client
-	topic    string
-	position *position
-	handle   func(Message) error
-	onGap    func(Gap) error
+	client        *Client
+	topic         string
+	position      *position
+	handle        func(Message) error
+	onGap         func(Gap) error
+	savesPerBatch bool
+	opener        opener
 }
 
 type batch struct {
+	// cursor is empty if it is the last item's.
+	cursor, note string
+	items        []item
+}
+
+// item is a message, or a gap if it has a reason.
+type item struct {
+	Message
+	reason  string
+	missing uint64
+}
+
+type batchDocument struct {
 	Cursor, Note string
 	Messages     []struct {
 		ID, Member, Cursor, Why string
@@ -139,6 +119,44 @@ type batch struct {
 		// Payload is nil for a gap.
 		Payload *struct{ Base64 []byte }
 	}
+}
+
+func (d batchDocument) batch() batch {
+	items := make([]item, len(d.Messages))
+	for i, m := range d.Messages {
+		items[i] = item{Message: Message{ID: m.ID, Member: m.Member, Cursor: m.Cursor}, missing: m.Missing}
+		if m.Payload == nil {
+			items[i].reason = m.Why
+		} else {
+			items[i].Payload = m.Payload.Base64
+		}
+	}
+	return batch{cursor: d.Cursor, note: d.Note, items: items}
+}
+
+// follow delivers messages until its stream ends. It returns only the errors of their delivery.
+func (s *subscription) follow(ctx context.Context) error {
+	if s.position.cursor == "now" {
+		return nil
+	}
+	stream := s.opener.open(ctx, s.client, s.topic, url.Values{"from": {s.position.cursor}})
+	if stream == nil {
+		return nil
+	}
+	defer stream.close()
+	defer stream.closeWith(ctx)()
+	var next batch
+	for stream.readBatch(&next) == nil {
+		if err := s.deliverAndSave(ctx, next); err != nil {
+			return err
+		}
+		// The slice is reused, and must not keep the payloads alive.
+		for i := range next.items {
+			next.items[i] = item{}
+		}
+	}
+	s.opener.pause(failurePause)
+	return nil
 }
 
 func (s *subscription) poll(ctx context.Context) (batch, error) {
@@ -149,7 +167,7 @@ func (s *subscription) poll(ctx context.Context) (batch, error) {
 		if s.position.cursor != "now" {
 			query.Set("wait", formatDuration(longPoll))
 		}
-		var next batch
+		var next batchDocument
 		err := s.client.call(ctx, request{method: http.MethodGet, path: messagesPath(s.topic), query: query, timeout: silenceMax}, &next)
 		if errors.Is(err, ErrNotFound) {
 			// The topic may not exist yet, or a restarted agent may not have copied it. "Now" precedes all of its messages.
@@ -157,7 +175,7 @@ func (s *subscription) poll(ctx context.Context) (batch, error) {
 				s.position.cursor = "oldest"
 			}
 		} else if !errors.Is(err, ErrUnavailable) {
-			return next, err
+			return next.batch(), err
 		}
 		if err := retry.wait(ctx, err); err != nil {
 			return batch{}, err
@@ -165,41 +183,55 @@ func (s *subscription) poll(ctx context.Context) (batch, error) {
 	}
 }
 
+func (s *subscription) deliverAndSave(ctx context.Context, next batch) error {
+	err := s.deliver(ctx, next)
+	// Save even after an error, to keep the acknowledgments that preceded it.
+	if saveErr := s.position.save(); err == nil {
+		err = saveErr
+	}
+	return err
+}
+
 func (s *subscription) deliver(ctx context.Context, next batch) error {
 	// A message that arrived while "now" was being resolved precedes the subscription.
 	if s.position.cursor == "now" {
-		next.Messages = nil
+		next.items = nil
 	}
-	if next.Note != "" {
-		if err := s.onGap(Gap{Topic: s.topic, Reason: "reset", Detail: next.Note}); err != nil {
+	if next.note != "" {
+		if err := s.onGap(Gap{Topic: s.topic, Reason: "reset", Detail: next.note}); err != nil {
 			return err
 		}
 	}
-	for _, item := range next.Messages {
+	for _, item := range next.items {
 		err := ctx.Err()
 		switch {
 		case err != nil:
-		case item.Payload == nil:
-			detail := fmt.Sprintf("%d messages were %s", item.Missing, item.Why)
-			err = s.onGap(Gap{Topic: s.topic, Reason: item.Why, Missing: item.Missing, Detail: detail})
+		case item.reason != "":
+			detail := fmt.Sprintf("%d messages were %s", item.missing, item.reason)
+			err = s.onGap(Gap{Topic: s.topic, Reason: item.reason, Missing: item.missing, Detail: detail})
 		default:
-			err = s.deliverMessage(Message{ID: item.ID, Member: item.Member, Payload: item.Payload.Base64, Cursor: item.Cursor})
+			err = s.deliverMessage(item.Message)
 		}
 		if err != nil {
 			return err
 		}
 		s.position.cursor = item.Cursor
 	}
-	s.position.cursor = next.Cursor
+	s.position.cursor = firstSet(next.cursor, s.position.cursor)
 	return nil
 }
 
 func (s *subscription) deliverMessage(message Message) error {
+	if s.position.path == "" {
+		return s.handle(message)
+	}
 	message.Redelivered = s.position.unacknowledged[message.ID]
-	// One write acknowledges the previous message and records the delivery of this one.
 	s.position.unacknowledged[message.ID] = true
-	if err := s.position.save(); err != nil {
-		return err
+	if !s.savesPerBatch {
+		// One write acknowledges the previous message and records the delivery of this one.
+		if err := s.position.save(); err != nil {
+			return err
+		}
 	}
 	if err := s.handle(message); err != nil {
 		return err

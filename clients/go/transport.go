@@ -34,7 +34,8 @@ func newHTTPClient(config Config) (*http.Client, string, error) {
 		return nil, "", err
 	}
 	// The agent closes idle connections after 120 s. Closing them first avoids writes that are needlessly in doubt.
-	transport := &http.Transport{IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: 16}
+	// The agent is nearby, so compression would cost more time than it saves.
+	transport := &http.Transport{IdleConnTimeout: time.Minute, MaxIdleConnsPerHost: 16, DisableCompression: true}
 	client := &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -69,6 +70,8 @@ type request struct {
 	body  []byte
 	// isJSON marks the body as JSON, for routes that also accept raw bytes.
 	isJSON bool
+	// upgrade is the protocol to switch to, if any.
+	upgrade string
 	// timeout applies in addition to the context, unless it is zero.
 	timeout time.Duration
 }
@@ -144,6 +147,10 @@ func (c *Client) send(ctx context.Context, r request, accept string) (*http.Resp
 	outgoing.Header.Set("Accept", accept)
 	if r.isJSON {
 		outgoing.Header.Set("Content-Type", "application/json")
+	}
+	if r.upgrade != "" {
+		outgoing.Header.Set("Connection", "Upgrade")
+		outgoing.Header.Set("Upgrade", r.upgrade)
 	}
 	if c.token != "" {
 		outgoing.Header.Set("Authorization", "Bearer "+c.token)

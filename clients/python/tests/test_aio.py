@@ -48,6 +48,18 @@ class Asyncio(ClusterTest):
             self.assertEqual([(await anext(messages)).payload for _ in range(2)], [b"1", b"2"])
 
     @on_both_agents
+    async def test_queued_and_concurrent_messages_arrive_once(self, agent: Agent, client: aio.Client) -> None:
+        await client.create_topic("aio-queued")
+        for number in range(100):
+            await client.publish_async("aio-queued", str(number))
+        # There are more calls than streams.
+        await asyncio.gather(*(client.publish("aio-queued", str(number)) for number in range(100, 150)))
+        await client.flush("aio-queued")
+        async with client.subscribe("aio-queued") as messages:
+            numbers = [int((await anext(messages)).payload) for _ in range(150)]
+        self.assertEqual(numbers[:100] + sorted(numbers[100:]), list(range(150)))
+
+    @on_both_agents
     async def test_canceled_reads_lose_nothing(self, agent: Agent, client: aio.Client) -> None:
         await client.create_topic("canceled")
         subscription = client.subscribe("canceled", start="now", cursor_file=agent.directory / "canceled.cursor")

@@ -174,7 +174,7 @@ class Requests(ClusterTest):
 class Examples(ClusterTest):
     def test_the_examples_of_the_manual_run(self) -> None:
         examples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-        self.assertEqual(len(examples), 3)
+        self.assertEqual(len(examples), 4)
         program, output = ("".join(parts) for parts in zip(*examples, strict=True))
         for agent in [dev, a]:
             run = [sys.executable, "-X", "dev", "-c", program]

@@ -74,7 +74,7 @@ class Stream(Generator[T, None, None]):
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.close()
+        complete(self._inner.__aexit__(*exception))
 
 
 class _Lost(threading.Event):
@@ -210,6 +210,8 @@ class Client(_Wrapper[_client.Client]):
     create_topic = _request(_client.Client.create_topic)
     publish = _request(_client.Client.publish)
     publish_many = _request(_client.Client.publish_many)
+    publish_async = _request(_client.Client.publish_async)
+    flush = _request(_client.Client.flush)
     subscribe = _stream(_client.Client.subscribe)
     lock = _adapt(_client.Client.lock, lambda opening: Lock(complete(opening)))
     holder = _request(_client.Client.holder)
@@ -219,7 +221,7 @@ class Client(_Wrapper[_client.Client]):
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.close()
+        complete(self._inner.__aexit__(*exception))
 
     def __reduce__(self) -> tuple[Callable[[], "Client"], tuple[()]]:
         # Multiprocessing pickles its arguments, and connections cannot be pickled.

@@ -12,11 +12,12 @@ from ._keys import CONSISTENT, STORE, Edit, Keys, KeySetting, transact
 from ._locks import Holder, Lock, acquire, follow_holder, read_holder
 from ._members import Member, follow_members, list_members, member_filter
 from ._opening import Opening
+from ._publishing import Publisher
 from ._runtime import Asyncio, Runtime
 from ._services import Services
 from ._settings import Settings
 from ._streams import Stream, Watch
-from ._topics import Gap, Message, Subscription, log_gap, publish_many
+from ._topics import Gap, Message, Subscription, log_gap
 from ._transport import Transport, escape, to_bytes
 
 
@@ -50,6 +51,13 @@ class Client:
         self.store = Keys(self._transport, STORE)
         self.consistent = Keys(self._transport, CONSISTENT)
         self.services = Services(self._transport)
+        self._publishers: dict[int, Publisher] = {}
+
+    @property
+    def _publisher(self) -> Publisher:
+        # A forked child must not use its parent's streams, or publish its parent's queued messages again.
+        process = os.getpid()
+        return self._publishers.get(process) or self._publishers.setdefault(process, Publisher(self._transport))
 
     def close(self) -> None:
         """End all watches and subscriptions, and close idle connections. Any thread or signal handler may call this.
@@ -59,12 +67,16 @@ class Client:
         """
         self._transport.closing.stop()
         self._transport.pool.clear()
+        self._publisher.close_idle()
 
     async def __aenter__(self) -> "Client":
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        self.close()
+        try:
+            await self._publisher.flush_all()
+        finally:
+            self.close()
 
     async def members(
         self, *, name: str | None = None, status: str | None = None, tags: Mapping[str, str] | None = None
@@ -95,15 +107,36 @@ class Client:
 
     async def publish(self, topic: str, payload: bytes | str) -> None:
         """Publish a message to an existing topic. Repeating the call after an `InDoubtError` may duplicate it."""
-        await self._transport.call("POST", f"topics/{escape(topic)}/messages", body=to_bytes(payload))
+        await self._publisher.publish(topic, [to_bytes(payload)])
 
     async def publish_many(self, topic: str, payloads: Iterable[bytes | str]) -> None:
-        """Publish messages to an existing topic, in order and in one request. An empty list sends nothing.
+        """Publish messages to an existing topic, in order and as one batch. An empty list sends nothing.
 
-        The request may have 8 MiB, which is just under 6 MiB of large payloads. If it is larger, raise `ThaneError` and
-        publish nothing. After an `InDoubtError`, any number of the messages may have been published.
+        The batch may have 8 MiB as a request, which is just under 6 MiB of large payloads. If it is larger, raise
+        `ThaneError` and publish nothing. After an `InDoubtError`, any number of the messages may have been published.
         """
-        await publish_many(self._transport, topic, payloads)
+        if isinstance(payloads, str):
+            raise TypeError("expected a list of payloads, not str: use publish for one message")
+        if batch := list(map(to_bytes, payloads)):
+            await self._publisher.publish(topic, batch)
+
+    async def publish_async(self, topic: str, payload: bytes | str) -> None:
+        """Queue a message, which is published in the background, in the order of the calls.
+
+        This waits only while about 2 MB are queued for the topic. If it raises an error, the message was not queued.
+
+        Call `flush` to learn the outcome, and before the process exits. After a queued message has failed, the later
+        ones are dropped, and this method fails for that topic until `flush` has reported the error.
+        """
+        await self._publisher.enqueue(topic, to_bytes(payload))
+
+    async def flush(self, topic: str) -> None:
+        """Wait until the agent has acknowledged the messages that `publish_async` has queued for a topic.
+
+        Raise the first error since the last flush. The messages before the failed ones were published, and the later
+        ones were not. The end of the client's `with` statement flushes all topics.
+        """
+        await self._publisher.flush(topic)
 
     def subscribe(
         self,
@@ -112,6 +145,7 @@ class Client:
         start: str = "oldest",
         cursor_file: str | os.PathLike[str] | None = None,
         on_gap: Callable[[Gap], None] = log_gap,
+        save_per_batch: bool = False,
     ) -> Stream[Message]:
         """Yield the messages of a topic. If the topic does not exist, wait for it.
 
@@ -121,11 +155,14 @@ class Client:
         A message is acknowledged when you request the next one, so a message whose handling was interrupted is
         delivered again. Each subscriber needs its own file.
 
+        `save_per_batch` writes the file after each batch and at the end of a `with` statement, instead of before each
+        message, which is far faster. After a crash, the last batch is delivered again without `redelivered`.
+
         `on_gap` is called before the messages that follow a gap, and logs a warning by default. If it raises an
         exception, the subscription ends before the gap.
         """
         position = Position(start, None if cursor_file is None else Path(cursor_file).absolute())
-        return Subscription(self._transport, topic, position, on_gap)
+        return Subscription(self._transport, topic, position, on_gap, saves_per_batch=save_per_batch)
 
     def lock(
         self, name: str, *, lease: float = 15.0, timeout: float | None = None, value: bytes | str | None = None

@@ -61,9 +61,12 @@ class Connection:
         if self._socket:
             self._socket.close()
 
+    def has_expired(self) -> bool:
+        return now() - self._used > _IDLE_SECONDS_MAX
+
     def is_alive(self) -> bool:
         """Check an idle connection. If a write failed on a closed one, its outcome would be unknown."""
-        if now() - self._used > _IDLE_SECONDS_MAX:
+        if self.has_expired():
             return False
         try:
             self._own_socket().setblocking(False)
@@ -76,11 +79,7 @@ class Connection:
         """Send a request, and receive the status and the headers of its response."""
         self.is_reusable = False
         lines = [f"{method} {target} HTTP/1.1", *map(": ".join, headers.items()), f"Content-Length: {len(body)}"]
-        data = "\r\n".join([*lines, "", ""]).encode() + body
-        if self._tls:
-            await self._exchange(partial(self._tls.write, data))
-        else:
-            await self.runtime.send(self._own_socket(), data, self.timeout)
+        await self.send("\r\n".join([*lines, "", ""]).encode() + body)
 
         self._version, _, status = (await self._line()).partition(" ")
         self.status = int(status[:3])
@@ -88,6 +87,21 @@ class Connection:
         self._is_chunked = self.headers.get("transfer-encoding", "").lower() == "chunked"
         length = "0" if self._is_chunked or self.status == 204 else self.headers.get("content-length")
         self._remaining = None if length is None else _size(length, 10)
+
+    async def send(self, data: bytes) -> None:
+        if self._tls:
+            await self._exchange(partial(self._tls.write, data))
+        else:
+            await self.runtime.send(self._own_socket(), data, self.timeout)
+
+    async def read_exactly(self, length: int) -> bytes:
+        """Read from a connection that has switched to another protocol."""
+        while len(self._buffer) < length:
+            await self._fill()
+        part = bytes(self._buffer[:length])
+        del self._buffer[:length]
+        self._used = now()
+        return part
 
     async def read(self) -> bytes:
         """Return the next part of the body, or nothing at its end."""

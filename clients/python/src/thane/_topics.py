@@ -1,23 +1,20 @@
-"""Batches of messages, and subscriptions.
+"""Subscriptions.
 
-A subscription uses long polls instead of a stream: only their responses carry error kinds, and the note that says a
-cursor could not be resumed exactly.
+A subscription reads from a stream while it can, and otherwise polls from the same cursor. Only polls retry and report
+errors.
 """
 
-import json
-from base64 import b64decode, b64encode
+from base64 import b64decode
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from ._cursor import Position
 from ._errors import NotFoundError, ThaneError, UnavailableError
+from ._frames import Batch, Item, Opener, TopicStream
 from ._streams import Stream
-from ._transport import LONG_POLL, Backoff, JSONBody, Transport, duration, escape, log, to_bytes
-
-# Maximum size of a request body that the agent accepts.
-_BODY_BYTES_MAX = 8 << 20
+from ._transport import LONG_POLL, Backoff, Transport, duration, escape, log
 
 
 @dataclass(frozen=True)
@@ -49,19 +46,6 @@ class Gap:
     detail: str
 
 
-async def publish_many(transport: Transport, topic: str, payloads: Iterable[bytes | str]) -> None:
-    if isinstance(payloads, str):
-        raise TypeError("expected a list of payloads, not str: use publish for one message")
-    documents = [{"base64": b64encode(to_bytes(payload)).decode()} for payload in payloads]
-    body = JSONBody(json.dumps(documents, separators=(",", ":")).encode())
-    # The agent may close the connection before it has read a larger body, which would leave the write in doubt.
-    if len(body) > _BODY_BYTES_MAX:
-        problem = f"the request has {len(body)} bytes, but the maximum is {_BODY_BYTES_MAX}"
-        raise ThaneError(f"{problem}: publish fewer messages per call", "invalid")
-    if documents:
-        await transport.call("POST", f"topics/{escape(topic)}/messages", body=body)
-
-
 def log_gap(gap: Gap) -> None:
     log.warning("Gap in topic %r: %s", gap.topic, gap.detail)
 
@@ -69,19 +53,40 @@ def log_gap(gap: Gap) -> None:
 class Subscription(Stream[Message]):
     """Reads one topic from a position."""
 
-    def __init__(self, transport: Transport, topic: str, position: Position, on_gap: Callable[[Gap], None]) -> None:
+    def __init__(
+        self,
+        transport: Transport,
+        topic: str,
+        position: Position,
+        on_gap: Callable[[Gap], None],
+        *,
+        saves_per_batch: bool,
+    ) -> None:
         super().__init__(transport)
         self._topic = topic
         self._position = position
         self._on_gap = on_gap
         self._repeats = frozenset(position.unacknowledged)
-        self._items: deque[Any] = deque()
+        self._items: deque[Item] = deque()
+        self._saves_per_batch = saves_per_batch
+        self._opener = Opener(self._transport)
+        self._stream: TopicStream | None = None
         self._delivered: Message | None = None
 
     async def __aenter__(self) -> "Subscription":
         await self._resolve_now()
         await self._save()
         return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()
+        if self._saves_per_batch:
+            await self._save()
+
+    def close(self) -> None:
+        super().close()
+        # This closes the connection, unless a reader is using it and will be interrupted.
+        self._stream = None
 
     async def _next(self) -> Message:
         position = self._position
@@ -97,18 +102,17 @@ class Subscription(Stream[Message]):
                 await self._save()
                 await self._fetch()
             item = self._items[0]
-            if "payload" in item:
-                # One write acknowledges the previous message and records the delivery of this one.
-                position.unacknowledged.add(item["id"])
-                await self._save()
+            if item.payload is not None:
+                position.unacknowledged.add(item.id)
+                if not self._saves_per_batch:
+                    # One write acknowledges the previous message and records the delivery of this one.
+                    await self._save()
                 self._items.popleft()
-                payload, is_repeat = b64decode(item["payload"]["base64"]), item["id"] in self._repeats
-                self._delivered = Message(item["id"], item["member"], payload, item["cursor"], is_repeat)
+                self._delivered = Message(item.id, item.member, item.payload, item.cursor, item.id in self._repeats)
                 return self._delivered
-            if "why" in item:
-                reason, missing = item["why"], item["missing"]
-                self._on_gap(Gap(self._topic, reason, missing, f"{missing} messages were {reason}"))
-            position.cursor = self._items.popleft()["cursor"]
+            if item.reason:
+                self._on_gap(Gap(self._topic, item.reason, item.missing, f"{item.missing} messages were {item.reason}"))
+            position.cursor = self._items.popleft().cursor
 
     async def _resolve_now(self) -> None:
         """Replace "now" with a cursor, so that a reconnection cannot skip messages."""
@@ -119,11 +123,28 @@ class Subscription(Stream[Message]):
                 self._position.cursor = "oldest"
 
     async def _fetch(self) -> None:
-        # The topic may not exist yet, or a restarted agent may not have copied it.
-        batch = await self._poll(LONG_POLL, retry_on=(UnavailableError, NotFoundError))
-        if note := batch.get("note"):
-            self._on_gap(Gap(self._topic, "reset", 0, note))
-        self._items.extend([*batch["messages"], {"cursor": batch["cursor"]}])
+        batch = await self._read_stream()
+        if batch is None:
+            # The topic may not exist yet, or a restarted agent may not have copied it.
+            document = await self._poll(LONG_POLL, retry_on=(UnavailableError, NotFoundError))
+            batch = Batch([*map(_item, document["messages"]), Item(document["cursor"])], document.get("note", ""))
+        if batch.note:
+            self._on_gap(Gap(self._topic, "reset", 0, batch.note))
+        self._items.extend(batch.items)
+
+    async def _read_stream(self) -> Batch | None:
+        stream = self._stream
+        # A read that fails or is canceled may lose bytes, so the next read starts again at the cursor.
+        self._stream = None
+        self._transport.runtime.check()
+        try:
+            stream = stream or await self._opener.open(self._topic, self._position.cursor)
+            batch = await stream.read_batch() if stream else None
+        except ThaneError:
+            self._opener.pause()
+            return None
+        self._stream = stream
+        return batch
 
     async def _poll(self, wait: float, retry_on: tuple[type[ThaneError], ...]) -> Any:
         self._transport.runtime.check()
@@ -139,3 +160,9 @@ class Subscription(Stream[Message]):
     async def _save(self) -> None:
         if self._position.path:
             await self._transport.runtime.offload(self._position.save)
+
+
+def _item(document: Any) -> Item:
+    if "payload" in document:
+        return Item(document["cursor"], document["id"], document["member"], b64decode(document["payload"]["base64"]))
+    return Item(document["cursor"], reason=document["why"], missing=document["missing"])

@@ -23,7 +23,7 @@ Query = Mapping[str, str | list[str] | None]
 # Seconds that the agent waits for a message, a lock or a change before it responds.
 LONG_POLL = 25.0
 # The agent sends a comment every 15 s, so a stream that is silent for this many seconds is dead.
-_SILENCE_MAX = 45.0
+SILENCE_MAX = 45.0
 # Maximum number of seconds for releasing a lock or deregistering a service.
 _CLEANUP_MAX = 5.0
 
@@ -112,8 +112,16 @@ class Transport:
         if not connection.headers.get("content-type", "").startswith("text/event-stream"):
             connection.close()
             raise ThaneError(f"the agent at {self.settings.address} cannot stream {path!r}; upgrade it", "disabled")
-        connection.timeout = _SILENCE_MAX
+        connection.timeout = SILENCE_MAX
         return Events(self, connection)
+
+    async def upgrade(self, path: str, query: Query, protocol: str) -> Connection:
+        """Return a connection that has switched to another protocol."""
+        connection = await self._request("GET", path, query, b"", "*/*", self.timeout, protocol)
+        if connection.status != 101:
+            connection.close()
+            raise ThaneError(f"the agent at {self.settings.address} did not switch to {protocol}", "invalid")
+        return connection
 
     async def clean_up(self, activity: str, method: str, path: str, lease: float) -> None:
         """Remove something that would otherwise expire after `lease` seconds. A failure is only logged."""
@@ -151,7 +159,7 @@ class Transport:
             raise undecided(method, f"no complete response from {agent}: {error}") from error
 
     async def _request(
-        self, method: str, path: str, query: Query, body: bytes, accept: str, timeout: float
+        self, method: str, path: str, query: Query, body: bytes, accept: str, timeout: float, upgrade: str = ""
     ) -> Connection:
         """Return a connection that is ready to read the body of a successful response."""
         is_consul = path.startswith("/")
@@ -160,6 +168,8 @@ class Transport:
         headers = {"Host": self.settings.authority, "Accept": accept}
         if isinstance(body, JSONBody):
             headers["Content-Type"] = "application/json"
+        if upgrade:
+            headers.update(Connection="Upgrade", Upgrade=upgrade)
         if self.settings.token:
             headers["Authorization"] = f"Bearer {self.settings.token}"
 
