@@ -212,7 +212,7 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
     }
     forwarding(&request)?;
     let response = match ThaneRequest::try_from(request) {
-        Ok(request) => request.serve(0, &mut Dispatcher::new(caller)).await,
+        Ok(request) => request.serve_any(0, &mut Dispatcher::new(caller)).await,
         Err(Request::Query(query)) => whole_query(&mut caller, query).await,
         // Clients expect a body even when `stats` fails, so its error response cannot be only a
         // header.

@@ -242,7 +242,7 @@ impl Session {
         } else {
             &mut self.dispatcher
         };
-        let mut response = request.serve(seq, dispatcher).await?;
+        let mut response = request.serve_any(seq, dispatcher).await?;
         if let Some(age) = dispatcher
             .caller
             .stale_age()

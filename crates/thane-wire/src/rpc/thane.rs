@@ -14,6 +14,7 @@ use super::consistent::{
     ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken,
     ReadConsistentKeys, SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
 };
+use super::error_text::UNSUPPORTED_COMMAND;
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{
@@ -44,7 +45,7 @@ use super::topics::{
 use super::{Command, Request, RequestHeader, ResponseHeader, Stats};
 use crate::msgpack::{Reader, Writer};
 use crate::wire::{Wire, write_only};
-use crate::{DecodeError, Error};
+use crate::{DecodeError, Error, ErrorCode};
 
 /// How long the agent may take to respond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -168,8 +169,37 @@ macro_rules! is_public {
 ///
 /// A row has the command's name, request type and response type. Each type is either a
 /// [`wire!`](crate::wire::wire) message or has an empty encoding. An agent must implement
-/// [`Service`] for every request, or it will not compile.
+/// [`Service`] for every request, or it will not compile. The rows after `@later` stay out of the
+/// bounds of the public methods, where they would break existing implementations.
 macro_rules! commands {
+    ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+ @later $($later:tt)+) => {
+        commands! { $($name $command -> $answer $(as $key)? $(, $timeout)? $(=> $forwarding)? $(where $public)?;)+ $($later)+ }
+
+        impl ThaneRequest {
+            /// Executes the command with `handler`, and returns the encoded response.
+            #[deprecated(note = "use `serve` instead")]
+            #[allow(deprecated, reason = "the trait is deprecated with this method")]
+            pub async fn answer_by<H: $(super::Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
+                match self {
+                    $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await),)+
+                    _ => response::<Diagnose>(seq, Err(UNSUPPORTED_COMMAND.to_owned())),
+                }
+            }
+
+            /// Executes the command with `service`, and returns the encoded response. A command
+            /// that the bounds do not list is unsupported, and clients fall back to an older one.
+            ///
+            /// # Errors
+            /// The service's error. Its encoding depends on the client's handshake, so it is left
+            /// to the caller.
+            pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
+                match self {
+                    $(Self::$command(request) => Ok(response::<$command>(seq, Ok(service.call(request).await?))),)+
+                    _ => Err(Error::coded(ErrorCode::UnsupportedCommand, UNSUPPORTED_COMMAND)),
+                }
+            }
+        }
+    };
     ($($name:literal $command:ident -> $answer:ty $(as $key:literal)? $(, $timeout:ident)? $(=> $forwarding:ident)? $(where $public:ident)?;)+) => {
         pub(super) const ROWS: &[Row] = &[$(Row {
             name: $name,
@@ -211,19 +241,10 @@ macro_rules! commands {
                 }))
             }
 
-            /// Executes the command with `handler`, and returns the encoded response.
-            #[deprecated(note = "use `serve` instead")]
-            #[allow(deprecated, reason = "the trait is deprecated with this method")]
-            pub async fn answer_by<H: $(super::Handler<$command> +)+ Send>(self, seq: u64, handler: &mut H) -> Vec<u8> {
-                match self { $(Self::$command(request) => response::<$command>(seq, handler.answer(request).await)),+ }
-            }
-
-            /// Executes the command with `service`, and returns the encoded response.
-            ///
-            /// # Errors
-            /// The service's error. Its encoding depends on the client's handshake, so it is left
-            /// to the caller.
-            pub async fn serve<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
+            /// Like [`Self::serve`], for every command. Each new command adds to its bounds, so
+            /// it is not part of the stable interface.
+            #[doc(hidden)]
+            pub async fn serve_any<S: $(Service<$command> +)+ Send>(self, seq: u64, service: &mut S) -> Result<Vec<u8>, Error> {
                 Ok(match self { $(Self::$command(request) => response::<$command>(seq, Ok(service.call(request).await?))),+ })
             }
         }
@@ -238,7 +259,6 @@ commands! {
     "list-topics"         ListTopics        -> Vec<Topic> as "Topics" => Allowed;
     "publish"             Publish           -> Published, Long => Allowed;
     "read-topic"          ReadTopic         -> TopicPart, Long;
-    "read-payloads"       ReadPayloads      -> Payloads, Long;
     "member-keys"         MemberKeys        -> Vec<MemberKey> as "Keys";
     "trust-member-key"    TrustMemberKey    -> Vec<MemberKey> as "Keys";
     "distrust-member-key" DistrustMemberKey -> Vec<MemberKey> as "Keys";
@@ -292,6 +312,8 @@ commands! {
     "examine-member"      ExamineMember     -> MemberFindings, Endless => Allowed;
     "check-key-change"    CheckKeyChange    -> (), Long;
     "token-clock"         ReadTokenClock    -> u64 as "Now";
+    @later
+    "read-payloads"       ReadPayloads      -> Payloads, Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {
