@@ -15,6 +15,7 @@ mod operator;
 mod order;
 mod own;
 mod places;
+mod pressure;
 pub mod reach;
 mod replicas;
 mod sealed;

@@ -98,7 +98,7 @@ fn create_flags() -> FlagSet {
     .flag_or(
         STOP,
         "auto",
-        "Rule for when to stop gossiping a message; auto selects one by message size.",
+        "Rule for when to stop gossiping a message; auto gossips only occasional small ones.",
     )
     .flag_or(
         KEEP,

@@ -6,6 +6,7 @@ pub mod cells;
 pub(crate) mod command;
 pub mod consistent;
 pub mod kv;
+pub(crate) mod link;
 pub mod operator;
 pub(crate) mod replication;
 pub mod services;

@@ -296,6 +296,11 @@ impl Node {
         self.stream_input(now, stream, |node, stream| node.stream_data(stream, bytes));
     }
 
+    /// See [`ExtendedInput::StreamProgress`](crate::ExtendedInput::StreamProgress).
+    pub(crate) fn handle_stream_progress(&mut self, now: Time, stream: StreamId) {
+        self.stream_input(now, stream, |node, stream| node.cx.extend_transfer(stream));
+    }
+
     /// Reports that the peer has finished sending on a stream.
     pub fn handle_stream_ended(&mut self, now: Time, stream: StreamId) {
         self.stream_input(now, stream, Self::stream_ended);

@@ -33,6 +33,7 @@ mod scrape;
 mod sinks;
 mod text;
 mod topic_streams;
+mod topics;
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

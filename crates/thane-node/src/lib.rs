@@ -70,6 +70,8 @@ mod loading;
 mod log;
 mod member_filter;
 mod member_watch;
+#[doc(hidden)]
+pub mod memory;
 mod node;
 #[doc(hidden)]
 pub mod notice_limit;

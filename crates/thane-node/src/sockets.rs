@@ -130,9 +130,21 @@ pub(crate) fn keep_alive(socket: &TcpStream, idle: Duration) {
     crate::keepalive::enable(socket, idle);
 }
 
-pub(crate) fn disable_nagle(socket: &TcpStream) {
+/// Keeps the kernel from holding data back. If it queued megabytes for a slow line, a write would
+/// seem finished long before the peer could respond.
+pub(crate) fn send_promptly(socket: &TcpStream) {
     if let Err(error) = socket.set_nodelay(true) {
         tracing::debug!(target: "thane::driver", kind = "nodelay", %error, "cannot disable Nagle's algorithm on a stream");
+    }
+    #[cfg(target_os = "linux")]
+    {
+        const UNSENT_BYTES_MAX: u32 = 64 << 10;
+        #[cfg(feature = "testing")]
+        let TcpStream::Real(socket) = socket else {
+            return;
+        };
+        // Without it, only the timeouts are less accurate.
+        _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     }
 }
 

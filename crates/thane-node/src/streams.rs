@@ -16,17 +16,21 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use thane_core::{StreamFailure, StreamId};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::Instant;
 
 use crate::error::describe;
 use crate::host::Host;
 use crate::secure::{self, DialError, Greeting, Tls, TlsSocket};
-use crate::sockets::{TcpStream, disable_nagle};
+use crate::sockets::{TcpStream, send_promptly};
 
-/// Maximum number of bytes per read.
+/// The size of a stream's read buffer, and its size while the stream keeps filling it.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// Maximum number of events queued for the driver across all streams. Their chunks total at most 1
+const BULK_CHUNK_BYTES: usize = 64 * 1024;
+/// The interval between reports that a long write is still moving.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of events queued for the driver across all streams. Their chunks total at most 4
 /// MiB.
 const EVENTS_MAX: usize = 64;
 /// Maximum number of bytes queued for one stream, which exceeds the window of a link between cells.
@@ -60,6 +64,8 @@ pub(crate) enum What {
     /// A secure stream has reached a peer that does not speak TLS.
     NotTls,
     Data(Bytes),
+    /// A long write is still moving.
+    Progress,
     Ended,
     Failed(StreamFailure),
 }
@@ -78,7 +84,7 @@ pub(crate) struct Streams {
     pub(crate) tasks: JoinSet<()>,
     sender: mpsc::Sender<StreamEvent>,
     open: BTreeMap<StreamId, Handle>,
-    /// Maximum time to flush the remaining data after the core has closed a stream.
+    /// Maximum time without progress while a stream that the core has closed is flushed.
     flush_max: Duration,
     host: Host,
 }
@@ -147,7 +153,7 @@ impl Streams {
                 .connect(to)
                 .await
                 .map_err(|error| What::Failed(connect_failure(&error)))?;
-            disable_nagle(&socket);
+            send_promptly(&socket);
             secure::dial(&tls, socket, to, &hello)
                 .await
                 .map_err(|error| match error {
@@ -297,7 +303,7 @@ impl Ends {
     }
 
     async fn run(self, socket: TcpStream) {
-        disable_nagle(&socket);
+        send_promptly(&socket);
         let (reader, writer) = socket.into_split();
         self.run_halves(reader, writer).await;
     }
@@ -315,10 +321,14 @@ impl Ends {
             closed,
             flush_max,
         } = self;
+        let progress = Notify::new();
         let too_late = async {
             // The sender never sends: it is dropped when the core closes the stream.
             _ = closed.await;
-            tokio::time::sleep(flush_max).await;
+            while tokio::time::timeout(flush_max, progress.notified())
+                .await
+                .is_ok()
+            {}
         };
         let written = tokio::select! {
             biased;
@@ -326,7 +336,7 @@ impl Ends {
                 tracing::debug!(target: "thane::driver", kind = "flush_timeout", ?stream, "timed out flushing a stream to a peer");
                 return;
             }
-            written = pump(stream, &events, &mut reader, &mut writer, to_write) => written,
+            written = pump(stream, &events, &mut reader, &mut writer, to_write, &progress) => written,
         };
         match written {
             Ok(()) => linger(reader, writer).await,
@@ -354,10 +364,22 @@ async fn pump(
     reader: &mut (impl AsyncRead + Unpin),
     writer: &mut (impl AsyncWrite + Unpin),
     mut to_write: mpsc::UnboundedReceiver<Write>,
+    progress: &Notify,
 ) -> io::Result<()> {
     let writing = async {
         while let Some((bytes, _permit)) = to_write.recv().await {
-            writer.write_all(&bytes).await?;
+            let mut reported = Instant::now();
+            let mut rest = &bytes[..];
+            while !rest.is_empty() {
+                if writer.write_buf(&mut rest).await? == 0 {
+                    return Err(io::ErrorKind::WriteZero.into());
+                }
+                if reported.elapsed() >= PROGRESS_INTERVAL {
+                    reported = Instant::now();
+                    progress.notify_one();
+                    report(events, stream, What::Progress).await;
+                }
+            }
             // TLS holds back what the socket did not take.
             writer.flush().await?;
         }
@@ -365,19 +387,27 @@ async fn pump(
     };
     let reading = async {
         let mut buffer = BytesMut::new();
+        let mut chunk_bytes = CHUNK_BYTES;
         loop {
             // Earlier chunks may still use the buffer, so reserving a whole chunk would allocate
             // for every small message.
-            if buffer.capacity() < CHUNK_BYTES / 4 {
-                buffer.reserve(CHUNK_BYTES);
+            if buffer.capacity() < chunk_bytes / 4 {
+                buffer.reserve(chunk_bytes);
             }
             let what = match (&mut *reader)
-                .take(CHUNK_BYTES as u64)
+                .take(chunk_bytes as u64)
                 .read_buf(&mut buffer)
                 .await
             {
                 Ok(0) => What::Ended,
-                Ok(_) => What::Data(buffer.split().freeze()),
+                Ok(count) => {
+                    chunk_bytes = if count >= CHUNK_BYTES {
+                        BULK_CHUNK_BYTES
+                    } else {
+                        CHUNK_BYTES
+                    };
+                    What::Data(buffer.split().freeze())
+                }
                 // TLS has ended without `close_notify`. Messages are framed, so the core notices a
                 // truncated one.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => What::Ended,

@@ -30,6 +30,7 @@ mod combining;
 mod history;
 mod notifications;
 mod orderer;
+mod pressure;
 mod voters;
 
 use std::collections::VecDeque;
@@ -58,7 +59,8 @@ pub use thane_core::topics::settings::{
     Authority, Keep, Order, Settings, Shard, Start, Token, Words,
 };
 pub use thane_core::topics::{
-    Delivery, GapReason, PortableCursor, Sender, SequencedBy, VersionVector, limits, stop,
+    Delivery, GapReason, Lag, PortableCursor, Pressure, Sender, SequencedBy, VersionVector, limits,
+    stop,
 };
 use thane_core::topics::{NUMBER, RebuildCommand, View};
 use thane_core::{Answer, CommandError, Input};

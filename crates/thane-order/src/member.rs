@@ -55,6 +55,11 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Reply, Option<String>>> + Send;
 
+    /// Whether the member has no memory for more ordered messages.
+    fn is_overfull(&self) -> bool {
+        false
+    }
+
     /// The machine that the member runs on.
     fn host(&self) -> Host {
         Host::default()
@@ -186,6 +191,10 @@ fn refusal(held: Option<String>, by: &str, question: &Bytes) -> Option<Answer> {
 impl Member for Node {
     fn name(&self) -> String {
         Self::name(self).to_owned()
+    }
+
+    fn is_overfull(&self) -> bool {
+        self.are_topics_overfull()
     }
 
     async fn call(

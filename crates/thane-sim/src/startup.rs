@@ -25,6 +25,7 @@ impl Engine<'_> {
         startup
             .operator_keys
             .clone_from(identity.map_or(&host.operator_keys, |it| &it.operator_keys));
+        startup.topic_memory = host.topic_memory;
         host.secure = identity.map(|identity| Box::new(SecureDriver::new(identity)));
         if let Some(reader) = &mut host.reader {
             reader.from = StartAt::Oldest;

@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::{StreamFailure, StreamId, Time};
+use thane_core::{ExtendedInput, StreamFailure, StreamId, Time};
 
 use crate::drive::Input;
-use crate::network::HEADER_BYTES;
 use crate::world::{Carried, Crash, Ending, Engine, Happening, HostId, ProcessId};
 
 /// The initial retransmission delay for a segment. It doubles with each attempt, up to
@@ -24,6 +23,10 @@ const SYN_RETRY: Duration = Duration::from_secs(1);
 const BACKLOG: usize = 1025;
 /// Retransmissions after which the kernel abandons a connection that both processes have closed.
 const ORPHAN_TRIES: u32 = 8;
+
+/// On a path with limited bandwidth, each stream has one piece of this size in the queue, so that
+/// streams share the line as TCP makes them.
+const PIECE_BYTES: usize = 4096;
 
 /// The ID of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,11 +78,13 @@ enum Segment {
 /// One direction of a connection.
 #[derive(Debug, Default)]
 struct Pipe {
-    waiting: VecDeque<Segment>,
+    /// Each segment, with the time at which it would arrive on an empty line.
+    waiting: VecDeque<(Segment, Time)>,
     /// Whether delivery of the first segment is scheduled.
     moving: bool,
     /// Delivery attempts for the first segment so far.
     tries: u32,
+    reported_at: Time,
 }
 
 #[derive(Debug)]
@@ -332,7 +337,7 @@ impl Engine<'_> {
             return;
         }
         pipe.tries = 0;
-        let Some(segment) = pipe.waiting.pop_front() else {
+        let Some((segment, _)) = pipe.waiting.pop_front() else {
             return;
         };
         if let Segment::Bytes(bytes) = &segment
@@ -343,6 +348,7 @@ impl Engine<'_> {
         }
         self.deliver(conn, from, segment);
         self.keep_moving(conn, from, Duration::from_millis(1));
+        self.report_progress(conn, from);
         self.forget_if_over(conn);
     }
 
@@ -353,6 +359,8 @@ impl Engine<'_> {
         };
         let host = it.hosts[to.index()];
         let is_expired = it.is_expired;
+        // On a limited path, the rest of a split segment would pass through the line twice.
+        let may_split = !self.network.limits_bandwidth(it.host(from), host);
         let Some(end) = it.ends[to.index()].as_ref() else {
             return;
         };
@@ -376,14 +384,17 @@ impl Engine<'_> {
                 }
             }
             Segment::Bytes(mut bytes) | Segment::Rest(mut bytes) => {
-                if bytes.len() > 1 && self.rng.chance(self.network.quality.stream_splits) {
+                if may_split
+                    && bytes.len() > 1
+                    && self.rng.chance(self.network.quality.stream_splits)
+                {
                     let first = bytes.split_to(self.rng.between(1, bytes.len() - 1));
                     self.tally.streams_split += 1;
                     let rest = std::mem::replace(&mut bytes, first);
                     if let Some(it) = self.conns.get_mut(&conn) {
                         it.pipes[from.index()]
                             .waiting
-                            .push_front(Segment::Rest(rest));
+                            .push_front((Segment::Rest(rest), self.now));
                     }
                 }
                 self.give(
@@ -495,32 +506,68 @@ impl Engine<'_> {
         let Some(it) = self.conns.get_mut(&conn) else {
             return;
         };
-        let bytes = match &segment {
-            Segment::Bytes(bytes) | Segment::Rest(bytes) => bytes.len(),
-            Segment::Accepted | Segment::End | Segment::Reset => 0,
-        };
-        it.pipes[from.index()].waiting.push_back(segment);
         // If the dialer closes early, there is no other end yet.
-        if it.ends[Side::Acceptor.index()].is_some() {
-            let here = it.hosts[from.index()];
-            let there = it.hosts[from.other().index()];
-            let bytes = bytes + HEADER_BYTES;
-            let delay = self
-                .network
-                .stream_delay(&mut self.rng, self.now, here, there, bytes);
-            self.keep_moving(conn, from, wait + delay);
+        if it.ends[Side::Acceptor.index()].is_none() {
+            return it.pipes[from.index()]
+                .waiting
+                .push_back((segment, self.now));
         }
+        let delay = wait
+            + self.network.stream_delay(
+                &mut self.rng,
+                self.now,
+                it.host(from),
+                it.host(from.other()),
+            );
+        it.pipes[from.index()]
+            .waiting
+            .push_back((segment, self.now + delay));
+        self.keep_moving(conn, from, delay);
     }
 
-    fn keep_moving(&mut self, conn: ConnId, from: Side, delay: Duration) {
+    /// Schedules the next delivery, after `delay` unless the path's bandwidth is limited.
+    fn keep_moving(&mut self, conn: ConnId, from: Side, mut delay: Duration) {
         let Some(it) = self.conns.get_mut(&conn) else {
             return;
         };
+        let [here, there] = [from, from.other()].map(|side| it.host(side));
         let pipe = &mut it.pipes[from.index()];
-        if !pipe.moving && !pipe.waiting.is_empty() {
-            pipe.moving = true;
-            self.schedule_in(delay, Happening::Pipe { conn, from });
+        let Some((segment, due)) = pipe.waiting.front_mut().filter(|_| !pipe.moving) else {
+            return;
+        };
+        pipe.moving = true;
+        if let Segment::Bytes(bytes) | Segment::Rest(bytes) = segment
+            && self.network.limits_bandwidth(here, there)
+        {
+            let rest = bytes.split_off(bytes.len().min(PIECE_BYTES));
+            delay = due.since(self.now).max(self.network.piece_delay(
+                self.now,
+                here,
+                there,
+                bytes.len(),
+            ));
+            if !rest.is_empty() {
+                pipe.waiting.insert(1, (Segment::Rest(rest), self.now));
+            }
         }
+        self.schedule_in(delay, Happening::Pipe { conn, from });
+    }
+
+    /// Tells a node that its long write is moving, as the driver does.
+    fn report_progress(&mut self, conn: ConnId, from: Side) -> Option<()> {
+        let it = self.conns.get_mut(&conn)?;
+        let end = it.ends[from.index()].as_ref().filter(|end| end.open)?;
+        let pipe = &mut it.pipes[from.index()];
+        let is_long = matches!(pipe.waiting.front(), Some((Segment::Rest(rest), _)) if rest.len() == PIECE_BYTES);
+        if is_long && self.now.since(pipe.reported_at) >= Duration::from_secs(1) {
+            pipe.reported_at = self.now;
+            let host = end.process.host;
+            let progress = ExtendedInput::StreamProgress {
+                stream: end.stream?.0,
+            };
+            self.apply(host, |node, now| node.handle(now, progress.into()));
+        }
+        Some(())
     }
 
     /// Forgets a connection that neither end uses and on which nothing is in flight.

@@ -22,6 +22,11 @@ pub(crate) fn read_all(topic: &str, from: StartAt) -> TopicCommand {
 }
 
 impl<O: Observer> World<O> {
+    /// Limits the memory of the topics in the processes that start on this host from now on.
+    pub fn set_topic_memory(&mut self, host: HostId, bytes: u64) {
+        self.hosts[host].topic_memory = Some(bytes);
+    }
+
     /// Makes the application on this host read a topic from now on, and report the deliveries to
     /// the observer. Each process starts from the oldest message.
     pub fn read_topic(&mut self, host: HostId, topic: &str) {

@@ -274,6 +274,8 @@ pub(crate) struct Host {
     pub(crate) shared: Option<View>,
     /// The system store of the current or last process.
     pub(crate) system: Option<View>,
+    /// The memory budget of the topics.
+    pub(crate) topic_memory: Option<u64>,
     /// The operator keys that processes without an identity trust.
     pub(crate) operator_keys: Vec<PublicKey>,
     /// The key-value layer itself, so that its state can be rolled back.
@@ -418,6 +420,7 @@ impl<O: Observer> World<O> {
             store: None,
             shared: None,
             system: None,
+            topic_memory: None,
             operator_keys: Vec::new(),
             kv: None,
             services: None,

@@ -163,12 +163,22 @@ pub const TUNNEL_LAYER: u8 = 3;
 /// for the responses.
 pub const CALLS_LAYER: u8 = 17;
 
+const TOPICS_LAYER: u8 = 16;
+
+/// Whether a message of the topics layer belongs to a feed. Compressing it for every follower would
+/// cost more than all other work on it.
+#[doc(hidden)]
+pub fn is_topic_feed(message: &[u8]) -> bool {
+    matches!(message, [0..0x80, ..])
+}
+
 fn is_better_sent_as_it_is(message: &[u8]) -> bool {
     /// The offset of the layer number. The core's number is 0.
     const LAYER_AT: usize = 5;
     match message {
         [kind::LAYER, ..] => match message.get(LAYER_AT) {
             Some(&CALLS_LAYER) => true,
+            Some(&TOPICS_LAYER) if is_topic_feed(&message[LAYER_AT + 1..]) => true,
             Some(&layer) => layer != 0 && message.len() > TALK_COMPRESSED_MAX,
             None => false,
         },

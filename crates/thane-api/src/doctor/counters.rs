@@ -47,6 +47,7 @@ wire_form! {
         streams_stalled: u64,
         streams_undecryptable: u64,
         topic_gaps: u64,
+        topic_messages_evicted: u64,
         topic_posts_refused: u64,
         topic_posts_undelivered: u64,
         topic_restarts: u64,

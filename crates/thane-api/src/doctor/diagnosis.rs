@@ -120,6 +120,12 @@ wire_form! {
         cells_unreachable: Texts,
         /// For how many seconds each topic has differed on other members.
         topics_differ: Numbers,
+        /// By topic and member, with a space between them: the messages and the seconds by which
+        /// the member is behind.
+        topics_behind: Numbers,
+        topics_delayed: Numbers,
+        /// The `bytes` in use, if messages that must not be evicted fill the memory budget.
+        topics_full: Numbers,
         /// Topics that lost their name to another topic, and that name.
         topics_set_aside: Texts,
         /// Members whose signing key this agent does not trust, and when that key was made.

@@ -174,6 +174,14 @@ const WATCHED: &[Watched] = &[
                  in transit. The agent's log names the publisher.",
     },
     Watched {
+        counter: |count| count.topic_messages_evicted,
+        severity: Severity::Warning,
+        kind: "topic-evicted",
+        what: "topic messages were evicted here to stay within topic_memory",
+        remedy: "Other members keep their copies, but subscribers of this agent get a gap. Raise \
+                 topic_memory or the container's limit, or use topics with a smaller -keep-bytes.",
+    },
+    Watched {
         counter: |count| count.topic_gaps,
         severity: Severity::Warning,
         kind: "topic-messages-lost",
@@ -288,6 +296,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(packet_size(view));
     findings.extend(streams(view));
     findings.extend(topics(view));
+    findings.extend(super::pressure::members_behind(view));
+    findings.extend(super::pressure::full_budget(view));
     findings.extend(store(view));
     findings.extend(set_aside(view));
     findings.extend(store_history(view));

@@ -198,7 +198,7 @@ counters! {
     layer_messages_again,
     /// New topic messages accepted, including this node's own.
     topic_posts_taken,
-    /// Copies of topic posts sent by gossip, not counting offers.
+    /// Copies of topic posts sent by gossip or through feeds, not counting offers.
     topic_posts_sent,
     /// Topic posts received through anti-entropy instead of gossip.
     topic_posts_caught_up,
@@ -221,6 +221,10 @@ counters! {
     topic_restarts,
     /// Failed attempts to persist topics to disk.
     topic_writes_failed,
+    /// Topic messages evicted within their retention, to stay within the memory budget.
+    topic_messages_evicted,
+    /// Times that this node fell behind in a topic, and turned to another member for its messages.
+    topic_source_changes,
     /// New changes applied to the store, including this node's own.
     kv_changes_taken,
     /// Copies of store changes sent by gossip, not counting notices.

@@ -20,6 +20,10 @@ use crate::util::encoded;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
+/// A stream's timeout starts again whenever this many bytes have arrived. A peer that trickles less
+/// cannot keep the stream open.
+pub(crate) const PROGRESS_BYTES: usize = 4096;
+
 /// The purpose of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -97,6 +101,8 @@ pub(crate) struct Stream {
     pub(crate) idle_timeout: Duration,
     pub(crate) begun: Time,
     pub(crate) bytes_received: usize,
+    /// When another [`PROGRESS_BYTES`] last arrived.
+    pub(crate) progressed_at: Time,
     /// The cached message that matches the data received so far, if the sender is a node in the
     /// same process, together with the number of bytes received.
     pub(crate) followed: Option<(Arc<SharedMessage>, usize)>,
@@ -130,6 +136,13 @@ impl Stream {
                 ..
             }
         )
+    }
+
+    /// Whether data has been arriving for a while, at less than a megabyte per second.
+    #[cfg(feature = "layers")]
+    pub(crate) fn is_slow(&self) -> bool {
+        let time = self.progressed_at.since(self.begun);
+        time >= Duration::from_millis(250) && (self.bytes_received as u128) < time.as_micros()
     }
 
     pub(crate) fn compares(&self) -> bool {
@@ -217,6 +230,7 @@ impl Context {
             idle_timeout: Duration::ZERO,
             begun: self.now,
             bytes_received: 0,
+            progressed_at: self.now,
             followed: None,
             talk,
         };
@@ -246,6 +260,21 @@ impl Context {
             .values()
             .filter(|stream| matches!(stream.purpose, Purpose::Check { .. }))
             .count()
+    }
+
+    /// Restarts the timeout of a transfer that is making progress. A probe keeps its deadline.
+    pub(crate) fn extend_transfer(&mut self, id: StreamId) {
+        if let Some(stream) = self.streams.get(&id)
+            && !matches!(
+                stream.purpose,
+                Purpose::Ping { .. }
+                    | Purpose::Check { .. }
+                    | Purpose::Idle
+                    | Purpose::Tunnel { .. }
+            )
+        {
+            self.rearm(id, stream.allowed);
+        }
     }
 
     pub(crate) fn rearm(&mut self, id: StreamId, allowed: Duration) {

@@ -1,5 +1,7 @@
 //! The typed commands of the built-in layers.
 
+use std::any::Any;
+
 use bytes::Bytes;
 use thane_wire::wire;
 
@@ -80,6 +82,24 @@ impl Node {
         self.layer::<topics::Topics>()
             .map(|topics| topics.view.clone())
             .unwrap_or_default()
+    }
+
+    /// Returns how much memory topics use, and which members are behind. `None` without topics.
+    pub fn topic_pressure(&self, now: Time) -> Option<topics::Pressure> {
+        Some(
+            self.layer::<topics::Topics>()?
+                .pressure(&self.config().name, now),
+        )
+    }
+
+    pub(super) fn limit_topic_memory(&mut self, now: Time, bytes: u64) -> Result<(), CommandError> {
+        self.ask_layer(now, topics::NUMBER, |target, cx| {
+            // An application that wraps the layer exposes no way to reach it.
+            if let Some(topics) = (target as &mut dyn Any).downcast_mut::<topics::Topics>() {
+                topics.set_budget(cx, bytes);
+            }
+            Ok(())
+        })
     }
 
     /// Returns whether a command has to wait while the topic definitions are loading.

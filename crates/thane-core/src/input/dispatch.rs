@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::wire;
 
-use crate::api::output::CommandError;
+use crate::api::output::{CommandError, StreamId};
 use crate::input::{Answer, ExtendedInput, IdentityInput, Input};
 use crate::node::Node;
 use crate::util::time::Time;
@@ -145,6 +145,13 @@ impl Node {
             ExtendedInput::ExpectJoin { timeout_ms } => {
                 self.expect_join(now, Duration::from_millis(timeout_ms));
             }
+            ExtendedInput::StreamProgress { stream } => {
+                self.handle_stream_progress(now, StreamId(stream));
+            }
+            #[cfg(feature = "layers")]
+            ExtendedInput::LimitTopicMemory { bytes } => self.limit_topic_memory(now, bytes)?,
+            #[cfg(not(feature = "layers"))]
+            ExtendedInput::LimitTopicMemory { .. } => {}
         }
         Ok(Bytes::new())
     }

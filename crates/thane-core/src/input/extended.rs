@@ -27,11 +27,23 @@ pub enum ExtendedInput {
         /// Maximum time to wait for the join, in milliseconds.
         timeout_ms: u64,
     },
+    /// A long write is still moving, so the stream should not time out yet. A driver reports this
+    /// about once a second.
+    StreamProgress {
+        /// The number in the [`StreamId`](crate::StreamId).
+        stream: u64,
+    },
+    /// Limits the memory of the messages that all topics retain together. There is no limit by
+    /// default.
+    LimitTopicMemory {
+        /// The limit.
+        bytes: u64,
+    },
 }
 
 // Recordings contain these numbers, so they must never change.
 wire! {
-    enum ExtendedInput { 64 ExpectJoin { timeout_ms } }
+    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes } }
 }
 
 impl ExtendedInput {
@@ -47,6 +59,8 @@ impl ExtendedInput {
     pub fn describe(&self) -> String {
         match self {
             Self::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
+            Self::StreamProgress { stream } => format!("stream {stream} is still sending"),
+            Self::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         }
     }
 }

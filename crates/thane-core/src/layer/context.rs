@@ -129,7 +129,7 @@ impl LayerContext<'_> {
     }
 
     /// Like [`LayerContext::is_listener`], but rejects unreachable members.
-    fn is_reachable_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
+    pub(super) fn is_reachable_listener(&self) -> impl Fn(MemberId, &Entry) -> bool + use<> {
         let is_listener = self.is_listener();
         let marked: Vec<_> = self.cx.marks.keys().copied().collect();
         move |id, entry| is_listener(id, entry) && marked.binary_search(&id).is_err()

@@ -1,5 +1,7 @@
 //! The part of the [`LayerContext`] that only the built-in layers can use.
 
+use std::sync::Arc;
+
 use thane_wire::Keyring;
 
 use super::registry::has_layer;
@@ -121,6 +123,38 @@ impl LayerContext<'_> {
             .map(|id| self.cx.table[id].abilities)
             .unwrap_or_default();
         abilities != Capabilities::NONE && !abilities.has(Capabilities::layer(self.number))
+    }
+
+    /// Whether both this node and the named member have a capability.
+    pub(crate) fn is_capable(&self, name: &str, capability: Capabilities) -> bool {
+        let theirs = self
+            .cx
+            .table
+            .find(name)
+            .map(|id| self.cx.table[id].abilities);
+        self.config().abilities.has(capability) && theirs.is_some_and(|it| it.has(capability))
+    }
+
+    /// Like [`LayerContext::choose`], but only among reachable members with a capability.
+    pub(crate) fn choose_capable(
+        &mut self,
+        count: usize,
+        capability: Capabilities,
+    ) -> Vec<Arc<str>> {
+        let is_listener = self.is_reachable_listener();
+        let is_capable =
+            |id, entry: &Entry| entry.abilities.has(capability) && is_listener(id, entry);
+        let chosen = self.cx.choose_with_keys(count, is_capable);
+        chosen
+            .into_iter()
+            .map(|id| self.cx.table[id].name.clone())
+            .collect()
+    }
+
+    /// Whether one of this layer's streams carries messages that take long to arrive.
+    pub(crate) fn is_receiving_slowly(&self) -> bool {
+        let mut streams = self.cx.streams.values();
+        streams.any(|stream| stream.is_conversation_of(self.number) && stream.is_slow())
     }
 
     /// Whether the driver has seed names.

@@ -3,9 +3,9 @@
 //! [`Topics`] is a built-in [layer](crate::layer). Members that do not run it receive none of its
 //! traffic.
 //!
-//! * Publishers send messages in batches (`batch`). Rumor mongering spreads a batch until the
-//!   topic's [rule](stop) stops it (`gossip`). A batch that does not fit in a packet is offered
-//!   instead, and each member fetches it once.
+//! * Publishers send messages in batches (`batch`). Rumor mongering spreads an occasional small
+//!   batch until the topic's [rule](stop) stops it (`gossip`). Everything else travels once over
+//!   connections, which slow the publisher down if necessary (`feeds`).
 //! * Each member delivers messages in the order that the topic guarantees: per-publisher, causal or
 //!   total (`log`).
 //! * Anti-entropy repairs what gossip missed. Members compare digests after changes and in every
@@ -14,6 +14,7 @@
 //!   outside the core.
 //! * Members sign with Ed25519 keys if the topic requires it ([`keys`]).
 //! * Publishers and keys are forgotten some time after their last message (`forgetting`).
+//! * A member evicts messages that exceed its memory budget (`budget`).
 //! * With persistent storage, topics survive restarts (`persistence`).
 //!
 //! Applications use topics through [commands](command).
@@ -22,10 +23,12 @@ mod anti_entropy;
 mod archive;
 pub mod authority;
 mod batch;
+mod budget;
 pub mod command;
 mod definitions;
 mod endorsements;
 mod execute;
+mod feeds;
 mod forgetting;
 mod freshness;
 mod generations;
@@ -43,6 +46,7 @@ mod registry;
 mod relocation;
 mod rollback;
 pub mod settings;
+mod supply;
 mod undelivered;
 mod unendorsed;
 mod verdicts;
@@ -60,10 +64,15 @@ use self::archive::Archive;
 use self::authority::Discovery;
 pub use self::batch::Sender;
 use self::batch::{BatchId, MessageBatch};
+use self::budget::Budget;
+pub use self::budget::Pressure;
 use self::command::TopicCommand;
+pub use self::feeds::Lag;
+use self::feeds::{Burst, Feeds};
 use self::forgetting::Forgetting;
 pub use self::freshness::View;
 use self::generations::Generations;
+use self::gossip::Rumored;
 use self::keys::{Claim, ClaimResult, KeyDirectory, OwnKey};
 #[deprecated(note = "renamed to Delivery")]
 pub use self::log::Delivery as Item;
@@ -118,6 +127,8 @@ mod timer {
 
     pub(super) const TRIM: u64 = crate::layers::replication::timer::OWN;
     pub(super) const FRESHNESS: u64 = TRIM + 1;
+    pub(super) const FEEDS: u64 = TRIM + 2;
+    pub(super) const BUDGET: u64 = TRIM + 3;
 }
 
 /// The topics layer of one member.
@@ -136,7 +147,11 @@ pub struct Topics {
     /// By original name, the IDs of archived topics for which a restored topic may still arrive.
     awaiting_restore: BTreeMap<String, u64>,
     by_id: BTreeMap<u64, Topic>,
-    rumors: Rumors<BatchId, Arc<MessageBatch>>,
+    rumors: Rumors<BatchId, Rumored>,
+    feeds: Feeds,
+    /// The batches that are being fetched outside feeds, by stream.
+    fetches: BTreeMap<StreamId, BatchId>,
+    budget: Budget,
     schedule: AntiEntropySchedule,
     /// Batches whose topic or publisher key is not known yet, each with the member that sent it and
     /// its hop count.
@@ -181,6 +196,9 @@ struct Topic {
     /// Whether the topic is read-only because it was archived after a name conflict.
     is_archived: bool,
     stall: Option<Stall>,
+    burst: Burst,
+    /// When a local subscriber last read the topic.
+    last_read: Option<Time>,
 }
 
 impl Topic {
@@ -189,7 +207,7 @@ impl Topic {
         let suits = if size > OFFER_THRESHOLD_BYTES {
             "push-pull"
         } else {
-            "saturation"
+            "push-offer"
         };
         self.settings
             .stop
@@ -337,6 +355,8 @@ impl Topics {
     /// new messages.
     fn persist_and_notify(&mut self, cx: &mut LayerContext<'_>) {
         self.spread_endorsements(cx);
+        self.run_feeds(cx);
+        self.check_budget(cx);
         self.persist(cx);
         for id in std::mem::take(&mut self.to_notify) {
             if let Some(topic) = self.by_id.get(&id) {
@@ -346,15 +366,23 @@ impl Topics {
     }
 }
 
-/// Sends parts to a member in one packet, on a best-effort basis.
+/// Sends parts to a member in as few packets as possible, on a best-effort basis.
 fn send_parts(cx: &mut LayerContext<'_>, to: &str, parts: &[Part]) {
     let mut packet = Packet::bundle(&cx.own_name());
-    for part in parts {
-        wire::write_part(part, &mut packet);
-    }
+    let header = packet.len();
     // The member may be gone, or this input may have used up its packets. A peer that needs the
     // response retries.
-    _ = cx.send(to, &packet);
+    for part in parts {
+        let end = packet.len();
+        wire::write_part(part, &mut packet);
+        if packet.len() > cx.room() && end > header {
+            _ = cx.send(to, &packet[..end]);
+            packet.drain(header..end);
+        }
+    }
+    if packet.len() > header {
+        _ = cx.send(to, &packet);
+    }
 }
 
 impl Layer for Topics {
@@ -432,6 +460,8 @@ impl Layer for Topics {
             timer::DISK => self.persistence.journal.retry(),
             timer::TRIM => self.trim(cx),
             timer::FRESHNESS => self.freshness_round(cx),
+            timer::FEEDS => self.tick_feeds(cx),
+            timer::BUDGET => self.enforce_budget(cx, None),
             _ => self.compare(cx),
         }
         self.persist_and_notify(cx);
@@ -443,6 +473,7 @@ impl Layer for Topics {
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
+        self.feeds.members_changed();
         self.with_judge(|judge, judged| judge.member_changed(cx, judged, event));
     }
 
@@ -467,6 +498,11 @@ impl Layer for Topics {
     }
 
     fn on_stream(&mut self, cx: &mut LayerContext<'_>, stream: StreamId, what: Talk<'_>) {
+        if self.feeds.owns(stream, &what) {
+            self.on_feed_stream(cx, stream, &what);
+            return self.persist_and_notify(cx);
+        }
+        self.fetches.remove(&stream);
         let Talk::Said(received) = what else { return };
         match self.handle_sync(cx, received) {
             // If the stream has already closed, the next comparison resends the data.

@@ -57,6 +57,8 @@ impl Capabilities {
     /// Receives no UDP packets, so other members should use TCP. The node sets and withdraws this
     /// capability automatically.
     pub const NO_UDP: Self = Self(1 << 12);
+    /// Sends and receives busy topics over lasting connections, if it has topics at all.
+    pub const FEEDS: Self = Self(1 << 13);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0
@@ -65,7 +67,8 @@ impl Capabilities {
             | Self::KEEPS_WRITERS.0
             | Self::RECONNECT_GUARD.0
             | Self::OBSERVERS.0
-            | Self::TUNNELS.0,
+            | Self::TUNNELS.0
+            | Self::FEEDS.0,
     );
 
     /// Returns the capability of running a layer. The layer's number is its bit; layers use bits 16

@@ -11,7 +11,7 @@ impl Node {
     /// Keeps the replicated layers loading until a join has ended, or `timeout` has passed.
     pub(crate) fn expect_join(&mut self, now: Time, timeout: Duration) {
         self.input(now, |node| {
-            node.cx.search.seeds.begin(node.cx.now + timeout)
+            node.cx.search.seeds.begin(node.cx.now + timeout);
         });
     }
 

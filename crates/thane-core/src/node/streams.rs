@@ -19,7 +19,7 @@ use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
-use crate::context::streams::{Purpose, Stream};
+use crate::context::streams::{PROGRESS_BYTES, Purpose, Stream};
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
@@ -144,6 +144,12 @@ impl Node {
             .is_some_and(|stream| stream.purpose == Purpose::Idle)
         {
             return self.abort_stream(id, ExchangeError::Unexpected);
+        }
+        if let Some(stream) = self.cx.streams.get_mut(&id)
+            && stream.bytes_received % PROGRESS_BYTES + bytes.len() >= PROGRESS_BYTES
+        {
+            stream.progressed_at = self.cx.now;
+            self.cx.extend_transfer(id);
         }
         let mut pushed = self.buffer_input(id, bytes);
         if self.retries_with_tls(id, &pushed, bytes) {

@@ -45,6 +45,8 @@ pub struct Startup {
     pub identity: Option<(Identity, Mode)>,
     /// How long the layers wait for a join. See [`ExtendedInput::ExpectJoin`].
     pub join_timeout: Option<Duration>,
+    /// See [`ExtendedInput::LimitTopicMemory`]. The limit already applies while rows are restored.
+    pub topic_memory: Option<u64>,
     layers: Vec<u8>,
     unix_ms: u64,
     /// The Unix time of [`Time::ZERO`], in milliseconds.
@@ -80,6 +82,7 @@ impl Startup {
             operator_keys: Vec::new(),
             identity: None,
             join_timeout: None,
+            topic_memory: None,
             layers,
             unix_ms,
             epoch: unix_ms.saturating_sub(milliseconds(now.since_start())),
@@ -103,6 +106,11 @@ impl Startup {
         let mut send = |input| check(handle(input));
         if !self.operator_keys.is_empty() {
             self.layers.push(operator::NUMBER);
+        }
+        if let Some(bytes) = self.topic_memory
+            && self.layers.contains(&topics::NUMBER)
+        {
+            send(ExtendedInput::LimitTopicMemory { bytes }.into())?;
         }
         for &layer in &self.layers {
             send(self.input(layer, Step::Begin))?;

@@ -69,6 +69,8 @@ pub(super) struct Settings {
     pub(super) rejoin_after_leave: bool,
     /// The path of the recording, and its size limit in bytes if that is not the default.
     pub(super) record: Option<(PathBuf, Option<u64>)>,
+    /// The memory budget of the topics in bytes, if that is not the default.
+    pub(super) topic_memory: Option<u64>,
     pub(super) handlers: Vec<HandlerSpec>,
     /// Maximum run time of a handler script, or `None` for no limit.
     pub(super) handler_timeout: Option<Duration>,
@@ -260,7 +262,10 @@ impl Settings {
             data_dir: own_files.data_dir,
             order: order(&config)?,
             rejoin_after_leave,
-            record: own_files.record.map(|path| (path, record_limit(&config))),
+            record: own_files
+                .record
+                .map(|path| (path, mebibytes(config.int(keys::RECORD_LIMIT)))),
+            topic_memory: mebibytes(config.int(keys::TOPIC_MEMORY)),
             handlers,
             handler_timeout: span(&config, keys::EVENT_HANDLER_TIMEOUT)?
                 .filter(|limit| !limit.is_zero()),
@@ -519,10 +524,9 @@ fn operator_keys(config: &Layer) -> anyhow::Result<Vec<OperatorPublicKey>> {
     Ok(keys.into_iter().collect())
 }
 
-/// Returns the recording's size limit in bytes (it is configured in MiB), or `None` for the
-/// default.
-fn record_limit(config: &Layer) -> Option<u64> {
-    let limit = u64::try_from(config.int(keys::RECORD_LIMIT)).ok()?;
+/// Converts a limit in MiB to bytes, or to `None` if it is not set.
+fn mebibytes(limit: i64) -> Option<u64> {
+    let limit = u64::try_from(limit).ok()?;
     (limit > 0).then(|| limit.saturating_mul(1 << 20))
 }
 

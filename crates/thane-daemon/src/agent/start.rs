@@ -406,6 +406,9 @@ async fn start_node(
         .identity
         .ensure_not_a_voters_name(&super::validation::node_name(settings), settings)?;
     builder = settings.identity.apply(builder)?;
+    if let Some(bytes) = settings.topic_memory {
+        builder = builder.topic_memory(bytes);
+    }
     if let Some((path, limit)) = &settings.record {
         builder = builder.record(path);
         if let Some(limit) = limit {

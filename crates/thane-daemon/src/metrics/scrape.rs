@@ -19,7 +19,7 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, TopicStreams, identity, operator, prepared_queries, replicas};
+use super::{Metrics, TopicStreams, identity, operator, prepared_queries, replicas, topics};
 use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
@@ -98,6 +98,9 @@ impl Metrics {
             }
             replicas::write(&mut text, &replicas);
             write_disk(&mut text, node.disk_write_time());
+            if let Some(pressure) = node.topic_pressure().await {
+                topics::write(&mut text, &pressure);
+            }
             if let Some(access) = node.access() {
                 operator::write(&mut text, &access.status());
                 operator::write_expiring(

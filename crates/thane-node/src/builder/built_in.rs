@@ -24,6 +24,7 @@ use crate::storage::Storage;
 )]
 pub(super) struct BuiltIn {
     topics: bool,
+    topic_memory: Option<u64>,
     calls: bool,
     locks: bool,
     kv: bool,
@@ -42,6 +43,13 @@ impl Builder {
     /// with no overhead.
     pub fn topics(mut self, on: bool) -> Self {
         self.built_in.topics = on;
+        self
+    }
+
+    /// Maximum memory for the messages of all topics, in bytes. Beyond it, the node evicts old
+    /// messages. Default: on Linux, a quarter of the machine's memory or of the container's limit.
+    pub fn topic_memory(mut self, bytes: u64) -> Self {
+        self.built_in.topic_memory = Some(bytes);
         self
     }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use thane_core::identity::IdentityInput;
-use thane_core::{Input, StreamFailure, StreamId};
+use thane_core::{ExtendedInput, Input, StreamFailure, StreamId};
 use tokio::time::Instant;
 
 use crate::keepalive;
@@ -117,6 +117,10 @@ impl Driver {
                     .handle(now, Input::Identity(IdentityInput::NotTls { stream }));
             }
             What::Data(bytes) => _ = self.core.handle(now, Input::StreamData { stream, bytes }),
+            What::Progress => {
+                let progress = ExtendedInput::StreamProgress { stream: stream.0 };
+                self.core.handle(now, progress.into());
+            }
             What::Ended => _ = self.core.handle(now, Input::StreamEnded { stream }),
             What::Failed(failure) => {
                 self.streams.abort(stream);

@@ -12,7 +12,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::greeting::{self, Greeting};
 use super::tls::{Tls, TlsSocket};
 use crate::error::describe;
-use crate::sockets::{TcpStream, disable_nagle};
+use crate::sockets::{TcpStream, send_promptly};
 
 /// Maximum number of unfinished handshakes. At this limit the oldest is closed, so that idle
 /// connections cannot keep members out.
@@ -111,7 +111,7 @@ async fn examine(tls: &Tls, mut socket: TcpStream) -> io::Result<Arrival> {
     if !matches!(socket.peek(&mut first).await, Ok(1)) || first != [TLS_FIRST_BYTE] {
         return Ok(Arrival::Plain(socket));
     }
-    disable_nagle(&socket);
+    send_promptly(&socket);
     Ok(Arrival::Secure(Box::new(
         Box::pin(greeting::accept(tls, socket)).await?,
     )))

@@ -71,6 +71,13 @@ impl<M: Member> RaftGroup<M> {
         match waiting_callers.entry(key) {
             Entry::Occupied(it) if it.get().len() >= RETRIES_MAX => back(Answer::Busy.encode()),
             Entry::Occupied(mut it) => it.get_mut().push(self.in_doubt_if_dropped(back)),
+            // `Busy` would make the member retry, and its lock renewals would wait behind that.
+            Entry::Vacant(_) if !proposal.has_commands() && self.member.is_overfull() => {
+                back(Answer::encode_refusal(&thane::Error::overloaded(
+                    "ordered messages that a voter may still need fill the leader's topic_memory; \
+                     bring back or remove the missing voter, or raise that setting",
+                )));
+            }
             Entry::Vacant(it) => match self.proposals.try_send(proposal) {
                 Ok(()) => _ = it.insert(vec![self.in_doubt_if_dropped(back)]),
                 Err(_full) => back(Answer::Busy.encode()),

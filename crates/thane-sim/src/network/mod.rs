@@ -329,6 +329,25 @@ impl Network {
         Some(done.since(now))
     }
 
+    pub(crate) fn limits_bandwidth(&self, from: HostId, to: HostId) -> bool {
+        self.quality.bandwidth.is_some()
+            || self
+                .effects(from, to)
+                .any(|(_, fault)| matches!(fault.effect, Effect::Bandwidth(_)))
+    }
+
+    /// The time until a piece of a stream has passed the path's bandwidth-limited links.
+    pub(crate) fn piece_delay(
+        &mut self,
+        now: Time,
+        from: HostId,
+        to: HostId,
+        bytes: usize,
+    ) -> Duration {
+        self.through_lines(now, from, to, bytes + HEADER_BYTES, false)
+            .unwrap_or_default()
+    }
+
     pub(crate) fn packet_fate(
         &mut self,
         rng: &mut SimRng,
@@ -394,12 +413,8 @@ impl Network {
         now: Time,
         from: HostId,
         to: HostId,
-        bytes: usize,
     ) -> Duration {
-        let mut delay = self
-            .through_lines(now, from, to, bytes, false)
-            .unwrap_or_default();
-        delay += self.delay(rng, from, to);
+        let mut delay = self.delay(rng, from, to);
         let mut again = Duration::from_millis(200);
         // Ten losses in a row would be an outage, not loss.
         for _ in 0..10 {

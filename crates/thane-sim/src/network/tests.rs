@@ -250,8 +250,8 @@ fn a_limited_link_serializes_packets_and_drops_on_overflow() {
         }
     );
     // A stream waits instead.
-    let delay = network.stream_delay(&mut SimRng::new(1, "test", 1), now, A, B, 10_000);
-    assert_eq!(delay, 150 * MS + 5 * MS);
+    let delay = network.piece_delay(now, A, B, 10_000 - HEADER_BYTES);
+    assert_eq!(delay, 150 * MS);
 }
 
 #[test]

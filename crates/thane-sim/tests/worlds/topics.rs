@@ -4,6 +4,9 @@ mod aging;
 mod cluster;
 mod cursors;
 mod definitions;
+mod flood;
+mod memory;
+mod pressure;
 mod rebuild;
 
 use std::time::Duration;

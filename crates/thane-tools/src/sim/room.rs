@@ -7,6 +7,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::Duration;
 
+use thane::memory::{control_groups, kilobytes};
 use thane_sim::lab::Setup;
 use thane_term::output::{CommandResult, Failure, complain};
 
@@ -135,7 +136,10 @@ fn below(root: &Path) -> Option<Room> {
             "the data size limit (ulimit -d)",
         ),
         (
-            control_group(root, &read("proc/self/cgroup")),
+            control_groups(root)
+                .iter()
+                .map(|group| group.limit.saturating_sub(group.used))
+                .min(),
             "the cgroup or container limit",
         ),
         (
@@ -150,60 +154,6 @@ fn below(root: &Path) -> Option<Room> {
         })
     });
     rooms.min_by_key(|room| room.bytes)
-}
-
-/// Parses a line such as `MemAvailable:   12345 kB` into bytes.
-fn kilobytes(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace()
-        .next()?
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(1024)
-}
-
-/// Returns the free memory in this process's tightest cgroup (v1 or v2). Cached files can be
-/// dropped, so they count as free.
-fn control_group(root: &Path, own: &str) -> Option<u64> {
-    let mut rooms = Vec::new();
-    for line in own.lines() {
-        let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(kind), Some(path)) = (parts.next(), parts.next(), parts.next()) else {
-            continue;
-        };
-        let (top, limit, used, cached) = match kind {
-            "" => (
-                "sys/fs/cgroup",
-                "memory.max",
-                "memory.current",
-                "inactive_file ",
-            ),
-            kind if kind.split(',').any(|one| one == "memory") => (
-                "sys/fs/cgroup/memory",
-                "memory.limit_in_bytes",
-                "memory.usage_in_bytes",
-                "total_inactive_file ",
-            ),
-            _ => continue,
-        };
-        // In a container, the path may be the host's. Only the root group exists then, and it is
-        // the container's own.
-        for group in Path::new(path.trim_start_matches('/')).ancestors() {
-            let folder = root.join(top).join(group);
-            let text = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
-            let number = |name: &str| text(name).trim().parse::<u64>().ok();
-            let Some(limit) = number(limit) else { continue };
-            let stat = text("memory.stat");
-            let cached = stat
-                .lines()
-                .find_map(|line| line.strip_prefix(cached)?.trim().parse::<u64>().ok());
-            let used = number(used)
-                .unwrap_or(0)
-                .saturating_sub(cached.unwrap_or(0));
-            rooms.push(limit.saturating_sub(used));
-        }
-    }
-    rooms.into_iter().min()
 }
 
 #[cfg(test)]

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::wire;
 
-use super::link::{Frame, Link, Opening, SILENCE_MAX, Sent, Violation, first_sequence};
+use super::link::{
+    Frame, Link, Opening, SILENCE_MAX, Sent, Violation, encode_frames, first_sequence,
+};
 use super::messages::{CallError, Intent, Message, Notification, PING, Pong, Request, Transfer};
 use super::outbound::{Caller, Delivery};
 use super::quota::{CALLS_MAX, Quota};
@@ -287,7 +289,7 @@ impl Cells {
             return false;
         };
         link.send(Frame::Shutdown);
-        while let Some(message) = link.poll(cx.now(), &mut Vec::new()) {
+        while let Some(message) = link.poll(cx.now(), &mut Vec::new()).map(encode_frames) {
             _ = cx.answer(stream, &message);
         }
         self.drop_client(cx, stream);
@@ -659,7 +661,11 @@ impl Cells {
         stream: StreamId,
     ) -> Option<Vec<u8>> {
         let mut progress = Vec::new();
-        let message = self.inbound.link(stream)?.poll(cx.now(), &mut progress)?;
+        let message = self
+            .inbound
+            .link(stream)?
+            .poll(cx.now(), &mut progress)
+            .map(encode_frames)?;
         for sent in progress {
             let (Sent::Chunk { call, .. } | Sent::End { call }) = sent;
             if let Some(&id) = self

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Byte, Form, Last, Most, Reader, Wire, Writer, wire};
-use thiserror::Error;
+use thane_wire::wire::{self, Byte, Last, Most, wire};
 
-use super::link::{FRAMES_MAX, Frame};
 use crate::layers::kv::Digests;
+pub use crate::layers::link::CallError;
+use crate::layers::link::{FRAMES_MAX, Frame, Microseconds, Outcome};
 use crate::trust::grant::Role;
 
 /// The service that the layer itself provides. It responds with a [`Pong`].
@@ -78,21 +78,6 @@ pub struct Request {
     pub body: Bytes,
     /// How long to wait for new contacts if none of the current contacts is reachable.
     pub retry_for: Duration,
-}
-
-/// The reason a call to another cell failed.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[non_exhaustive]
-pub enum CallError {
-    /// The request was not executed, so it is safe to retry.
-    #[error("{0}")]
-    Unreached(String),
-    /// The request was sent, and may have been executed.
-    #[error("no response was received; the request may still have been executed")]
-    Uncertain,
-    /// The cell executed the request and returned this error.
-    #[error("{0}")]
-    Failed(String),
 }
 
 impl CallError {
@@ -245,7 +230,6 @@ wire! {
     }
     enum Intent { 1 LookUp, 2 Compare(digests), 3 Call { cell, members, link: Last } }
     struct Request { cell, service: Byte, body, retry_for: Microseconds }
-    enum CallError { 1 Unreached(reason), 2 Uncertain, 3 Failed(reason) }
     struct Pong { live, failed }
     enum Command {
         1 Call { id, request },
@@ -260,41 +244,6 @@ wire! {
         1 Called { stream, service: Byte, body },
         2 Abandoned { stream },
         3 Ended { id, answer: Outcome, took: Microseconds }
-    }
-}
-
-/// Encoded as a success flag, followed by the response or the error.
-pub(super) struct Outcome;
-
-impl Form<Result<Bytes, CallError>> for Outcome {
-    fn write(outcome: &Result<Bytes, CallError>, w: &mut Writer<'_>) {
-        match outcome {
-            Ok(body) => body.write(w.bool(true)),
-            Err(error) => error.write(w.bool(false)),
-        }
-    }
-
-    fn read(
-        r: &mut Reader<'_>,
-        field: &'static str,
-    ) -> Result<Result<Bytes, CallError>, DecodeError> {
-        Ok(if r.bool(field)? {
-            Ok(Wire::read(r, field)?)
-        } else {
-            Err(Wire::read(r, field)?)
-        })
-    }
-}
-
-pub(super) struct Microseconds;
-
-impl Form<Duration> for Microseconds {
-    fn write(span: &Duration, w: &mut Writer<'_>) {
-        w.uint(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
-    }
-
-    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Duration, DecodeError> {
-        r.u64(field).map(Duration::from_micros)
     }
 }
 

@@ -130,7 +130,7 @@ impl Replica {
     pub(super) fn compare(&mut self, cx: &mut LayerContext<'_>, contents: &Contents) {
         // A peer would copy the part that has arrived so far, and then need a slow comparison for
         // the rest.
-        if self.keys_to_copy() > 0 {
+        if self.keys_to_copy() > 0 || self.comparisons.defer(cx) {
             self.comparisons.schedule.skip();
         } else if self.comparisons.schedule.is_due(cx.now()) {
             let asked = if self.anti_entropy.is_complete {
@@ -292,7 +292,7 @@ impl Replica {
         theirs: Digests,
     ) {
         self.anti_entropy.differs.get_or_insert(cx.now());
-        if self.is_comparing() {
+        if self.is_comparing() || self.comparisons.defer(cx) {
             return;
         }
         let wants_vector = theirs.contents == contents.digest()

@@ -579,6 +579,7 @@ impl Replica {
                     bytes: part.to_bytes(),
                     is_whole: matches!(part, Part::Change { .. }),
                     known_by: &[],
+                    is_fed: false,
                 }
             });
         cx.counters().kv_changes_sent += copies;

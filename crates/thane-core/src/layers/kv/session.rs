@@ -161,6 +161,10 @@ impl Replica {
         {
             return self.compare_soon(cx);
         }
+        let mut sessions = self.comparisons.sessions.values();
+        if !id.deletes && sessions.any(|it| it.wanted.contains(&WriteRef { hash, dot: id.dot })) {
+            return;
+        }
         // Descending to the key finds the writes that this write replaces.
         let mut pending: VecDeque<Step> = [Step::Descend(HashRange::around(hash))].into();
         if !id.deletes {

@@ -1,16 +1,22 @@
 //! The bookkeeping of anti-entropy sessions. Only the side that opens a session keeps state.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::schedule::AntiEntropySchedule;
 use crate::api::output::StreamId;
 use crate::layer::{LayerContext, Talk};
+use crate::util::time::Time;
+
+/// Maximum time that slow transfers defer a comparison. They may never stop.
+const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 
 /// The sessions that this member has opened, and the schedule that repeats a session that failed.
 #[derive(Debug)]
 pub(crate) struct Comparisons<Session> {
     pub(crate) schedule: AntiEntropySchedule,
     pub(crate) sessions: BTreeMap<StreamId, Session>,
+    deferred_since: Option<Time>,
 }
 
 /// A message on a session's stream.
@@ -27,11 +33,24 @@ impl<Session> Default for Comparisons<Session> {
         Self {
             schedule: AntiEntropySchedule::default(),
             sessions: BTreeMap::new(),
+            deferred_since: None,
         }
     }
 }
 
 impl<Session> Comparisons<Session> {
+    /// Returns whether a comparison should wait, and schedules it if so. During a slow transfer, it
+    /// would find the same data missing, and send it over the same line again.
+    pub(crate) fn defer(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        let since = self.deferred_since.take().unwrap_or(cx.now());
+        let should_wait = cx.is_receiving_slowly() && cx.now().since(since) < DEFERRAL_MAX;
+        if should_wait {
+            self.deferred_since = Some(since);
+            self.schedule.extend(cx);
+        }
+        should_wait
+    }
+
     /// Opens a session. If the member is gone or has too many sessions, a different member is tried
     /// later.
     pub(crate) fn open(

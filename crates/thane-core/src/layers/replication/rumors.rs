@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::timer;
 use crate::layer::LayerContext;
 use crate::layers::stop::{Progress, Rule, Turn};
+use crate::membership::capabilities::Capabilities;
 use crate::util::time::Time;
 
 /// Maximum number of rumors that a member spreads concurrently. Beyond that, the oldest are left to
@@ -78,6 +79,8 @@ pub(crate) struct Encoded<'a> {
     pub(crate) is_whole: bool,
     /// Members that already have the rumor.
     pub(crate) known_by: &'a [String],
+    /// Whether members that have feeds get the update in that way instead.
+    pub(crate) is_fed: bool,
 }
 
 impl<Id, Body> Default for Rumors<Id, Body> {
@@ -103,6 +106,11 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
     /// The count and total bytes of the rumors that originated at this member.
     pub(crate) fn ours(&self) -> (usize, usize) {
         self.ours
+    }
+
+    /// The IDs of the rumors that are still spreading, in order, starting at `first`.
+    pub(crate) fn ids_from(&self, first: Id) -> impl Iterator<Item = &Id> {
+        self.by_id.range(first..).map(|(id, _)| id)
     }
 
     /// Returns a rumor that is still spreading, with its hop count.
@@ -276,6 +284,18 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         &mut self,
         cx: &mut LayerContext<'_>,
         header: Vec<u8>,
+        encode: impl FnMut(&Rumor<Id, Body>, Turn, u32) -> Encoded<'a>,
+    ) -> u64 {
+        self.fair_round(cx, header, |_| 0, encode)
+    }
+
+    /// Like [`Rumors::round`], but groups of rumors take turns, so that a backlog in one group does
+    /// not delay another.
+    pub(crate) fn fair_round<'a>(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        header: Vec<u8>,
+        group_of: impl Fn(&Id) -> u64,
         mut encode: impl FnMut(&Rumor<Id, Body>, Turn, u32) -> Encoded<'a>,
     ) -> u64 {
         self.round_is_set = false;
@@ -287,19 +307,29 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
         }
         let members = cx.live();
         let mut packets = Packets::new(targets, header, cx.room());
+        let names = packets.to.iter().map(|(name, _)| name);
+        packets.fed = names
+            .filter(|name| cx.is_capable(name, Capabilities::FEEDS))
+            .cloned()
+            .collect();
         let mut chances: Vec<_> = self.hot.iter().map(|_| cx.random_fraction()).collect();
         let mut copies = 0;
         let mut ended = Vec::new();
-        for (
-            number,
-            Hot {
+        let mut counts = BTreeMap::new();
+        let mut queue = Vec::with_capacity(self.hot.len());
+        for (number, hot) in &mut self.hot {
+            let rank = counts.entry(group_of(&hot.rumor.id)).or_insert(0);
+            *rank += 1;
+            queue.push((*rank, number, hot));
+        }
+        queue.sort_by_key(|(rank, ..)| *rank);
+        for (_, number, hot) in queue {
+            let Hot {
                 rumor,
                 rule,
                 progress,
                 ..
-            },
-        ) in &mut self.hot
-        {
+            } = hot;
             let turn = rule.turn(*progress, members, chances.pop().unwrap_or_default());
             let (Turn::Send(count) | Turn::Offer(count)) = turn else {
                 ended.push(*number);
@@ -327,6 +357,8 @@ impl<Id: Ord + Clone, Body> Rumors<Id, Body> {
 #[derive(Debug)]
 struct Packets {
     to: Vec<(Arc<str>, Vec<Vec<u8>>)>,
+    /// The targets that have feeds.
+    fed: Vec<Arc<str>>,
     header: Vec<u8>,
     room: usize,
 }
@@ -337,7 +369,12 @@ impl Packets {
             .into_iter()
             .map(|target| (target, vec![header.clone()]))
             .collect();
-        Self { to, header, room }
+        Self {
+            to,
+            fed: Vec::new(),
+            header,
+            room,
+        }
     }
 
     /// Adds a part for up to `most` targets. Returns the number of targets that will have the part,
@@ -345,7 +382,9 @@ impl Packets {
     fn add(&mut self, part: &Encoded<'_>, most: u32) -> Option<u32> {
         let count = self.to.len().min(most as usize);
         for (target, packets) in &mut self.to[..count] {
-            if part.known_by.iter().any(|member| **member == **target) {
+            if part.known_by.iter().any(|member| **member == **target)
+                || part.is_fed && self.fed.contains(target)
+            {
                 continue;
             }
             if packets

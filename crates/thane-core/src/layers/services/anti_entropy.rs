@@ -276,7 +276,7 @@ impl Replica {
         theirs: u64,
         notifies: bool,
     ) {
-        if self.is_comparing() {
+        if self.is_comparing() || self.comparisons.defer(cx) {
             self.comparisons.schedule.extend(cx);
             return;
         }
@@ -289,7 +289,9 @@ impl Replica {
 
     /// Fetches an announced change, along with all of its owner's earlier changes.
     pub(super) fn fetch(&mut self, cx: &mut LayerContext<'_>, from: &str, id: ChangeId) {
-        if self.comparisons.sessions.len() < FETCHES_MAX {
+        let sessions = &self.comparisons.sessions;
+        let is_running = sessions.values().any(|it| it.about.as_ref() == Some(&id));
+        if sessions.len() < FETCHES_MAX && !is_running {
             self.open(cx, from, &Part::Show(Arc::clone(&id.0)), Some(id), None);
         } else {
             self.comparisons.schedule.extend(cx);

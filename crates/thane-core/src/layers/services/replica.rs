@@ -275,6 +275,7 @@ impl Replica {
                     bytes: part.to_bytes(),
                     is_whole: matches!(part, Part::Update { .. }),
                     known_by: &[],
+                    is_fed: false,
                 }
             });
         cx.counters().services_changes_sent += copies;

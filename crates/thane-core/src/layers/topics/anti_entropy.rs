@@ -13,6 +13,8 @@ use thane_wire::CollectExt;
 
 use super::authority::is_group_name;
 use super::batch::MessageBatch;
+use super::endorsements::Endorsement;
+use super::feeds::FlowId;
 use super::forgetting::Compared;
 use super::keys::{Claim, ClaimResult, Signed, Trust};
 use super::limits::{
@@ -20,9 +22,9 @@ use super::limits::{
 };
 use super::log::{KnownMessages, Slice, Stamps};
 use super::messages::{DO_NOT_FORWARD, Digests, Lists, MessageRange, Part, SyncMessage};
-use super::settings::Token;
 use super::{Topic, Topics, send_parts};
 use crate::api::notice::Level;
+use crate::api::output::StreamId;
 use crate::compat::v0_1_1::keeps_writers;
 use crate::layer::LayerContext;
 
@@ -30,13 +32,17 @@ use crate::layer::LayerContext;
 const QUERIED_PUBLISHERS_MAX: usize = 16;
 
 /// Fetches batches that do not fit in a packet.
-pub(super) fn fetch(cx: &mut LayerContext<'_>, from: &str, wanted: MessageRange) {
+pub(super) fn fetch(
+    cx: &mut LayerContext<'_>,
+    from: &str,
+    wanted: MessageRange,
+) -> Option<StreamId> {
     let turn = SyncMessage {
         wanted: vec![wanted],
         ..SyncMessage::default()
     };
     // If too many streams are open, another offer will come soon.
-    _ = cx.open(from, &turn.encode());
+    cx.open(from, &turn.encode()).ok()
 }
 
 impl SyncMessage {
@@ -95,6 +101,15 @@ impl Topics {
             .shared()
             .flat_map(|(id, topic)| topic.log.gaps().map(move |gap| (*id, gap)));
         for (id, (sender, numbers)) in gaps.take(QUERIED_PUBLISHERS_MAX) {
+            if self.feeds.is_being_fed(
+                &FlowId {
+                    topic: id,
+                    sender: sender.clone(),
+                },
+                cx.now(),
+            ) {
+                continue;
+            }
             send_parts(
                 cx,
                 &sender.member,
@@ -144,7 +159,8 @@ impl Topics {
             send_parts(cx, by, self.confirmation());
             self.digests_matched(cx);
         } else {
-            let turn = self.overview(cx, theirs, false);
+            let mut turn = self.overview(cx, theirs, false);
+            self.sign_turn(cx, by, &mut turn);
             // If too many streams are open, the member will retry.
             _ = cx.open(by, &turn.encode());
         }
@@ -290,7 +306,8 @@ impl Topics {
             self.merge_endorsement(cx, endorsement);
         }
         self.compare_keys(cx, &received, &mut answer);
-        let has_advanced = self.accept_fetched(cx, &received);
+        let life = self.life;
+        let has_advanced = self.accept_supplied(cx, &received);
         // Peers list topics or keys only together with, or after, any definitions that differ.
         if received.topics.is_some() || received.known_claims.is_some() {
             self.caught_up_on_stream(cx);
@@ -305,47 +322,34 @@ impl Topics {
         for wanted in &received.wanted {
             batches.extend(self.wanted(wanted));
         }
-        let mut room = TURN_BYTES_MAX;
-        let mut publishers = Vec::new();
-        for batch in batches {
-            let token = self
-                .by_id
-                .get(&batch.id.topic)
-                .map_or(Token::None, |topic| topic.settings.token);
-            let batch = batch.with_current_token(token, cx.keyring());
-            if !answer.batches.is_empty() && batch.whole.len() > room {
-                answer.has_more = true;
-                break;
-            }
-            room = room.saturating_sub(batch.whole.len());
-            answer.batches.push(batch.whole.clone());
-            publishers.push(batch.id.sender.member.clone());
-        }
-        publishers.extend(answer.claims.iter().map(|(_, claim)| claim.member.clone()));
-        answer.trailer.endorsements = self.endorsements_for(cx, &publishers);
+        self.supply(cx, &received, batches, &mut answer);
         // Start another comparison as long as each comparison brings new messages.
         if received.has_more && has_advanced {
             answer.digests = Some(self.digests(cx));
         }
-        (!answer.is_empty()).then_some(answer)
+        if answer.is_empty() {
+            return None;
+        }
+        self.sign_turn(cx, &received.trailer.feeds.by, &mut answer);
+        // After a rollback, this member needs batches whose numbers it knows. No feed sends those.
+        answer.trailer.feeds.can_follow &= self.life == life;
+        Some(answer)
     }
 
-    /// Accepts the batches in an anti-entropy message. Returns whether this member now lacks fewer
-    /// messages.
-    fn accept_fetched(&mut self, cx: &mut LayerContext<'_>, received: &SyncMessage) -> bool {
+    /// Accepts batches from a stream. `endorsements` are all that the peer has for them, if it sent
+    /// any list. Returns whether fewer messages are missing now.
+    pub(super) fn accept_fetched(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        batches: &[Arc<MessageBatch>],
+        endorsements: Option<&[Endorsement]>,
+    ) -> bool {
         let taken = cx.counters().topic_posts_taken;
-        // Copy the bytes, since a slice would keep the whole message in memory.
-        let batches = received
-            .batches
-            .iter()
-            .map(|whole| MessageBatch::read(&Bytes::copy_from_slice(whole)));
-        let batches: Vec<_> = batches.filter_map(Result::ok).map(Arc::new).collect();
-        let proofs = self.accept_all(cx, &batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
+        let proofs = self.accept_all(cx, batches, None, &vec![DO_NOT_FORWARD; batches.len()]);
         let caught_up = cx.counters().topic_posts_taken - taken;
-        cx.counters().topic_posts_caught_up += caught_up;
         // If the list of endorsements is full, the peer may have more.
-        let is_conclusive =
-            cx.requires_identities() && received.trailer.endorsements.len() < TURN_ENDORSEMENTS_MAX;
+        let is_conclusive = cx.requires_identities()
+            && endorsements.is_some_and(|all| all.len() < TURN_ENDORSEMENTS_MAX);
         let unverified = batches
             .iter()
             .zip(proofs)
@@ -517,7 +521,17 @@ impl Topics {
                 )
             });
         }
-        let missing = topic.log.compare(&merged.current, now);
+        let mut missing = topic.log.compare(&merged.current, now);
+        // The newest messages of a busy topic are always in flight.
+        missing.retain(|(sender, numbers)| {
+            let flow = FlowId {
+                topic: id,
+                sender: sender.clone(),
+            };
+            topic.log.is_gap(sender, numbers)
+                || !self.feeds.is_caught_up(&flow)
+                || !self.feeds.is_being_fed(&flow, now)
+        });
         let has_advanced = topic.log.end() > end;
         let is_new_era = topic.log.era() > era;
         let brought_nothing = topic.log.is_conclusive(slice)

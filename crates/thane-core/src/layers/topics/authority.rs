@@ -18,6 +18,7 @@ pub(super) use self::discovery::Discovery;
 use super::Topics;
 use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, messages_of};
 use super::execute::unknown_topic;
+use super::feeds::FlowId;
 use super::keys::{KeySeed, OwnKey, Signed};
 use super::limits::BATCH_MESSAGES_MAX;
 use super::messages::DO_NOT_FORWARD;
@@ -303,10 +304,16 @@ impl Topics {
                 })
             }
             Request::Release { batches, spreads } => {
+                let mut is_congested = false;
                 for batch in batches {
+                    let flow = FlowId {
+                        topic: batch.topic,
+                        sender: Sender::authority(batch.group),
+                    };
                     self.release(cx, batch, spreads)?;
+                    is_congested |= self.is_congested(&flow);
                 }
-                Ok(if spreads && self.is_congested() {
+                Ok(if spreads && is_congested {
                     Reply::Crowded
                 } else {
                     Reply::Done

@@ -91,6 +91,8 @@ pub(crate) struct MessageBatch {
     pub(crate) origins: Vec<Origin>,
     /// The encoded batch.
     pub(crate) whole: Bytes,
+    /// For how many milliseconds other members had kept the batch when it arrived here.
+    pub(crate) age: u64,
 }
 
 /// The content of a batch, without its ID and time.
@@ -283,7 +285,14 @@ impl MessageBatch {
             previous_digest,
             origins,
             whole,
+            age: 0,
         }
+    }
+
+    /// Decodes a copy of a batch, since a slice would keep the surrounding message in memory.
+    pub(crate) fn received(whole: &[u8], age: u64) -> Result<Arc<Self>, DecodeError> {
+        let batch = Self::read(&Bytes::copy_from_slice(whole))?;
+        Ok(Arc::new(Self { age, ..batch }))
     }
 
     /// Decodes a batch, without [checking its token](MessageBatch::is_proven).
@@ -358,6 +367,7 @@ impl MessageBatch {
             previous_digest,
             origins,
             whole: whole.clone(),
+            age: 0,
         })
     }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::command::REDEFINED;
+use super::feeds::Burst;
 use super::log::Log;
 use super::messages::Packet;
 use super::registry::{Change, Definition, Used};
@@ -302,6 +303,8 @@ impl Topics {
             last_arrival,
             is_archived: false,
             stall: None,
+            burst: Burst::default(),
+            last_read: None,
         }
     }
 }

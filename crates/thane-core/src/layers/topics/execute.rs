@@ -8,6 +8,7 @@ use super::batch::{BatchId, Content, MessageBatch, Proof, Sender, ShortId, is_to
 use super::command::{
     Cursor, Moved, OVERLAP, REDEFINED, StartAt, Summary, TopicAnswer, TopicCommand,
 };
+use super::feeds::FlowId;
 use super::forgetting::Compared;
 use super::generations::{self, Generations};
 use super::keys::{KeySeed, OwnKey, PublicKey, Signed};
@@ -61,6 +62,7 @@ impl Topics {
                 for (key, value) in &rows {
                     self.restore(cx, key, value)?;
                 }
+                self.enforce_budget(cx, Some(cx.own_name()));
                 TopicAnswer::Done
             }
             TopicCommand::Keep => {
@@ -330,7 +332,11 @@ impl Topics {
                  conflict"
             )));
         }
-        if self.is_congested() {
+        let flow = FlowId {
+            topic: id,
+            sender: sender.clone(),
+        };
+        if self.budget.is_full(cx)? || self.is_congested(&flow) || self.must_wait(cx, &flow) {
             return Ok(TopicAnswer::Busy);
         }
         if self
@@ -458,12 +464,11 @@ impl Topics {
             self.begin_generation(cx);
         }
         let id = self.id_to_use(name)?;
-        if self
-            .by_id
-            .get_mut(&id)
-            .is_some_and(|topic| topic.log.trim(cx.now()))
-        {
-            self.persistence.topic_changed(id);
+        if let Some(topic) = self.by_id.get_mut(&id) {
+            topic.last_read = Some(cx.now());
+            if topic.log.trim(cx.now()) {
+                self.persistence.topic_changed(id);
+            }
         }
         Ok(id)
     }

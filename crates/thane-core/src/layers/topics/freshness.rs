@@ -3,6 +3,9 @@
 //! Only the definitions are judged. Messages may still be in transit, and subscribers receive them
 //! as they arrive.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use super::command::TopicCommand;
 use super::messages::Part;
 use super::{Topics, timer};
@@ -21,12 +24,26 @@ const JUDGED: Judged = Judged {
 
 /// The freshness of a member's topic definitions, which any thread can read. Clones are cheap.
 #[derive(Debug, Clone, Default)]
-pub struct View(Published);
+pub struct View {
+    freshness: Published,
+    is_overfull: Arc<AtomicBool>,
+}
 
 impl View {
     /// Returns whether the definitions are loading, current or stale. `now` is on the node's clock.
     pub fn freshness(&self, now: Time) -> Freshness {
-        self.0.at(now)
+        self.freshness.at(now)
+    }
+
+    /// Whether the memory budget has been [full](super::Pressure::is_full) for long, or is far
+    /// exceeded.
+    #[doc(hidden)]
+    pub fn is_overfull(&self) -> bool {
+        self.is_overfull.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_overfull(&self, is_overfull: bool) {
+        self.is_overfull.store(is_overfull, Ordering::Relaxed);
     }
 }
 
@@ -51,7 +68,7 @@ impl Topics {
     /// Updates the judge, and publishes its verdict.
     pub(super) fn with_judge(&mut self, update: impl FnOnce(&mut Judge, Judged)) {
         update(&mut self.judge, JUDGED);
-        self.view.0.set(self.judge.verdict());
+        self.view.freshness.set(self.judge.verdict());
     }
 
     /// Asks a few more peers to compare, because the exchange after a join may have gone to a dead

@@ -111,6 +111,7 @@ impl Drawn {
             0 => Part::Batch {
                 hops: self.number() as u32,
                 whole: self.bytes(),
+                age: 0,
             },
             1 => {
                 let id = BatchId {

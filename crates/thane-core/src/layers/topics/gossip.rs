@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use thane_wire::{DecodeError, wire};
 
 use super::batch::{BatchId, MessageBatch, ShortId, proofs};
+use super::feeds::{Candidate, FlowId, Head, Offerer};
 use super::keys::Signed;
 use super::limits::{OURS_BYTES_MAX, OURS_MAX, UNRESOLVED_MAX, UNRESOLVED_TIME};
 use super::log::Insertion;
@@ -20,6 +20,7 @@ use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Encoded, PeerState, REQUEST_TIMEOUT, ROUND_PACKETS_MAX, Rumor};
 use crate::layers::stop::Turn;
+use crate::membership::capabilities::Capabilities;
 use crate::util::encoded;
 use crate::util::time::Time;
 
@@ -27,6 +28,15 @@ use crate::util::time::Time;
 /// fraction (1/n) of the gossip interval. The wait is short, so that other members are still
 /// offering the batch.
 const SHORT_TIMEOUT_DIVISOR: u32 = 4;
+/// A topic with this many batches in the gossip queue can add another, even if the queue is full.
+const QUIET_BATCHES_MAX: usize = 3;
+
+/// A batch in the gossip queue.
+#[derive(Debug)]
+pub(super) struct Rumored {
+    batch: Arc<MessageBatch>,
+    pub(super) is_for_older_members: bool,
+}
 
 impl Topics {
     // ---- batches ----
@@ -46,7 +56,7 @@ impl Topics {
     }
 
     /// Whether a batch is in its topic's log, or is held as an early batch.
-    fn has_batch(&self, id: &BatchId, numbers: &Range<u64>) -> bool {
+    pub(super) fn has_batch(&self, id: &BatchId, numbers: &Range<u64>) -> bool {
         self.has_early(id)
             || self
                 .by_id
@@ -155,12 +165,18 @@ impl Topics {
         };
         topic.last_arrival = now;
         self.persistence.topic_changed(id.topic);
+        let is_new = batch.age == 0 && self.feeds.source_of(&id.flow()).is_some();
         topic
             .log
-            .is_loading_history(by.is_none() && hops == DO_NOT_FORWARD);
+            .is_loading_history(by.is_none() && hops == DO_NOT_FORWARD && !is_new);
+        self.budget.add(batch);
         let taken = topic.log.insert(batch, now);
         let expires_in = topic.log.expires_in(now);
-        for waited in topic.log.take_waited() {
+        let unblocked = topic.log.take_waited();
+        if !unblocked.is_empty() {
+            self.feeds.topic_changed(id.topic);
+        }
+        for waited in unblocked {
             cx.measure(Measure::TopicWait, waited.as_secs_f64());
         }
         self.schedule_trim(cx, expires_in);
@@ -173,19 +189,13 @@ impl Topics {
             Insertion::TooEarly => return self.restart_comparisons(cx),
             Insertion::Delivered => self.notify_subscribers(id.topic),
             Insertion::Blocked(missing) => {
-                if let Some(by) = by {
+                if let Some(by) = by.filter(|_| !self.feeds.is_being_fed(&id.flow(), now)) {
                     self.request_missing(cx, id, missing, by);
                 }
             }
         }
         cx.counters().topic_posts_taken += 1;
-        let hops = announced.unwrap_or(hops);
-        if hops != DO_NOT_FORWARD
-            && let Some(topic) = self.by_id.get(&id.topic)
-        {
-            self.rumors
-                .begin(cx, rumor(batch), topic.rule(batch.whole.len()), by, hops);
-        }
+        self.spread(cx, batch, by, announced.unwrap_or(hops));
         self.restart_comparisons(cx);
     }
 
@@ -248,14 +258,12 @@ impl Topics {
     ) -> Result<(), DecodeError> {
         let mut batches = Vec::new();
         let mut all_hops = Vec::new();
+        let mut heads = Vec::new();
         let mut state = PeerState::Current;
         for part in parts {
             match part {
-                Part::Batch { hops, whole } => {
-                    // Copy the bytes, since a slice would keep the whole packet in memory.
-                    batches.push(Arc::new(MessageBatch::read(&Bytes::copy_from_slice(
-                        &whole,
-                    ))?));
+                Part::Batch { hops, whole, age } => {
+                    batches.push(MessageBatch::received(&whole, age)?);
                     all_hops.push(next_hop(hops));
                 }
                 Part::Offer {
@@ -280,6 +288,11 @@ impl Topics {
                 }
                 Part::Ask(wanted) => self.handle_request(cx, by, &wanted),
                 Part::Compare(theirs) => self.handle_compare(cx, by, theirs),
+                Part::Head(head) => _ = self.receive_head(cx, by, head),
+                Part::Seek(flow) => {
+                    let topic = self.by_id.get(&flow.topic);
+                    heads.extend(topic.map(|topic| Part::Head(Head::of(flow, &topic.log))));
+                }
                 Part::Behind => state = PeerState::Behind,
                 Part::Same => {
                     self.discovery.digests_matched(by);
@@ -290,6 +303,7 @@ impl Topics {
             }
         }
         self.accept_all(cx, &batches, Some(by), &all_hops);
+        send_parts(cx, by, &heads);
         Ok(())
     }
 
@@ -311,21 +325,61 @@ impl Topics {
             self.rumors.duplicate_received(&id, Some(by));
             return;
         }
-        let is_short = size < cx.room() / 2;
+        let is_short = size + PACKET_OVERHEAD <= cx.room();
+        if self.is_left_to_feed(cx, by, &id.flow(), &numbers, size)
+            || self.fetches.values().any(|it| *it == id)
+        {
+            return;
+        }
         let timeout = if is_short {
             cx.config().gossip_interval / SHORT_TIMEOUT_DIVISOR
         } else {
             REQUEST_TIMEOUT
         };
         let wanted = MessageRange::new(id.topic, &id.sender, numbers);
-        if !self.rumors.request(id, next_hop(hops), cx.now(), timeout) {
+        if !self
+            .rumors
+            .request(id.clone(), next_hop(hops), cx.now(), timeout)
+        {
             return;
         }
         if is_short {
             send_parts(cx, by, &[Part::Ask(wanted)]);
-        } else {
-            anti_entropy::fetch(cx, by, wanted);
+        } else if let Some(stream) = anti_entropy::fetch(cx, by, wanted) {
+            self.fetches.insert(stream, id);
         }
+    }
+
+    /// Returns whether a feed will bring an offered batch, and starts one for a large batch.
+    fn is_left_to_feed(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        by: &str,
+        flow: &FlowId,
+        numbers: &Range<u64>,
+        size: usize,
+    ) -> bool {
+        let is_large = size + PACKET_OVERHEAD > cx.room();
+        if !is_large && !self.feeds.replace_rumors(flow) {
+            return false;
+        }
+        let offerer = if *flow.sender.member == *by {
+            Offerer::Publisher
+        } else {
+            Offerer::Holder
+        };
+        let candidate = Candidate {
+            name: by.into(),
+            numbers: numbers.clone(),
+            offerer,
+        };
+        if cx.is_capable(by, Capabilities::FEEDS)
+            && self.consider_source(cx, flow, candidate).is_some()
+        {
+            return true;
+        }
+        self.cancel_search(flow, numbers.start);
+        self.feeds.is_being_fed(flow, cx.now())
     }
 
     /// Sends the batches that a member has requested. A batch that does not fit in a packet is
@@ -339,7 +393,8 @@ impl Topics {
                 .rumors
                 .get(&batch.id)
                 .map_or(DO_NOT_FORWARD, |(_, hops)| hops);
-            let part = part_of(&batch, hops, room);
+            let age = self.age_of(cx, &batch).unwrap_or_default();
+            let part = part_of(&batch, hops, age, room);
             cx.counters().topic_posts_sent += u64::from(matches!(part, Part::Batch { .. }));
             send_parts(cx, by, &[part]);
         }
@@ -359,11 +414,22 @@ impl Topics {
 
     // ---- rounds ----
 
-    /// Returns whether this member's own batches fill the gossip queue, so that publishing must
-    /// wait.
-    pub(super) fn is_congested(&self) -> bool {
+    /// Returns whether a flow has to wait, because it helps to fill the gossip queue with this
+    /// member's own batches.
+    pub(super) fn is_congested(&self, flow: &FlowId) -> bool {
         let (batches, bytes) = self.rumors.ours();
-        batches >= OURS_MAX || bytes >= OURS_BYTES_MAX
+        if batches < OURS_MAX && bytes < OURS_BYTES_MAX || self.feeds.replace_rumors(flow) {
+            return false;
+        }
+        let first = BatchId {
+            topic: flow.topic,
+            sender: flow.sender.clone(),
+            first: 0,
+        };
+        self.rumors
+            .ids_from(first)
+            .nth(QUIET_BATCHES_MAX)
+            .is_some_and(|id| id.flow() == *flow)
     }
 
     /// Runs a gossip round, which sends new batches to a few members.
@@ -372,12 +438,15 @@ impl Topics {
         // Voters already have the batches that the authority has sequenced.
         let voters = self.card().map(|card| card.voters).unwrap_or_default();
         let header = Packet::bundle(&cx.own_name());
-        let copies = self
-            .rumors
-            .round(cx, header, |Rumor { body: batch, .. }, turn, hops| {
+        let copies = self.rumors.fair_round(
+            cx,
+            header,
+            |id| id.topic,
+            |Rumor { body, .. }, turn, hops| {
+                let batch = &body.batch;
                 let part = header_part(batch, hops, room).unwrap_or_else(|| match turn {
                     Turn::Offer(_) => offer(batch, hops),
-                    _ => part_of(batch, hops, room),
+                    _ => part_of(batch, hops, batch.age, room),
                 });
                 let bytes = encoded(|out| wire::write_part(&part, out));
                 let known_by = if batch.id.sender.group().is_some() {
@@ -389,16 +458,21 @@ impl Topics {
                     bytes,
                     is_whole: matches!(part, Part::Batch { .. }),
                     known_by,
+                    is_fed: body.is_for_older_members,
                 }
-            });
+            },
+        );
         cx.counters().topic_posts_sent += copies;
     }
 }
 
-pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Arc<MessageBatch>> {
+pub(super) fn rumor(batch: &Arc<MessageBatch>) -> Rumor<BatchId, Rumored> {
     Rumor {
         id: batch.id.clone(),
-        body: Arc::clone(batch),
+        body: Rumored {
+            batch: Arc::clone(batch),
+            is_for_older_members: false,
+        },
         size: batch.whole.len(),
     }
 }
@@ -408,11 +482,12 @@ fn next_hop(hops: u32) -> u32 {
 }
 
 /// Returns a batch as a packet part, or an offer if it does not fit.
-fn part_of(batch: &MessageBatch, hops: u32, room: usize) -> Part {
+fn part_of(batch: &MessageBatch, hops: u32, age: u64, room: usize) -> Part {
     if batch.whole.len() + PACKET_OVERHEAD <= room {
         Part::Batch {
             hops,
             whole: batch.whole.clone(),
+            age,
         }
     } else {
         offer(batch, hops)

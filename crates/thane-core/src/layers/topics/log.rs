@@ -7,6 +7,8 @@
 mod anti_entropy;
 pub(crate) mod disk;
 mod eras;
+mod eviction;
+mod feed;
 mod forgotten;
 mod gaps;
 mod read;
@@ -23,6 +25,9 @@ pub(crate) use self::anti_entropy::{KnownMessages, Slice};
 use self::disk::Disk;
 use self::eras::Eras;
 pub(crate) use self::eras::Stamps;
+use self::eviction::Evictions;
+pub(crate) use self::eviction::{ENTRY_BYTES, Pins};
+pub(crate) use self::feed::{Backlog, Next};
 pub use self::read::{Delivery, GapReason, SequencedBy};
 use super::batch::{MessageBatch, Sender, ShortId};
 use super::limits::{GAPS_MAX, MESSAGE_COST, WAITING_MAX};
@@ -36,7 +41,7 @@ pub(crate) const WITHOUT_HISTORY: u64 = 1 << 63;
 
 /// How long trimmed messages remain for subscribers and members that are in the middle of fetching
 /// them. They use at most as much memory as the history.
-const LINGER: Duration = Duration::from_secs(10);
+pub(crate) const LINGER: Duration = Duration::from_secs(10);
 /// Maximum number of ranges of trimmed positions that are remembered as history.
 const HISTORY_MAX: usize = 64;
 
@@ -59,6 +64,8 @@ pub(crate) struct Log {
     lingering_bytes: u64,
     /// The total bytes and count of the remaining messages.
     held: (u64, u64),
+    /// The number of those messages that have been [dropped](EntryKind::Dropped).
+    dropped: u64,
     /// The positions of trimmed messages that this member had fetched as history.
     trimmed_history: IntervalSet,
     /// The generation of new entries. See [`super::generations`].
@@ -91,6 +98,12 @@ pub(crate) struct Log {
     epoch: u64,
     /// When this member received the topic's definition, as Unix time in milliseconds.
     since: u64,
+    /// The cost of all entries so far, including those that are gone.
+    appended_bytes: u64,
+    /// The birth and the index of each entry that arrived with an age, and so may expire before the
+    /// entries ahead of it.
+    aged: BTreeSet<(i64, u64)>,
+    evictions: Evictions,
     eras: Eras,
     disk: Disk,
 }
@@ -110,12 +123,19 @@ struct PublisherState {
     /// All messages before this number were delivered, unless the topic has no order.
     delivered: u64,
     /// Batches in the history, by their first number.
-    batches: BTreeMap<u64, Arc<MessageBatch>>,
+    batches: BTreeMap<u64, Retained>,
     /// When the publisher's newest message was written.
     newest: u64,
     /// The last [era](eras) in which the publisher was running, or some member retained its
     /// messages.
     era: u32,
+}
+
+#[derive(Debug)]
+struct Retained {
+    batch: Arc<MessageBatch>,
+    /// The index of its entry, unless it is waiting for a dependency.
+    index: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -127,6 +147,8 @@ struct BlockedBatch {
 #[derive(Debug)]
 struct Entry {
     position: u64,
+    /// The cost of all earlier entries.
+    offset: u64,
     /// When the entry was added, as Unix time in milliseconds on the clock of its generation.
     at: u64,
     /// The same time on the current clock, which may have been changed since. Time during which the
@@ -145,6 +167,8 @@ enum EntryKind {
     /// A batch that arrived after it was declared lost. It is not delivered, but other members can
     /// fetch it.
     Late(Arc<MessageBatch>),
+    /// The positions of a batch that expired or was evicted before the entries ahead of it.
+    Dropped(u64),
     Gap {
         sender: Option<Sender>,
         count: u64,
@@ -165,6 +189,16 @@ pub(crate) enum Insertion {
 }
 
 impl PublisherState {
+    fn retain(&mut self, batch: &Arc<MessageBatch>) {
+        self.batches.insert(
+            batch.id.first,
+            Retained {
+                batch: Arc::clone(batch),
+                index: None,
+            },
+        );
+    }
+
     /// The first number that is still in the history.
     fn retained_from(&self) -> u64 {
         let first = self
@@ -222,7 +256,15 @@ impl Entry {
         match &self.kind {
             EntryKind::Batch(batch) => batch.payloads.len() as u64,
             EntryKind::Late(_) => 0,
+            EntryKind::Dropped(count) => *count,
             EntryKind::Gap { .. } => 1,
+        }
+    }
+
+    fn dropped(&self) -> u64 {
+        match self.kind {
+            EntryKind::Dropped(count) => count,
+            _ => 0,
         }
     }
 
@@ -231,20 +273,17 @@ impl Entry {
         self.position + self.length()
     }
 
-    /// The milliseconds until the entry is older than `age`.
-    fn expires_in(&self, now: i64, age: i64) -> i64 {
+    /// When the entry would have arrived if no other member had kept it first.
+    fn born(&self) -> i64 {
         self.arrived
-            .saturating_add(age)
-            .saturating_sub(now)
-            .max(0)
-            .saturating_add(1)
+            .saturating_sub_unsigned(self.batch().map_or(0, |batch| batch.age))
     }
 
     /// The batch, whether it was delivered or late.
     fn batch(&self) -> Option<&Arc<MessageBatch>> {
         match &self.kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => Some(batch),
-            EntryKind::Gap { .. } => None,
+            EntryKind::Gap { .. } | EntryKind::Dropped(_) => None,
         }
     }
 
@@ -261,7 +300,7 @@ impl Entry {
     }
 }
 
-fn cost(batch: &MessageBatch) -> u64 {
+pub(crate) fn cost(batch: &MessageBatch) -> u64 {
     batch.whole.len() as u64 + MESSAGE_COST * (batch.payloads.len() as u64 + 1)
 }
 
@@ -369,7 +408,7 @@ impl Log {
     /// batches.
     pub(crate) fn held(&self) -> (u64, u64, u64) {
         (
-            self.held.1.min(self.keep.messages),
+            (self.held.1 - self.dropped).min(self.keep.messages),
             self.held.0,
             self.waiting as u64,
         )
@@ -412,12 +451,12 @@ impl Log {
         if order != Order::None && batch.id.first < publisher.delivered {
             // The batch was declared lost, and later messages have been delivered. Other members
             // may still want it.
-            publisher.batches.insert(batch.id.first, Arc::clone(batch));
+            publisher.retain(batch);
             self.append(EntryKind::Late(Arc::clone(batch)), now);
             return Insertion::Duplicate;
         }
         publisher.newest = publisher.newest.max(batch.time);
-        publisher.batches.insert(batch.id.first, Arc::clone(batch));
+        publisher.retain(batch);
         if publisher.known.ranges().len() > GAPS_MAX {
             self.give_up_first_gap(&batch.id.sender, now);
         }
@@ -495,9 +534,12 @@ impl Log {
 
     /// The publishers with this short name. There is almost always just one.
     fn of(&self, sender: u32) -> impl Iterator<Item = &PublisherState> {
-        let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter()
+        self.senders_named(sender)
             .filter_map(|publisher| self.senders.get(publisher))
+    }
+
+    pub(crate) fn senders_named(&self, short: u32) -> impl Iterator<Item = &Sender> {
+        self.by_short.get(&short).into_iter().flatten()
     }
 
     fn wait(&mut self, waiting: BlockedBatch, missing: ShortId) {
@@ -593,21 +635,39 @@ impl Log {
         // missed it.
         let is_old = match &kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => batch.time < self.since,
-            EntryKind::Gap { .. } => true,
+            EntryKind::Gap { .. } | EntryKind::Dropped(_) => true,
         };
         let is_history = self.is_loading_history && is_old;
         let arrived = at.cast_signed();
         let entry = Entry {
             position: self.next,
+            offset: 0,
             at,
             arrived,
             generation: self.generation,
             is_history,
             kind,
         };
-        self.next += entry.length();
+        self.push(entry);
+    }
+
+    fn push(&mut self, mut entry: Entry) {
+        let index = self.first + self.entries.len() as u64;
+        if let Some(MessageBatch { id, .. }) = entry.batch().map(|batch| &**batch)
+            && let Some(publisher) = self.senders.get_mut(&id.sender)
+            && let Some(retained) = publisher.batches.get_mut(&id.first)
+        {
+            retained.index = Some(index);
+        }
+        if entry.born() < entry.arrived {
+            self.aged.insert((entry.born(), index));
+        }
+        entry.offset = self.appended_bytes;
+        self.appended_bytes += entry.cost();
+        self.next = entry.end();
         self.held.0 += entry.cost();
         self.held.1 += entry.length();
+        self.dropped += entry.dropped();
         self.entries.push_back(entry);
     }
 
@@ -619,8 +679,8 @@ impl Log {
             .senders
             .get(sender)
             .and_then(|publisher| publisher.batches.range(..first).next_back());
-        let before = before.filter(|(_, batch)| batch.numbers().end == first);
-        before.map(|(_, batch)| batch.digest()).unwrap_or_default()
+        let before = before.filter(|(_, it)| it.batch.numbers().end == first);
+        before.map(|(_, it)| it.batch.digest()).unwrap_or_default()
     }
 
     /// The causal dependencies of the next message: the latest messages that nothing else depends
@@ -647,7 +707,7 @@ impl Log {
             .senders
             .get(&batch.id.sender)
             .and_then(|publisher| publisher.batches.get(&batch.id.first));
-        if retained.is_some_and(|stored| stored.whole == batch.whole) {
+        if retained.is_some_and(|stored| stored.batch.whole == batch.whole) {
             return Vec::new();
         }
         let mut others = self.batches(&batch.id.sender, &batch.numbers());
@@ -667,7 +727,7 @@ impl Log {
         for other in others {
             publisher.batches.remove(&other.id.first);
         }
-        publisher.batches.insert(batch.id.first, Arc::clone(batch));
+        publisher.retain(batch);
         publisher.known.add(batch.numbers());
         self.changed(&batch.id.sender);
         self.append(EntryKind::Late(Arc::clone(batch)), now);

@@ -10,6 +10,7 @@ use thane_wire::wire::{self, Last, Maybe, Most, Nested, Plain, Reader, Wire, Wri
 
 use super::batch::{BatchHeader, BatchId, Sender};
 use super::endorsements::Endorsement;
+use super::feeds::{FLOWS_MAX, FlowId, Head};
 use super::keys::{Claim, PublicKey};
 use super::limits::{
     CLAIMS_MAX, MEMBERS_MAX, SENDERS_MAX, TOPICS_MAX, TURN_CLAIMS_MAX, TURN_ENDORSEMENTS_MAX,
@@ -40,8 +41,12 @@ pub(crate) enum Packet {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// A batch, with its hop count.
-    Batch { hops: u32, whole: Bytes },
+    /// A batch, with its hop count and its age in milliseconds.
+    Batch {
+        hops: u32,
+        whole: Bytes,
+        age: u64,
+    },
     /// An offer of a batch, with its message count and size in bytes.
     Offer {
         hops: u32,
@@ -50,7 +55,10 @@ pub(crate) enum Part {
         size: u32,
     },
     /// The header of a batch whose messages were sent early.
-    Release { hops: u32, header: BatchHeader },
+    Release {
+        hops: u32,
+        header: BatchHeader,
+    },
     /// A request for messages.
     Ask(MessageRange),
     /// A request to compare digests.
@@ -58,9 +66,15 @@ pub(crate) enum Part {
     /// The digests are the same.
     Same,
     /// A verdict on the receiver's key, or a request for a verdict on the sender's key.
-    Key { verdict: KeyVerdict, key: PublicKey },
+    Key {
+        verdict: KeyVerdict,
+        key: PublicKey,
+    },
     /// Precedes [`Part::Same`] if the sender's definitions are not current.
     Behind,
+    Head(Head),
+    /// A request for the [`Head`] of a flow.
+    Seek(FlowId),
 }
 
 /// A message about a member's signing key.
@@ -113,14 +127,16 @@ mod kind {
 
 wire! {
     enum Part {
-        1 Batch { hops, whole },
+        1 Batch { hops, whole, age: Last },
         2 Offer { hops, id, count, size },
         3 Ask(range),
         4 Compare(digests),
         5 Same,
         6 Release { hops, header },
         7 Key { verdict, key },
-        8 Behind
+        8 Behind,
+        9 Head(head),
+        10 Seek(flow)
     }
     enum KeyVerdict { 0 Requested, 1 Doubted, 2 Trusted }
     struct MessageRange { topic, sender, numbers }
@@ -137,7 +153,8 @@ wire! {
         claims: Most<TURN_CLAIMS_MAX, Nested<2>>,
         trailer: Last
     } => is_bounded
-    struct Trailer { endorsements: Most<TURN_ENDORSEMENTS_MAX>, lists: Last<Maybe<Plain>> }
+    struct Trailer { endorsements: Most<TURN_ENDORSEMENTS_MAX>, lists: Last<Maybe<Plain>>, feeds: Last }
+    struct FeedTrailer { by, can_follow, ages: Most<LIST_MAX>, heads: Most<FLOWS_MAX> }
     struct Lists[3..] { is_second_known, is_second_claims, topics: Most<TOPICS_MAX, Nested<4>> }
     struct Slice { index, count } => is_valid
     struct Stamps { era, ages }
@@ -210,6 +227,21 @@ pub(crate) struct Trailer {
     pub(crate) endorsements: Vec<Endorsement>,
     /// `None` if the message has no lists, or comes from a release that does not forget.
     pub(crate) lists: Option<Lists>,
+    /// It can be encoded only after `lists`.
+    pub(crate) feeds: FeedTrailer,
+}
+
+/// What members that have feeds add to a [`SyncMessage`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct FeedTrailer {
+    /// The sender's name.
+    pub(crate) by: String,
+    /// Whether the sender accepts `heads` instead of batches.
+    pub(crate) can_follow: bool,
+    /// The age of each batch, in milliseconds.
+    pub(crate) ages: Vec<u64>,
+    /// Messages that the receiver is missing, and should get through a feed.
+    pub(crate) heads: Vec<Head>,
 }
 
 /// Describes the lists [`SyncMessage::known`] and [`SyncMessage::known_claims`].
@@ -287,6 +319,7 @@ mod tests {
             Part::Batch {
                 hops: 2,
                 whole: Bytes::from_static(b"batch"),
+                age: 0,
             },
             Part::Offer {
                 hops: 1,
@@ -414,6 +447,7 @@ mod tests {
             trailer: Trailer {
                 endorsements: Vec::new(),
                 lists,
+                feeds: FeedTrailer::default(),
             },
             ..turn.clone()
         };

@@ -12,13 +12,14 @@ use thane_wire::{DecodeError, Error};
 use super::command::{ON_DISK, ORIGINAL_NAME};
 use super::keys::OwnKey;
 use super::limits::TOPICS_MAX;
-use super::log::disk::{self, ENTRY, ERA, FORGOTTEN, LogRow, NEXT, SENDER};
+use super::log::disk::{self, ENTRY, ERA, EVICTED, FORGOTTEN, LogRow, NEXT, SENDER};
 use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics};
 use crate::api::notice::Level;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
+use crate::util::time::Time;
 
 /// Maximum backlog of unwritten changes. Beyond it, deleted topics' rows stay on disk and are
 /// skipped on restore.
@@ -158,6 +159,13 @@ impl Topics {
         self.by_id
             .values_mut()
             .for_each(|topic| topic.log.keep_on_disk(true));
+        for (id, _) in self
+            .by_id
+            .iter()
+            .filter(|(_, topic)| topic.log.has_evicted())
+        {
+            self.persistence.topic_changed(*id);
+        }
         for id in damaged {
             self.persistence.topic_deleted(id);
             self.persistence.topic_changed(id);
@@ -251,6 +259,7 @@ impl Topics {
                         .is_some_and(|topic| topic.log.written())
                 {
                     self.to_notify.insert(id);
+                    self.feeds.topic_changed(id);
                 }
             }
             if !was_healthy {
@@ -288,7 +297,13 @@ impl Topics {
     }
 
     /// Restores a row of a topic's log, unless the topic is gone. `key` excludes the row's kind.
-    fn restore_log_row(&mut self, kind: u8, key: &[u8], value: &Bytes) -> Result<(), DecodeError> {
+    fn restore_log_row(
+        &mut self,
+        now: Time,
+        kind: u8,
+        key: &[u8],
+        value: &Bytes,
+    ) -> Result<(), DecodeError> {
         let (id, row) = LogRow::read(kind, key).ok_or(DecodeError::Truncated)?;
         let Some(Topic { log, .. }) = self.by_id.get_mut(&id) else {
             return Ok(());
@@ -304,6 +319,7 @@ impl Topics {
             LogRow::Sender(sender) => log.restore_sender(&sender, value),
             LogRow::Forgotten(digest) => log.restore_forgotten(digest, value),
             LogRow::Era => log.restore_era(value),
+            LogRow::Evicted => log.restore_evicted(value, now),
             LogRow::Next => log.restore_next(value),
         }
     }
@@ -341,7 +357,9 @@ impl Topics {
             row::DEFINITION => Definition::read(r, "definition")
                 .map(|definition| _ = self.define(cx, &definition, false)),
             row::MEMBER => self.members.restore(&String::from_utf8_lossy(name), r),
-            ENTRY | SENDER | FORGOTTEN | ERA | NEXT => self.restore_log_row(*kind, name, value),
+            ENTRY | SENDER | FORGOTTEN | ERA | EVICTED | NEXT => {
+                self.restore_log_row(cx.now(), *kind, name, value)
+            }
             // Ignore unknown rows, since later releases still write every row that this release
             // reads.
             _ => Ok(()),

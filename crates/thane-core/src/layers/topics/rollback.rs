@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::batch::{MessageBatch, Sender};
+use super::feeds::FlowId;
 use super::keys::Signed;
 use super::messages::{DO_NOT_FORWARD, MessageRange, Part, SyncMessage};
 use super::{PACKET_OVERHEAD, Topics, send_parts};
@@ -43,6 +44,40 @@ impl Topics {
         end: u64,
     ) -> Option<MessageRange> {
         let next = self.by_id.get(&id).filter(|topic| topic.next < end)?.next;
+        self.recover_from_rollback(cx, id, sender, next)
+    }
+
+    /// Like [`Topics::detect_rollback`], but also if this member has since used the numbers again.
+    /// `digest` is that of the peer's batch that ends at `end`, if the peer retains it.
+    pub(super) fn detect_fork(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        flow: &FlowId,
+        end: u64,
+        digest: &Bytes,
+    ) -> Option<MessageRange> {
+        let FlowId { topic, sender } = flow;
+        let log = &self
+            .by_id
+            .get(topic)
+            .filter(|_| self.is_own_publisher(cx, sender))?
+            .log;
+        let is_comparable =
+            !digest.is_empty() && log.retained(sender).contains(&end.saturating_sub(1));
+        if is_comparable && log.digest_before(sender, end) != digest {
+            return self.recover_from_rollback(cx, *topic, sender, end);
+        }
+        self.detect_rollback(cx, *topic, sender, end)
+    }
+
+    /// Returns the messages before `next` that have to be compared.
+    fn recover_from_rollback(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        id: u64,
+        sender: &Sender,
+        next: u64,
+    ) -> Option<MessageRange> {
         if !self.is_own_publisher(cx, sender) {
             return None;
         }
@@ -123,6 +158,7 @@ fn send_batch(cx: &mut LayerContext<'_>, to: &str, batch: &Arc<MessageBatch>) {
             &[Part::Batch {
                 hops: DO_NOT_FORWARD,
                 whole: batch.whole.clone(),
+                age: 0,
             }],
         );
     } else {

@@ -376,6 +376,9 @@ keys! {
         "Gossip with all members equally, instead of preferring nearby members.";
     DISABLE_TOPICS: Bool = "disable_topics", flag(Storage, "disable-topics") =>
         "Do not participate in topics.";
+    TOPIC_MEMORY: PositiveInt = "topic_memory", flag(Storage, "topic-memory") =>
+        "Maximum memory for the messages of all topics, in MiB. The default is a quarter of the \
+         machine's memory, or of the container's limit.";
     DISABLE_KV: Bool = "disable_kv", flag(Storage, "disable-kv") =>
         "Do not replicate the key-value store.";
     VALIDATE_NODE_NAMES: Bool = "validate_node_names" =>

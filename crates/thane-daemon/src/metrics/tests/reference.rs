@@ -105,6 +105,9 @@ async fn every_metric() -> String {
         },
     );
     operator::write(&mut text, &thane::access::Status::default());
+    let mut pressure = thane::topics::Pressure::default();
+    pressure.lags.push(thane::topics::Lag::default());
+    crate::metrics::topics::write(&mut text, &pressure);
     identity::write(
         &mut text,
         &identity::State::default(),

@@ -359,7 +359,22 @@ async fn add_topics(node: &Node, diagnosis: &mut Diagnosis) {
         .unwrap_or_default()
         .into_iter()
         .collect_set();
-    let differ = topics.into_iter().filter(|topic| topic.differs > 0);
+    let pressure = node.topic_pressure().await.unwrap_or_default();
+    if pressure.is_full {
+        diagnosis
+            .topics_full
+            .insert("bytes".to_owned(), pressure.memory_bytes);
+    }
+    for lag in &pressure.lags {
+        let key = format!("{} {}", lag.topic, lag.member);
+        diagnosis.topics_behind.insert(key.clone(), lag.messages);
+        diagnosis.topics_delayed.insert(key, lag.delay.as_secs());
+    }
+    // A member that is catching up explains the difference.
+    let is_explained = |topic: &str| pressure.lags.iter().any(|lag| *lag.topic == *topic);
+    let differ = topics
+        .into_iter()
+        .filter(|topic| topic.differs > 0 && !is_explained(&topic.name));
     diagnosis.topics_differ = differ
         .map(|topic| (topic.name, topic.differs))
         .collect_map();

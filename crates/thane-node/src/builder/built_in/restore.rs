@@ -1,5 +1,7 @@
 //! Creates the core with its layers, and restores their persisted state before any other input.
 
+use std::path::Path;
+
 use thane_core::identity::Mode;
 use thane_core::kv::{self, Kv};
 use thane_core::operator::{self, Operator};
@@ -14,7 +16,7 @@ use crate::recorded_node::RecordedNode;
 use crate::recorder::Opened;
 use crate::secure::Tls;
 use crate::storage::{Changes, Storage};
-use crate::{Builder, identity};
+use crate::{Builder, identity, memory};
 
 /// Approximate maximum size of the rows in one restore command.
 const COMMAND_BYTES: usize = 256 << 10;
@@ -71,6 +73,11 @@ impl Builder {
             .random()
             .map_err(|_unavailable| StartError::NoRandomness)?;
         let mut startup = Startup::new(&config, Time::ZERO, self.host.unix_ms(), key_seed);
+        if config.topics {
+            startup.topic_memory = settings
+                .topic_memory
+                .or_else(|| Some(memory::limit(Path::new("/"))? / 4));
+        }
         startup.join_timeout = self.join_timeout;
         startup.operator_keys =
             Access::checked_keys(&settings.operator_keys).map_err(|_too_many| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use thane_core::kv::command::{Action, Edit};
 use thane_core::topics::authority::{Card, Request};
 use thane_core::topics::command::TopicCommand;
-use thane_core::{Config, Freshness, Replay, calls};
+use thane_core::{Config, Freshness, Replay};
 use thane_sim::check::contents;
 use thane_sim::{Crash, HostId, Quality, World};
 

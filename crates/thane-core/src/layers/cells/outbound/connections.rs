@@ -16,7 +16,7 @@ use crate::api::output::StreamId;
 use crate::context::fleet::StreamFault;
 use crate::layer::LayerContext;
 use crate::layers::cells::link::{
-    Frame, Link, Opening, RoundTrip, SILENCE_MAX, Violation, first_sequence,
+    Frame, Link, Opening, RoundTrip, SILENCE_MAX, Violation, encode_frames, first_sequence,
 };
 use crate::layers::cells::messages::{CallError, Intent, Message, Request};
 use crate::layers::cells::{CELLS_MAX, Cells, STREAMS_MAX};
@@ -88,7 +88,10 @@ impl Outbound {
         now: Time,
         stream: StreamId,
     ) -> Option<Vec<u8>> {
-        self.session_mut(stream)?.link.poll(now, &mut Vec::new())
+        self.session_mut(stream)?
+            .link
+            .poll(now, &mut Vec::new())
+            .map(encode_frames)
     }
 
     fn session(&self, stream: StreamId) -> Option<&Session> {

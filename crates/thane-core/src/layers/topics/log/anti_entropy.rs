@@ -102,7 +102,11 @@ impl Log {
             .map(|(sender, publisher)| KnownMessages {
                 sender: sender.clone(),
                 numbers: publisher.known.clone(),
-                retained_from: publisher.retained_from(),
+                retained_from: if self.has_evicted() {
+                    1
+                } else {
+                    publisher.retained_from()
+                },
             })
             .collect()
     }
@@ -215,7 +219,14 @@ impl Log {
                     .get(sender)
                     .is_some_and(|known| known.has_any(&batch.numbers()))
             };
-            batches.extend(publisher.batches.values().filter(is_missing).cloned());
+            batches.extend(
+                publisher
+                    .batches
+                    .values()
+                    .map(|it| &it.batch)
+                    .filter(is_missing)
+                    .cloned(),
+            );
         }
         batches.sort_by_key(|batch| (batch.time, batch.id.first));
         batches
@@ -256,8 +267,7 @@ impl Log {
 
     /// Returns the batches with these numbers from the publisher with this short name.
     pub(crate) fn batches_of(&self, sender: u32, numbers: &Range<u64>) -> Vec<Arc<MessageBatch>> {
-        let same: &[Sender] = self.by_short.get(&sender).map_or(&[], Vec::as_slice);
-        same.iter()
+        self.senders_named(sender)
             .flat_map(|publisher| self.batches(publisher, numbers))
             .collect()
     }
@@ -270,11 +280,11 @@ impl Log {
             .batches
             .range(..numbers.start)
             .next_back()
-            .map(|(_, batch)| batch);
+            .map(|(_, it)| &it.batch);
         let within = publisher
             .batches
             .range(numbers.clone())
-            .map(|(_, batch)| batch);
+            .map(|(_, it)| &it.batch);
         before
             .into_iter()
             .chain(within)

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::mem;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use thane_wire::wire::{Reader, Wire, Writer};
@@ -42,6 +41,7 @@ mod kind {
     pub(super) const LATE: u8 = 1;
     pub(super) const TRIMMED: u8 = 2;
     pub(super) const LOST: u8 = 3;
+    pub(super) const DROPPED: u8 = 4;
 }
 
 /// The placeholder generation for rows in the first format, which did not store a generation.
@@ -52,6 +52,9 @@ pub(in crate::layers::topics) const ENTRY: u8 = b'e';
 pub(in crate::layers::topics) const SENDER: u8 = b's';
 /// The row that holds the log's era, unless that is 0.
 pub(in crate::layers::topics) const ERA: u8 = b'g';
+/// The row that exists while the log has evicted messages. It has a format version, and the first
+/// evicted position or `u64::MAX`.
+pub(in crate::layers::topics) const EVICTED: u8 = b'i';
 /// The known numbers of a forgotten publisher.
 pub(in crate::layers::topics) const FORGOTTEN: u8 = b'h';
 /// The row that holds an empty log's next position.
@@ -78,7 +81,7 @@ fn numbered_key(kind: u8, topic: u64, number: u64) -> Vec<u8> {
 
 /// Deletes all rows of a topic.
 pub(in crate::layers::topics) fn forget(topic: u64, changes: &mut Changes) {
-    for kind in [ENTRY, ERA, FORGOTTEN, SENDER, NEXT] {
+    for kind in [ENTRY, ERA, EVICTED, FORGOTTEN, SENDER, NEXT] {
         changes.remove_all(&topic_key(kind, topic));
     }
 }
@@ -105,7 +108,9 @@ pub(in crate::layers::topics) fn clear(topic: u64, rows: &[(Bytes, Bytes)], chan
 
 impl Entry {
     fn write(&self, w: &mut Writer<'_>) {
-        let mut head = |kind: u8| _ = w.array(6).uint(kind).uint(self.position).uint(self.at);
+        let age = self.batch().map_or(0, |batch| batch.age);
+        let fields = 6 + usize::from(age > 0);
+        let mut head = |kind: u8| _ = w.array(fields).uint(kind).uint(self.position).uint(self.at);
         match &self.kind {
             EntryKind::Batch(batch) | EntryKind::Late(batch) => {
                 head(if matches!(self.kind, EntryKind::Late(_)) {
@@ -114,6 +119,10 @@ impl Entry {
                     kind::BATCH
                 });
                 w.bytes(&batch.whole).nil();
+            }
+            EntryKind::Dropped(count) => {
+                head(kind::DROPPED);
+                w.uint(*count).nil();
             }
             EntryKind::Gap { sender, count, why } => {
                 head(if *why == GapReason::Trimmed {
@@ -129,6 +138,9 @@ impl Entry {
             }
         }
         w.uint(self.generation);
+        if age > 0 {
+            w.uint(age);
+        }
     }
 
     fn read(value: &Bytes) -> Result<Self, DecodeError> {
@@ -139,14 +151,24 @@ impl Entry {
         let at = r.u64("at")?;
         let kind = match kind {
             kind::BATCH | kind::LATE => {
-                let whole = Bytes::copy_from_slice(r.bytes("batch")?.unwrap_or_default());
+                let whole = r.bytes("batch")?.unwrap_or_default();
                 r.skip()?;
-                let batch = Arc::new(MessageBatch::read(&whole)?);
+                let (_generation, age) = if fields > 6 {
+                    <(u32, u64)>::read(&mut r.clone(), "age")?
+                } else {
+                    (0, 0)
+                };
+                let batch = MessageBatch::received(whole, age)?;
                 if kind == kind::BATCH {
                     EntryKind::Batch(batch)
                 } else {
                     EntryKind::Late(batch)
                 }
+            }
+            kind::DROPPED => {
+                let count = r.u32("count")?;
+                r.skip()?;
+                EntryKind::Dropped(count.into())
             }
             kind::TRIMMED | kind::LOST => {
                 let count = r.u64("count")?;
@@ -171,6 +193,7 @@ impl Entry {
         // New subscribers skip entries from before the restart.
         Ok(Self {
             position,
+            offset: 0,
             at,
             arrived: at.cast_signed(),
             generation,
@@ -238,6 +261,7 @@ impl Log {
     fn resubmit(&mut self) {
         self.disk.submitted = self.disk.has;
         self.disk.is_era_changed = true;
+        self.evictions.is_changed = true;
         self.disk.forgotten = self.eras.forgotten.publishers().collect_set();
         self.disk.changed = self.senders.keys().cloned().collect_set();
     }
@@ -283,6 +307,15 @@ impl Log {
         changes: &mut Changes,
         room: usize,
     ) -> bool {
+        if mem::take(&mut self.evictions.is_changed) {
+            let key = topic_key(EVICTED, topic);
+            if self.has_evicted() {
+                let from = self.evictions.from.unwrap_or(u64::MAX);
+                changes.put_with(&key, |w| _ = w.uint(1_u8).uint(from));
+            } else {
+                changes.remove_one(&key);
+            }
+        }
         if self.disk.removed < self.first {
             changes.remove(
                 &numbered_key(ENTRY, topic, 0),
@@ -372,25 +405,25 @@ impl Log {
                 "the entries of a topic are not consecutive",
             ));
         }
-        self.next = entry.end();
-        self.held.0 += entry.cost();
-        self.held.1 += entry.length();
         if let Some(batch) = entry.batch() {
             let publisher = self.sender(&batch.id.sender);
             publisher.known.add(batch.numbers());
             publisher.newest = publisher.newest.max(batch.time);
-            publisher.batches.insert(batch.id.first, Arc::clone(batch));
+            publisher.retain(batch);
             if matches!(entry.kind, EntryKind::Batch(_)) {
                 publisher.delivered = publisher.delivered.max(batch.numbers().end);
                 self.advance_frontier(batch);
             }
         }
-        self.entries.push_back(entry);
+        self.push(entry);
         self.is_restored = true;
         let end = self.first + self.entries.len() as u64;
         self.disk.submitted = end;
         self.disk.has = end;
-        self.disk.removed = self.first;
+        // The rows of entries that were evicted during the restore still have to be deleted.
+        if !self.has_evicted() {
+            self.disk.removed = self.first;
+        }
         Ok(())
     }
 
@@ -405,6 +438,21 @@ impl Log {
             self.next = self.next.max(next);
         }
         self.is_restored = true;
+        Ok(())
+    }
+
+    pub(in crate::layers::topics) fn restore_evicted(
+        &mut self,
+        value: &Bytes,
+        now: Time,
+    ) -> Result<(), DecodeError> {
+        let mut r = Reader::new(value);
+        r.u64("version")?;
+        let from = r
+            .u64("position")?
+            .min(self.evictions.from.unwrap_or(u64::MAX));
+        self.evictions.set_from((from < u64::MAX).then_some(from));
+        self.inherit_eviction(now);
         Ok(())
     }
 
@@ -449,9 +497,16 @@ impl Log {
     /// Sets the arrival times of restored entries. `age` returns the age of a time on a given
     /// generation's clock.
     pub(in crate::layers::topics) fn ages(&mut self, now: Time, age: impl Fn(u32, u64) -> u64) {
+        if self.has_evicted() {
+            self.inherit_eviction(now);
+        }
         let now = self.clock(now).cast_signed();
-        for entry in &mut self.entries {
+        self.aged.clear();
+        for (index, entry) in (self.first..).zip(&mut self.entries) {
             entry.arrived = now.saturating_sub_unsigned(age(entry.generation, entry.at));
+            if entry.born() < entry.arrived {
+                self.aged.insert((entry.born(), index));
+            }
         }
     }
 
@@ -514,6 +569,7 @@ pub(in crate::layers::topics) enum LogRow {
     Sender(Sender),
     Forgotten(u64),
     Era,
+    Evicted,
     Next,
 }
 
@@ -533,6 +589,7 @@ impl LogRow {
                 })
             }
             (ERA, []) => Self::Era,
+            (EVICTED, []) => Self::Evicted,
             (NEXT, []) => Self::Next,
             _ => return None,
         };

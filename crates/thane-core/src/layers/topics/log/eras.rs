@@ -281,7 +281,7 @@ impl Log {
             .filter_map(|sender| self.senders.get(sender))
             .flat_map(|it| it.batches.values());
         let dependencies = batches
-            .flat_map(|batch| &batch.causal_deps)
+            .flat_map(|it| &it.batch.causal_deps)
             .filter_map(|id| self.by_short.get(&id.sender));
         let running = self
             .senders
@@ -331,7 +331,7 @@ impl Log {
             {
                 publisher
                     .batches
-                    .retain(|_, batch| batch.numbers().end > *first);
+                    .retain(|_, it| it.batch.numbers().end > *first);
                 unseen.insert(sender.clone());
             }
         }

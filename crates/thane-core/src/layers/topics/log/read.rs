@@ -104,7 +104,7 @@ impl Entry {
         match &self.kind {
             EntryKind::Batch(batch) if self.is_history => batch.time >= time,
             EntryKind::Batch(batch) => batch.time.max(self.at) >= time,
-            EntryKind::Late(_) | EntryKind::Gap { .. } => false,
+            EntryKind::Late(_) | EntryKind::Gap { .. } | EntryKind::Dropped(_) => false,
         }
     }
 }
@@ -155,6 +155,8 @@ impl Log {
             .entries
             .get(self.lingering)
             .map_or(self.next, |entry| entry.position);
+        // Starting at an evicted message makes the first read report the gap.
+        let first = first.min(self.evictions.from.unwrap_or(first));
         first.max(self.next.saturating_sub(self.keep.messages))
     }
 
@@ -282,7 +284,22 @@ impl Log {
         let readable = self.readable();
         for entry in self.entries.range(start.min(readable)..readable) {
             match &entry.kind {
-                EntryKind::Late(_) => {}
+                EntryKind::Late(_) | EntryKind::Dropped(0) => {}
+                EntryKind::Dropped(_) if entry.end() <= at => {}
+                // Without a vector, only the first item of a read may span several positions.
+                EntryKind::Dropped(_) if taken >= count || taken > 0 && read.is_none() => {
+                    return at;
+                }
+                EntryKind::Dropped(_) => {
+                    let rest = self.entries.range(self.index_of(at)..readable);
+                    let run = rest.take_while(|it| {
+                        it.dropped() == it.length() && it.is_history == entry.is_history
+                    });
+                    let end = run.last().map_or(at, Entry::end);
+                    take(Delivery::trimmed(end - at), end, 0);
+                    at = end;
+                    taken += 1;
+                }
                 EntryKind::Gap {
                     sender,
                     count: missing,
@@ -458,7 +475,7 @@ impl Log {
         for entry in &self.entries {
             let batch = match &entry.kind {
                 EntryKind::Batch(batch) => batch,
-                EntryKind::Late(_) => continue,
+                EntryKind::Late(_) | EntryKind::Dropped(_) => continue,
                 EntryKind::Gap { .. } => {
                     gaps_from.get_or_insert(entry.position);
                     continue;

@@ -588,3 +588,60 @@ fn entries_of_the_first_version_are_read() {
     log.assign_generations(|at| at as u32 - 3);
     assert_eq!(log.times().collect::<Vec<_>>(), [(4, 7)]);
 }
+
+#[test]
+fn the_first_format_of_evictions_and_ages_restores_gaps_and_expiry() {
+    let batch = batch_of("a", 4, &["four"], &[]);
+    let length = u16::try_from(batch.whole.len()).unwrap().to_be_bytes();
+    // A batch at position 3 that arrived 50 s old, and two evicted messages after it.
+    let aged = [
+        b"\x97\x00\x03\x00\xda",
+        &length[..],
+        &batch.whole,
+        b"\xc0\x00\xcd\xc3\x50",
+    ]
+    .concat();
+    let dropped = Bytes::from_static(b"\x96\x04\x04\x00\x02\xc0\x00");
+    let mut log = log(Order::Sender);
+    log.restore(1, &aged.into()).unwrap();
+    log.restore(2, &dropped).unwrap();
+    log.restore_evicted(&Bytes::from_static(b"\x01\x00"), Time::ZERO)
+        .unwrap();
+
+    let (items, next) = log.read(log.first_position(), usize::MAX, usize::MAX);
+    assert_eq!((&items[0], items.len()), (&Delivery::trimmed(3), 2));
+    assert_eq!(log.read(next, 9, 9), (vec![Delivery::trimmed(2)], 6));
+
+    log.trim(Time::ZERO + log.keep.age.saturating_sub(Duration::from_secs(49)));
+    assert!(told(&log).is_empty());
+}
+
+#[test]
+fn a_new_subscriber_is_told_about_evicted_messages_until_they_would_have_expired() {
+    let mut log = log(Order::Sender);
+    log.insert(&batch_of("a", 1, &["one", "two"], &[]), Time::ZERO);
+    log.insert(&batch_of("a", 3, &["three"], &[]), Time::ZERO);
+    let pins = Pins {
+        voters: None,
+        restoring: None,
+    };
+    assert_eq!(log.evict(log.memory() - 1, &pins), 2);
+    assert_eq!(told(&log), ["-2 Trimmed", "three"]);
+    log.trim(Time::ZERO + log.keep.age * 2);
+    assert!(told(&log).is_empty());
+}
+
+#[test]
+fn a_voter_keeps_ordered_messages_until_every_other_voter_has_them() {
+    let mut log = log(Order::Total);
+    let batch = batch_of(&Sender::authority(1).member, 1, &["one"], &[]);
+    log.insert(&batch, Time::ZERO);
+    let pins = Pins {
+        voters: Some(vec!["b".into(), "c".into()]),
+        restoring: None,
+    };
+    log.confirm_by_voter(&batch.id.sender, "b", 2);
+    assert_eq!(log.evict(0, &pins), 0);
+    log.confirm_by_voter(&batch.id.sender, "c", 2);
+    assert_eq!(log.evict(0, &pins), 1);
+}

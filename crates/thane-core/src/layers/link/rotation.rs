@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
 #[derive(Debug)]
-pub(in crate::layers::cells) struct Rotation<K> {
+pub(crate) struct Rotation<K> {
     waiting: BTreeSet<K>,
     last: Option<K>,
 }
@@ -19,16 +19,16 @@ impl<K> Default for Rotation<K> {
 }
 
 impl<K: Ord + Copy> Rotation<K> {
-    pub(in crate::layers::cells) fn insert(&mut self, key: K) {
+    pub(crate) fn insert(&mut self, key: K) {
         self.waiting.insert(key);
     }
 
-    pub(super) fn remove(&mut self, key: K) {
+    pub(crate) fn remove(&mut self, key: K) {
         self.waiting.remove(&key);
     }
 
     /// Removes the next element in round-robin order, wrapping around at the end.
-    pub(super) fn pop_next(&mut self) -> Option<K> {
+    pub(crate) fn pop_next(&mut self) -> Option<K> {
         let mut later = self
             .waiting
             .range((self.last.map_or(Unbounded, Excluded), Unbounded));
@@ -38,7 +38,7 @@ impl<K: Ord + Copy> Rotation<K> {
     }
 
     /// Removes the greatest element, out of turn.
-    pub(super) fn pop_last(&mut self) -> Option<K> {
+    pub(crate) fn pop_last(&mut self) -> Option<K> {
         self.waiting.pop_last()
     }
 }

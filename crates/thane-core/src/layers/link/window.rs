@@ -9,11 +9,9 @@ use std::time::Duration;
 
 use crate::util::time::Time;
 
-/// The window's bounds and initial size. The maximum stays below what the driver queues for one
-/// stream.
+/// The window's default bounds. The maximum stays below what the driver queues for one stream.
 const BYTES_MIN: u64 = 64 << 10;
 const BYTES_MAX: u64 = 4 << 20;
-const BYTES_INITIAL: u64 = 128 << 10;
 /// The queueing delay that is always tolerated. On a slow path, up to half of the round-trip time
 /// is tolerated.
 const QUEUEING: Duration = Duration::from_millis(25);
@@ -21,6 +19,7 @@ const QUEUEING: Duration = Duration::from_millis(25);
 #[derive(Debug)]
 pub(super) struct Window {
     size: u64,
+    size_min: u64,
     sent: u64,
     acknowledged: u64,
     /// The value of `sent` after each unacknowledged message, and when that message was sent.
@@ -31,17 +30,26 @@ pub(super) struct Window {
 
 impl Default for Window {
     fn default() -> Self {
+        Self::at_least(BYTES_MIN)
+    }
+}
+
+impl Window {
+    pub(super) fn at_least(size_min: u64) -> Self {
         Self {
-            size: BYTES_INITIAL,
+            size: 2 * size_min,
+            size_min,
             sent: 0,
             acknowledged: 0,
             flight: VecDeque::new(),
             base: Duration::MAX,
         }
     }
-}
 
-impl Window {
+    pub(super) fn size(&self) -> u64 {
+        self.size
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.sent - self.acknowledged < self.size
     }
@@ -65,7 +73,7 @@ impl Window {
         self.acknowledged = sent;
         self.base = self.base.min(delay);
         if delay > self.base + QUEUEING.max(self.base / 2) {
-            self.size = self.size.saturating_sub(bytes / 2).max(BYTES_MIN);
+            self.size = self.size.saturating_sub(bytes / 2).max(self.size_min);
         } else if is_used {
             self.size = (self.size + bytes).min(BYTES_MAX);
         }

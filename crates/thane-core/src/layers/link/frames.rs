@@ -4,20 +4,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_wire::wire::{Last, wire};
-
-use crate::layers::cells::messages::{CallError, Microseconds, Outcome, Request};
-use crate::trust::grant::Role;
+use thane_wire::DecodeError;
+use thane_wire::wire::{Form, Most, Reader, Wire, Writer, wire};
+use thiserror::Error;
 
 /// Maximum number of frames in one message.
-pub(in crate::layers::cells) const FRAMES_MAX: usize = 256;
+pub(crate) const FRAMES_MAX: usize = 256;
 /// The fixed weight that a frame adds to the size of its body, so that empty bodies fill the window
 /// too.
 const FRAME_WEIGHT: u64 = 16;
 
 /// The end that opened a link makes the calls, and numbers them in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::layers::cells) enum Frame {
+pub(crate) enum Frame {
     /// A chunk of an encoded [`Opening`], or of the response.
     Data {
         call: u64,
@@ -53,25 +52,31 @@ pub(in crate::layers::cells) enum Frame {
     },
 }
 
-/// A request on a link.
+/// One message on a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::layers::cells) struct Opening {
-    pub(in crate::layers::cells) request: Request,
-    /// The approximate size of the receiver's cell, according to the caller's directory.
-    pub(in crate::layers::cells) members: u64,
-    /// Whether a gateway may send the request more than once.
-    pub(in crate::layers::cells) is_repeatable: bool,
-    /// The initial credit for the response.
-    pub(in crate::layers::cells) credit: u64,
-    /// The role of the member for which a gateway with an identity makes the call.
-    pub(in crate::layers::cells) role: Option<Role>,
-    /// Whether a gateway must relay the request only to a contact with the role `locks` or `voter`.
-    pub(in crate::layers::cells) needs_locks_role: bool,
+pub(crate) struct Frames {
+    pub(crate) sequence: u64,
+    pub(crate) frames: Vec<Frame>,
+}
+
+/// The reason a call to another cell failed.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The request was not executed, so it is safe to retry.
+    #[error("{0}")]
+    Unreached(String),
+    /// The request was sent, and may have been executed.
+    #[error("no response was received; the request may still have been executed")]
+    Uncertain,
+    /// The cell executed the request and returned this error.
+    #[error("{0}")]
+    Failed(String),
 }
 
 impl Frame {
     /// The frame's share of the link's window.
-    pub(super) fn weight(&self) -> u64 {
+    pub(crate) fn weight(&self) -> u64 {
         let bytes = match self {
             Self::Data { bytes, .. }
             | Self::End {
@@ -100,5 +105,41 @@ wire! {
         8 Shutdown,
         9 Distance { cell, round_trip: Microseconds }
     }
-    struct Opening { request, members, is_repeatable, credit, role: Last, needs_locks_role: Last }
+    struct Frames { sequence, frames: Most<FRAMES_MAX> }
+    enum CallError { 1 Unreached(reason), 2 Uncertain, 3 Failed(reason) }
+}
+
+/// Encoded as a success flag, followed by the response or the error.
+pub(crate) struct Outcome;
+
+impl Form<Result<Bytes, CallError>> for Outcome {
+    fn write(outcome: &Result<Bytes, CallError>, w: &mut Writer<'_>) {
+        match outcome {
+            Ok(body) => body.write(w.bool(true)),
+            Err(error) => error.write(w.bool(false)),
+        }
+    }
+
+    fn read(
+        r: &mut Reader<'_>,
+        field: &'static str,
+    ) -> Result<Result<Bytes, CallError>, DecodeError> {
+        Ok(if r.bool(field)? {
+            Ok(Wire::read(r, field)?)
+        } else {
+            Err(Wire::read(r, field)?)
+        })
+    }
+}
+
+pub(crate) struct Microseconds;
+
+impl Form<Duration> for Microseconds {
+    fn write(span: &Duration, w: &mut Writer<'_>) {
+        w.uint(u64::try_from(span.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    fn read(r: &mut Reader<'_>, field: &'static str) -> Result<Duration, DecodeError> {
+        r.u64(field).map(Duration::from_micros)
+    }
 }
