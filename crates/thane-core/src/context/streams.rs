@@ -142,7 +142,9 @@ impl Stream {
     #[cfg(feature = "layers")]
     pub(crate) fn is_slow(&self) -> bool {
         let time = self.progressed_at.since(self.begun);
-        time >= Duration::from_millis(250) && (self.bytes_received as u128) < time.as_micros()
+        !matches!(self.purpose, Purpose::Tunnel { .. })
+            && time >= Duration::from_millis(250)
+            && (self.bytes_received as u128) < time.as_micros()
     }
 
     pub(crate) fn compares(&self) -> bool {

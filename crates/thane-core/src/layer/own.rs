@@ -9,6 +9,7 @@ use super::{Layer, LayerContext};
 use crate::api::measure::Measure;
 use crate::api::member::{Member, Status};
 use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
 use crate::api::stats::Counters;
 use crate::config::Config;
 use crate::membership::capabilities::Capabilities;
@@ -151,10 +152,12 @@ impl LayerContext<'_> {
             .collect()
     }
 
-    /// Whether one of this layer's streams carries messages that take long to arrive.
-    pub(crate) fn is_receiving_slowly(&self) -> bool {
-        let mut streams = self.cx.streams.values();
-        streams.any(|stream| stream.is_conversation_of(self.number) && stream.is_slow())
+    /// This layer's streams whose messages take long to arrive. Links are not included.
+    pub(crate) fn slow_streams(&self) -> impl Iterator<Item = StreamId> {
+        let streams = self.cx.streams.iter();
+        streams
+            .filter(|(_, stream)| stream.is_conversation_of(self.number) && stream.is_slow())
+            .map(|(id, _)| *id)
     }
 
     /// Whether the driver has seed names.

@@ -448,7 +448,7 @@ impl Layer for Topics {
                 digests: Some(self.digests(cx)),
                 ..SyncMessage::default()
             }),
-            Some(heard) => self.handle_sync(cx, &Bytes::copy_from_slice(heard)),
+            Some(heard) => self.handle_sync(cx, None, &Bytes::copy_from_slice(heard)),
         };
         self.persist_and_notify(cx);
         answer.map(|turn| turn.encode())
@@ -504,7 +504,7 @@ impl Layer for Topics {
         }
         self.fetches.remove(&stream);
         let Talk::Said(received) = what else { return };
-        match self.handle_sync(cx, received) {
+        match self.handle_sync(cx, Some(stream), received) {
             // If the stream has already closed, the next comparison resends the data.
             Some(turn) => _ = cx.answer(stream, &turn.encode()),
             None => cx.close(stream),

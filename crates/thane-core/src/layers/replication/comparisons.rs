@@ -43,7 +43,8 @@ impl<Session> Comparisons<Session> {
     /// would find the same data missing, and send it over the same line again.
     pub(crate) fn defer(&mut self, cx: &mut LayerContext<'_>) -> bool {
         let since = self.deferred_since.take().unwrap_or(cx.now());
-        let should_wait = cx.is_receiving_slowly() && cx.now().since(since) < DEFERRAL_MAX;
+        let should_wait =
+            cx.slow_streams().next().is_some() && cx.now().since(since) < DEFERRAL_MAX;
         if should_wait {
             self.deferred_since = Some(since);
             self.schedule.extend(cx);

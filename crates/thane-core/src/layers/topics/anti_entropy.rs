@@ -257,6 +257,7 @@ impl Topics {
     pub(super) fn handle_sync(
         &mut self,
         cx: &mut LayerContext<'_>,
+        stream: Option<StreamId>,
         received: &Bytes,
     ) -> Option<SyncMessage> {
         let Ok(received) = SyncMessage::decode(received) else {
@@ -331,6 +332,19 @@ impl Topics {
             return None;
         }
         self.sign_turn(cx, &received.trailer.feeds.by, &mut answer);
+        // Without a feed, the peer would send the batches that a slow stream is already bringing.
+        let invites_batches = !answer.wanted.is_empty() || !answer.known.is_empty();
+        if invites_batches
+            && !answer.trailer.feeds.can_follow
+            && self.life == life
+            && stream.is_some_and(|own| cx.slow_streams().any(|other| other != own))
+        {
+            self.schedule.extend(cx);
+            answer.wanted.clear();
+            if answer.batches.is_empty() {
+                return None;
+            }
+        }
         // After a rollback, this member needs batches whose numbers it knows. No feed sends those.
         answer.trailer.feeds.can_follow &= self.life == life;
         Some(answer)

@@ -82,8 +82,13 @@ fn a_reader_gets_all_of_a_burst_or_is_told_how_much_it_missed() {
         let mut from = StartAt::Now;
         read_all(&mut cluster, 1, &mut from, 999);
         let lines: Vec<String> = (0..count).map(|number| number.to_string()).collect();
-        for lines in lines.chunks(500) {
+        // The publisher has to wait at times, and the loop is bounded in case it never resumes.
+        for _ in 0..400 {
+            let Some(lines) = lines[cluster.published.len()..].chunks(500).next() else {
+                break;
+            };
             cluster.publish(0, lines);
+            cluster.world.run_for(Duration::from_millis(10));
         }
         let mut told = Vec::new();
         for _ in 0..if is_slow { 1 } else { 50 } {

@@ -72,7 +72,7 @@ fn the_bytes_of_a_link_stay_as_they_are() {
         b"\xa1b\x03\xc4\x01x\x05\x07\xc3\x08"
     );
     let relayed = Opening {
-        role: Some(crate::identity::Role::Locks),
+        role: Some(Role::Locks),
         ..opening
     };
     assert_eq!(
