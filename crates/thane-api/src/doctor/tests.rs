@@ -85,6 +85,21 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
+fn pressure_on_topics_is_reported() {
+    check(
+        &[
+            ("topics_behind", "images b", "64"),
+            ("topics_delayed", "images b", "12"),
+        ],
+        &[("topic-behind", Severity::Warning)],
+    );
+    check(
+        &[("topics_full", "bytes", "33554432")],
+        &[("topic-memory-full", Severity::Error)],
+    );
+}
+
+#[test]
 fn only_a_recent_refusal_precedes_the_advice_for_an_isolated_agent() {
     for (section, expected) in [("recent", true), ("total", false)] {
         let members = [("a", 1, "alive"), ("b", 2, "failed")];
