@@ -592,10 +592,10 @@ fn entries_of_the_first_version_are_read() {
 #[test]
 fn the_first_format_of_evictions_and_ages_restores_gaps_and_expiry() {
     let batch = batch_of("a", 4, &["four"], &[]);
-    let length = u16::try_from(batch.whole.len()).unwrap().to_be_bytes();
+    let length = u8::try_from(batch.whole.len()).unwrap().to_be_bytes();
     // A batch at position 3 that arrived 50 s old, and two evicted messages after it.
     let aged = [
-        b"\x97\x00\x03\x00\xda",
+        b"\x97\x00\x03\x00\xc4",
         &length[..],
         &batch.whole,
         b"\xc0\x00\xcd\xc3\x50",
