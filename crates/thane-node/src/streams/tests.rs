@@ -160,7 +160,7 @@ async fn a_peer_that_floods_waits_for_the_driver() {
     while received < BYTES {
         match next(&mut streams).await {
             What::Data(bytes) => {
-                assert!(bytes.len() <= CHUNK_BYTES);
+                assert!(bytes.len() <= BULK_CHUNK_BYTES);
                 received += bytes.len();
             }
             other => panic!("{other:?}"),
