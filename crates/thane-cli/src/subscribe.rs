@@ -423,7 +423,7 @@ fn missing(message: &Message) -> String {
         member => (message.missing, format!(" of {member}")),
     };
     let why = match message.why.as_str() {
-        "trimmed" => "they are older than the topic's retention limit",
+        "trimmed" => "they exceeded the topic's retention or the agent's topic_memory",
         _ => "no member has them anymore, or their publisher's identity is no longer valid",
     };
     format!("Missing: {count} messages{of}; {why}.\n")

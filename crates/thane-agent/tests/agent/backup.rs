@@ -494,3 +494,21 @@ fn an_export_warns_if_it_omits_the_keys_of_consul_clients() {
         (true, String::new())
     );
 }
+
+#[test]
+fn an_agent_that_has_evicted_messages_neither_saves_nor_restores_them() {
+    let folders = Folders::new();
+    let a = agent("a", None, &[]);
+    let small = agent("small", Some(&a), &["-topic-memory=1"]);
+    run(&a, "topics create large");
+    for _ in 0..12 {
+        run(&a, &format!("publish large {}", "x".repeat(100_000)));
+    }
+    wait_until_said(&small, &["doctor", "-format=json"], "topic-evicted");
+
+    let file = folders.of("backup");
+    fails(&small, &format!("backup save {file}"), "has evicted");
+    run(&small, &format!("backup save -stale {file}.partial"));
+    run(&a, &format!("backup save {file}"));
+    fails(&small, &format!("backup restore {file}"), "has evicted");
+}

@@ -44,6 +44,8 @@ pub struct Pressure {
     pub budget_bytes: Option<u64>,
     /// Whether messages that must not be evicted fill the budget, so that publishing waits or fails.
     pub is_full: bool,
+    /// The topics in which evicted messages may still be within the retention.
+    pub evicted_topics: Vec<String>,
     /// The members that are known to be behind.
     pub lags: Vec<Lag>,
 }
@@ -74,7 +76,8 @@ impl Budget {
         match self.full_since {
             Some(since) if cx.now().since(since) >= WAIT_MAX => Err(Error::overloaded(format!(
                 "messages that other members have not confirmed fill the {} MiB that {} has for \
-                 topics; reconnect it, delete a topic, or raise its topic_memory",
+                 topics; bring back the members or voters that it cannot reach, delete a topic, or \
+                 raise its topic_memory",
                 self.bytes >> 20,
                 cx.own_name()
             ))),
@@ -98,7 +101,9 @@ impl Topics {
     }
 
     pub(crate) fn pressure(&self, own: &str, now: Time) -> Pressure {
+        let evicted = self.by_id.values().filter(|topic| topic.log.has_evicted());
         Pressure {
+            evicted_topics: evicted.map(|topic| String::from(&*topic.name)).collect(),
             memory_bytes: self.memory(),
             budget_bytes: Some(self.budget.bytes).filter(|bytes| *bytes < u64::MAX),
             is_full: self.budget.full_since.is_some(),
@@ -133,7 +138,8 @@ impl Topics {
 
         let step = (self.budget.bytes / FREED_DIVISOR).max(1);
         self.budget.used = self.memory();
-        if self.budget.used > self.budget.bytes {
+        let is_exceeded = self.budget.used > self.budget.bytes;
+        if is_exceeded {
             self.evict(cx, self.budget.bytes.saturating_sub(step), step, &pins);
         }
         let is_full = self.budget.used > self.budget.bytes;
@@ -142,8 +148,11 @@ impl Topics {
         let excess = self.budget.used.saturating_sub(self.budget.bytes);
         self.view
             .set_overfull(excess > self.budget.bytes / 2 || self.budget.is_full(cx).is_err());
-        if let Some(since) = self.budget.full_since {
+        // Ordered messages arrive through Raft, so a voter learns who has them only by asking.
+        if is_full || is_exceeded && pins.voters.is_some() {
             self.request_confirmations(cx, &pins);
+        }
+        if let Some(since) = self.budget.full_since {
             _ = cx.set_timer(
                 timer::BUDGET,
                 cx.now().since(since).clamp(RETRY_MIN, RETRY_MAX),

@@ -39,7 +39,32 @@ pub(super) async fn saved(
             Err(error) => return Err(error),
         }
     }
+    // This comes last, because messages can be evicted while other topics are read.
+    if consistency == Consistency::Linearizable {
+        require_complete(node, &saved, "or accept an incomplete backup with -stale").await?;
+    }
     Ok(saved)
+}
+
+/// Fails if this agent has evicted messages of these topics that other members may still have.
+async fn require_complete(
+    node: &Node,
+    topics: &[TopicHistory],
+    alternative: &str,
+) -> Result<(), Error> {
+    let evicted = node
+        .topic_pressure()
+        .await
+        .unwrap_or_default()
+        .evicted_topics;
+    match topics.iter().find(|topic| evicted.contains(&topic.name)) {
+        Some(topic) => Err(Error::conflict(format!(
+            "this agent has evicted messages of the topic {:?}; use an agent with more \
+             topic_memory, {alternative}",
+            topic.name
+        ))),
+        None => Ok(()),
+    }
 }
 
 async fn history(node: &Node, name: &str, consistency: Consistency) -> Result<Vec<Message>, Error> {
@@ -93,7 +118,7 @@ fn settings(topic: &TopicHistory) -> Result<Settings, Error> {
         .map_err(|reason| unsupported(&format!("the topic {:?}", topic.name), &reason))
 }
 
-/// Fails if this cluster does not support one of the topics.
+/// Fails if this cluster does not support one of the topics, or this agent cannot restore it.
 pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Error> {
     for topic in topics {
         if settings(topic)?.order == Order::Total
@@ -107,7 +132,8 @@ pub(super) async fn check(node: &Node, topics: &[TopicHistory]) -> Result<(), Er
             ));
         }
     }
-    Ok(())
+    // The restore would take evicted messages for missing ones, and publish them again.
+    require_complete(node, topics, "or leave out the topics with -only").await
 }
 
 /// Protects the cluster's topics from members that still have the data of the backup's cluster.
