@@ -174,7 +174,7 @@ impl<'a> Feed<'a> {
                 };
                 complain(&format!(
                     "{reason}. Holding line {} and later lines for up to {} seconds, until the \
-                     agent is back.\n",
+                     agent accepts them.\n",
                     self.confirmed + 1,
                     RETRY_TIMEOUT.as_secs()
                 ));

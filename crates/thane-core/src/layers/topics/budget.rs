@@ -21,6 +21,8 @@ const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// How long publishers wait in that state before they fail.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Minimum time between two warnings about evictions.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of random peers that are asked to confirm messages in each attempt.
 const CONFIRMERS: usize = 2;
 
@@ -32,6 +34,7 @@ pub(super) struct Budget {
     /// The value of `used` at which to try again while the budget is full.
     retry_above: u64,
     full_since: Option<Time>,
+    quiet_until: Time,
 }
 
 /// The load that topics put on a member.
@@ -57,6 +60,7 @@ impl Default for Budget {
             used: 0,
             retry_above: 0,
             full_since: None,
+            quiet_until: Time::ZERO,
         }
     }
 }
@@ -185,11 +189,12 @@ impl Topics {
             if after < before {
                 self.persistence.topic_changed(id);
             }
-            if messages > 0 {
-                cx.counters().topic_messages_evicted += messages;
+            cx.counters().topic_messages_evicted += messages;
+            if messages > 0 && now >= self.budget.quiet_until {
+                self.budget.quiet_until = now + WARNING_INTERVAL;
                 cx.notice(Level::Warn, "topic_evicted", || {
                     format!(
-                        "evicted {messages} old messages of topic {:?}, because topics exceed this \
+                        "evicting old messages of topic {:?}, because topics exceed this \
                          member's {} MiB (topic_memory); other members keep their copies",
                         topic.name,
                         self.budget.bytes >> 20

@@ -7,7 +7,9 @@ use thane_core::kv::{self, Kv};
 use thane_core::operator::{self, Operator};
 use thane_core::relocation::{Origin, Plan};
 use thane_core::services::{self, Services};
-use thane_core::{Capabilities, Config, ConfigError, Seed, Startup, StartupError, Time};
+use thane_core::{
+    Capabilities, Config, ConfigError, ExtendedInput, Seed, Startup, StartupError, Time,
+};
 
 use crate::access::Access;
 use crate::driver::Admission;
@@ -20,6 +22,9 @@ use crate::{Builder, identity, memory};
 
 /// Approximate maximum size of the rows in one restore command.
 const COMMAND_BYTES: usize = 256 << 10;
+/// The approximate memory of a member without data, and of a restored row beyond its bytes.
+const BASE_MEMORY_BYTES: u64 = 32 << 20;
+const ROW_MEMORY_BYTES: u64 = 384;
 
 /// A core with its persisted state, and the views of its built-in layers.
 pub(in crate::builder) struct Restored {
@@ -73,10 +78,21 @@ impl Builder {
             .random()
             .map_err(|_unavailable| StartError::NoRandomness)?;
         let mut startup = Startup::new(&config, Time::ZERO, self.host.unix_ms(), key_seed);
-        if config.topics {
-            startup.topic_memory = settings
-                .topic_memory
-                .or_else(|| Some(memory::limit(Path::new("/"))? / 4));
+        let mut budget_after_restore = None;
+        startup.topic_memory = settings.topic_memory;
+        if config.topics
+            && settings.topic_memory.is_none()
+            && let Some(limit) = memory::limit(Path::new("/"))
+        {
+            // A default must not destroy messages that were stored without a budget.
+            let room = (limit / 4 * 3).saturating_sub(BASE_MEMORY_BYTES);
+            if let Some(storage) = &mut settings.storage
+                && stored_topic_bytes(&mut **storage).map_err(unreadable)? <= room
+            {
+                budget_after_restore = Some(limit / 4);
+            } else {
+                startup.topic_memory = Some(limit / 4);
+            }
         }
         startup.join_timeout = self.join_timeout;
         startup.operator_keys =
@@ -107,6 +123,11 @@ impl Builder {
             },
             error => unreadable(error.to_string()),
         })?;
+        if let Some(budget) = budget_after_restore {
+            let stored = core.topic_pressure(Time::ZERO).unwrap_or_default();
+            let bytes = budget.max(stored.memory_bytes);
+            core.handle(Time::ZERO, ExtendedInput::LimitTopicMemory { bytes }.into());
+        }
         Ok(Restored {
             core,
             stores,
@@ -115,6 +136,23 @@ impl Builder {
             storage,
             identity,
         })
+    }
+}
+
+/// Estimates the memory that the stored topics need.
+fn stored_topic_bytes(storage: &mut dyn Storage) -> Result<u64, String> {
+    let mut from = Vec::new();
+    let mut bytes = 0;
+    loop {
+        let rows = storage.rows_from(thane_core::topics::NUMBER, &from, COMMAND_BYTES)?;
+        let Some((last, _)) = rows.last() else {
+            return Ok(bytes);
+        };
+        from = [&last[..], &[0]].concat();
+        bytes += rows
+            .iter()
+            .map(|(_, value)| value.len() as u64 + ROW_MEMORY_BYTES)
+            .sum::<u64>();
     }
 }
 
