@@ -127,6 +127,7 @@ fn follow(parsed: &Parsed, jobs: &mut [Job], output: &mut Output) -> CommandResu
                 for job in &mut *jobs {
                     has_failed |= job.update(&data, output, watch.waker()) == Progress::Failed;
                 }
+                watch.select(data.keys_read());
             }
             Err(Failure::Message { message, .. }) => {
                 output.line(&format!("{message}; the files are left unchanged"))?;

@@ -22,6 +22,7 @@ mod http;
 mod identity;
 mod interval;
 mod library;
+mod load;
 mod names;
 mod operator;
 mod prepared_queries;

@@ -65,6 +65,9 @@ pub(crate) struct Backend {
 
 impl Backend {
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
+        if let Some(metrics) = &agent.metrics {
+            metrics.report_admission(&agent.admission);
+        }
         Self {
             agent,
             layers: OnceLock::new(),
@@ -84,6 +87,10 @@ impl Backend {
     /// Authenticates the clients of every front end.
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.agent.authorizer
+    }
+
+    pub(crate) fn admission(&self) -> &thane_http::admission::Admission {
+        &self.agent.admission
     }
 
     pub(crate) fn drain(&self) -> &thane_http::Drain {

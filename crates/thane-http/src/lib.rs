@@ -11,6 +11,10 @@
 //! | [`openapi`] | `/openapi.json`, to which an application can add its own routes |
 //! | `params`, `error` | the request parts and the error type that handlers use |
 
+#[doc(hidden)]
+pub mod admission;
+#[doc(hidden)]
+pub mod bulk;
 mod consul;
 mod error;
 pub mod openapi;

@@ -121,7 +121,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
 }
 
 /// The parts of a request that most handlers need.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ApiRequest {
     pub(crate) api: Api,
     pub(crate) principal: Principal,

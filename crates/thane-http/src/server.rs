@@ -264,8 +264,11 @@ impl Server {
                         .into_response(),
                 }
             };
+            let uri = request.uri().clone();
             async move {
-                let mut response = upload::respond(request, serve).await;
+                let responding = std::pin::pin!(upload::respond(request, serve));
+                let mut response =
+                    thane::steps::measure(route_family(uri.path()), responding).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     *lock(successor) = response.extensions_mut().remove();
                 } else if self.site.drain.has_started() {
@@ -309,6 +312,14 @@ impl Server {
             tracing::debug!(target: "thane::http", kind = "connection_ended", %error, "an HTTP connection ended: {error}");
         }
     }
+}
+
+/// The start of a path, without the names and IDs in it.
+fn route_family(path: &str) -> &str {
+    let segments = 2 + usize::from(path.starts_with("/v1/thane/"));
+    path.match_indices('/')
+        .nth(segments)
+        .map_or(path, |(end, _)| &path[..end])
 }
 
 /// The number of connections from each address.

@@ -68,6 +68,8 @@ pub const FORMER_CATALOG_SERVICE: u8 = 8;
 /// the other voters.
 pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
+/// Added to a service's number, this selects a third connection.
+pub(crate) const BULK_LINES: u8 = 128;
 /// The agent's call service for `thane doctor -member`.
 #[doc(hidden)]
 pub const DIAGNOSIS_SERVICE: u8 = 29;
@@ -401,7 +403,7 @@ impl Node {
             .await
     }
 
-    async fn call_on(
+    pub(crate) async fn call_on(
         &self,
         line: u8,
         member: &str,

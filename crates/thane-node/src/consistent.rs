@@ -51,7 +51,7 @@ pub use thane_core::consistent::{
     Position, Refusal, Session, SessionId, SnapshotError, Step, Why, limits,
 };
 #[doc(hidden)]
-pub use thane_core::consistent::{Epoch, KeysBackup};
+pub use thane_core::consistent::{Comparison, Epoch, KeysBackup, Pairs};
 use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 

@@ -72,6 +72,8 @@ const READERS_TURN: Duration = Duration::from_millis(10);
 const READERS_CHECK: Duration = Duration::from_millis(1);
 /// Maximum number of idle gossip rounds measured after one sleep.
 const ROUNDS_MEASURED_MAX: u64 = 1000;
+/// Maximum time for which the driver starts to handle further inputs without yielding.
+const TURN: Duration = Duration::from_millis(10);
 /// Maximum sleep time: long enough to cost nothing, and short enough for every timer
 /// implementation.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -213,6 +215,8 @@ struct Driver {
     accept_pause: Pause,
     accept_notices: NoticeLimit,
     must_stop: Option<Stopped>,
+    /// When the driver next yields to the other tasks of its thread, such as Raft.
+    turn_ends: Instant,
 }
 
 /// The result of resolving the seeds.
@@ -331,13 +335,18 @@ impl Driver {
             if self.core.poll_timeout() <= now {
                 self.timeout(now);
             }
-            if busy {
+            if busy || self.is_turn_over() {
                 // A socket that always has more packets would let this task monopolize the
                 // runtime's thread. Yield to the stream and application tasks.
                 tokio::task::yield_now().await;
                 self.let_others_read().await;
+                self.turn_ends = Instant::now() + TURN;
             }
         }
+    }
+
+    fn is_turn_over(&self) -> bool {
+        Instant::now() > self.turn_ends
     }
 
     fn check_addresses(&mut self) {

@@ -392,6 +392,15 @@ impl Kv {
             // The store stays writable even if loading takes too long.
             _ = self.loaded().await;
         }
+        if edits.iter().all(|edit| edit.expects.is_none()) {
+            for Edit { key, action, .. } in &edits {
+                if matches!(action, Action::Delete | Action::Put(_))
+                    && self.view().parts(key) > limits::PARTS_MAX
+                {
+                    Box::pin(backup::shrink_counter(self, key)).await;
+                }
+            }
+        }
         let (number, sums) = self.write_to_memory(edits).await?;
         self.persisted(number).await?;
         Ok(sums)
@@ -551,6 +560,12 @@ pub enum KvEvent {
 }
 
 impl Watch {
+    /// Omits the current entries, but not those that this member copies later.
+    #[doc(hidden)]
+    pub fn skip_listing(&mut self) {
+        self.0.skip_listing();
+    }
+
     /// Waits for the next event. Returns `None` once the node has stopped. Cancel-safe: dropping
     /// the future loses no event.
     pub async fn next_event(&mut self) -> Option<KvEvent> {

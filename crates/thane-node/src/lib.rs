@@ -83,6 +83,8 @@ mod secure;
 pub mod services;
 mod snapshot;
 mod sockets;
+#[doc(hidden)]
+pub mod steps;
 pub mod storage;
 mod streams;
 #[doc(hidden)]

@@ -68,6 +68,14 @@ impl RecordedNode {
         if let Some(recorder) = &mut self.recorder {
             recorder.input(now, &input);
         }
+        let _step = crate::steps::begin(match input {
+            Input::Kv(_) => "a write to the store",
+            Input::Topics(_) => "a request for topics",
+            Input::Services(_) => "a change of services",
+            Input::Timeout => "the core's timers, such as expiring keys",
+            Input::Packet { .. } | Input::StreamData { .. } => "data from another member",
+            _ => "another input of the core",
+        });
         let answer = self.core.handle(now, input);
         // Increment before any output is visible, so that a caller reacting to an output sees a new
         // revision.

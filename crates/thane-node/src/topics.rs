@@ -29,7 +29,7 @@ pub mod batches;
 mod combining;
 mod history;
 mod notifications;
-mod orderer;
+pub(crate) mod orderer;
 mod pressure;
 mod voters;
 
@@ -37,6 +37,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use self::orderer::held::HeldWrite;
 use bytes::Bytes;
 #[doc(hidden)]
 #[deprecated(note = "renamed to Delivery")]

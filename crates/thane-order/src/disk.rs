@@ -1,6 +1,8 @@
 //! Stable storage: one database and one writer thread for all groups of a voter, with group commit.
 //! Writes that arrive while the disk is busy share the next flush.
 
+mod snapshot_keys;
+
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::ops::Range;
 use std::path::Path;
@@ -13,6 +15,7 @@ use redb::{
     WriteTransaction,
 };
 use thane::Host;
+use thane::consistent::Pairs;
 use thane::sync::lock;
 use thane_storage::journal::{Checkpoint, Journal, JournalError};
 use thane_wire::DecodeError;
@@ -22,6 +25,7 @@ use tokio::time::Instant;
 
 use crate::disk_error::DiskError;
 use crate::forms::decode;
+use crate::state_machine::SNAPSHOT;
 use crate::types::LogId;
 
 /// The name of the database file in the data directory.
@@ -34,7 +38,7 @@ const JOURNAL_BYTES: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
 /// time.
 const SIMULATED_JOURNAL_BYTES: usize = 256 << 10;
 /// Larger snapshots bypass the journal, where they would hold up the log entries behind them.
-const JOURNALED_BYTES_MAX: usize = JOURNAL_BYTES / 4;
+pub(crate) const JOURNALED_BYTES_MAX: usize = JOURNAL_BYTES / 4;
 /// How long a full half of the journal waits for its checkpoint. Under load, most of its entries
 /// are purged by then.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(1);
@@ -65,6 +69,8 @@ pub(crate) enum Write {
         name: &'static str,
         value: Bytes,
     },
+    /// Adds the keys to the snapshot that the previous write has set.
+    SnapshotKeys { group: u32, pairs: Pairs },
 }
 
 impl Write {
@@ -73,8 +79,12 @@ impl Write {
         SHORT_MESSAGE_BYTES
             + match self {
                 Self::Entry { entry: bytes, .. } | Self::Set { value: bytes, .. } => bytes.len(),
-                Self::Remove { .. } => 0,
+                Self::Remove { .. } | Self::SnapshotKeys { .. } => 0,
             }
+    }
+
+    const fn bypasses_journal(&self) -> bool {
+        matches!(self, Self::SnapshotKeys { .. })
     }
 }
 
@@ -83,6 +93,7 @@ impl Write {
 pub(crate) struct Content {
     pub(crate) log: BTreeMap<(u32, u64), Bytes>,
     pub(crate) state: BTreeMap<(u32, String), Bytes>,
+    pub(crate) snapshot_keys: BTreeMap<u32, Pairs>,
 }
 
 impl Content {
@@ -112,7 +123,13 @@ impl Content {
                 self.log
                     .retain(|(of, index), _| of != group || !(from..until).contains(&index));
             }
+            Write::SnapshotKeys { group, pairs } => {
+                self.snapshot_keys.insert(*group, pairs.clone());
+            }
             Write::Set { group, name, value } => {
+                if *name == SNAPSHOT {
+                    self.snapshot_keys.remove(group);
+                }
                 self.state
                     .insert((*group, (*name).to_owned()), value.clone());
             }
@@ -173,6 +190,22 @@ impl File {
         })
     }
 
+    fn commit_to_database(&mut self, writes: Vec<Write>, done: Done) {
+        let change = move |transaction: &WriteTransaction| {
+            let mut record = Vec::new();
+            write_writes(&mut Writer::rpc(&mut record), &writes);
+            merge_journal(transaction, &[&record], &BTreeMap::new())?;
+            writes.iter().try_for_each(|write| match write {
+                Write::SnapshotKeys { group, pairs } => {
+                    snapshot_keys::replace(transaction, *group, pairs)
+                }
+                _ => Ok(()),
+            })
+        };
+        self.journal
+            .commit_in_background(change, |result| done(result.map_err(DiskError::from)));
+    }
+
     pub(crate) fn read(&mut self) -> Result<Content, DiskError> {
         Ok(self.try_read()?)
     }
@@ -186,6 +219,7 @@ impl File {
         for_each_row(&transaction, STATE, |(group, name), value| {
             content.state.insert((group, name.to_owned()), value);
         })?;
+        content.snapshot_keys = snapshot_keys::read(&transaction)?;
         Ok(content)
     }
 }
@@ -209,7 +243,7 @@ fn for_each_row<K: Key + 'static>(
 
 fn write_writes(w: &mut Writer<'_>, writes: &[Write]) {
     w.reserve(writes.iter().map(Write::size_hint).sum())
-        .array(writes.len());
+        .array(writes.iter().filter(|it| !it.bypasses_journal()).count());
     for write in writes {
         match write {
             Write::Entry {
@@ -225,6 +259,7 @@ fn write_writes(w: &mut Writer<'_>, writes: &[Write]) {
             Write::Set { group, name, value } => {
                 w.uint(kind::SET).uint(*group).str(name).bytes(value);
             }
+            Write::SnapshotKeys { .. } => {}
         }
     }
 }
@@ -259,6 +294,9 @@ fn merge_journal(
 }
 
 fn set(transaction: &WriteTransaction, name: (u32, &str), value: &[u8]) -> Result<(), redb::Error> {
+    if let (group, SNAPSHOT) = name {
+        snapshot_keys::replace(transaction, group, &Pairs::default())?;
+    }
     let mut state = transaction.open_table(STATE)?;
     // A small row may share its page with a snapshot of many megabytes, which each transaction
     // would then copy. The database splits such a page only when the size of a row changes.
@@ -316,8 +354,14 @@ impl<'a> NetChanges<'a> {
 
 impl Store for File {
     fn commit(&mut self, writes: &[Write]) -> Result<(), DiskError> {
-        self.journal
-            .commit(|out| write_writes(&mut Writer::rpc(out), writes))?;
+        if writes.iter().any(Write::bypasses_journal) {
+            let (done, result) = std::sync::mpsc::channel();
+            self.commit_to_database(writes.to_vec(), Box::new(move |it| _ = done.send(it)));
+            result.recv().unwrap_or(Err(DiskError::Stopped))?;
+        } else {
+            self.journal
+                .commit(|out| write_writes(&mut Writer::rpc(out), writes))?;
+        }
         for write in writes {
             if let Write::Remove {
                 group,
@@ -338,16 +382,11 @@ impl Store for File {
     }
 
     fn commit_in_background(&mut self, writes: Vec<Write>, done: Done) {
-        let ([Write::Set { group, name, value }], false) = (&writes[..], self.is_simulated) else {
+        if self.is_simulated {
             done(self.commit(&writes));
-            return;
-        };
-        let name = (*group, *name);
-        let value = value.clone();
-        self.journal.commit_in_background(
-            move |transaction| set(transaction, name, &value),
-            |result| done(result.map_err(DiskError::from)),
-        );
+        } else {
+            self.commit_to_database(writes, done);
+        }
     }
 }
 
@@ -515,6 +554,7 @@ fn commit(store: &mut impl Store, batch: &mut Vec<(Vec<Write>, Done)>, times: &M
     let begun = *lock(times).since.get_or_insert_with(Instant::now);
     let is_large_snapshot = |(writes, _): &mut (Vec<Write>, Done)| match &writes[..] {
         [Write::Set { value, .. }] => value.len() > JOURNALED_BYTES_MAX,
+        [Write::Set { .. }, Write::SnapshotKeys { .. }] => true,
         _ => false,
     };
     let snapshots: Vec<_> = batch.extract_if(.., is_large_snapshot).collect();
@@ -548,7 +588,6 @@ mod tests {
 
     use super::*;
     use crate::log::{COMMITTED, VOTE};
-    use crate::state_machine::SNAPSHOT;
 
     /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]

@@ -1,11 +1,12 @@
 //! The state that a group's voters replicate: the message order and the consistent keys.
 
 use bytes::Bytes;
-use thane::consistent::{ConsistentStore, SnapshotError};
+use thane::consistent::{ConsistentStore, Pairs, SnapshotError};
 use thane::topics::authority::{Batch, Decided, KEYS_TOPIC};
 use thane_wire::DecodeError;
 use thane_wire::wire::{Reader, Wire as _, Writer};
 
+use crate::disk::JOURNALED_BYTES_MAX;
 use crate::forms::wrap;
 use crate::restore::Upload;
 use crate::sequencer::Sequencer;
@@ -18,6 +19,8 @@ const VERSION_WITH_UPLOAD: u8 = 4;
 /// Like [`VERSION_WITH_UPLOAD`], but for keys that were resized. Earlier voters would apply the
 /// wrong limits.
 const VERSION_WITH_CAPACITY: u8 = 5;
+/// Only on disk: the number of keys that are stored separately, and then the state without them.
+const VERSION_WITH_SEPARATE_KEYS: u8 = 6;
 
 /// The state of a group at one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -90,6 +93,33 @@ impl GroupState {
             self.upload.write(&mut Writer::rpc(&mut out));
         }
         out.into()
+    }
+
+    /// Encodes the state for the disk. If the keys are large, they are returned separately.
+    pub(crate) fn encode_stored(&self) -> (Bytes, Option<Pairs>) {
+        if self.keys.bytes() <= JOURNALED_BYTES_MAX {
+            return (self.encode(), None);
+        }
+        let mut rest = self.clone();
+        let pairs = rest.keys.replace_pairs(Pairs::default());
+        let head = wrap(
+            |w| _ = w.uint(VERSION_WITH_SEPARATE_KEYS).uint(pairs.len() as u64),
+            rest.encode(),
+        );
+        (head.into(), Some(pairs))
+    }
+
+    pub(crate) fn decode_stored(bytes: &[u8], pairs: Option<&Pairs>) -> Result<Self, DecodeError> {
+        let r = &mut Reader::new(bytes);
+        if r.u8("version")? != VERSION_WITH_SEPARATE_KEYS {
+            return Self::decode(bytes);
+        }
+        let count = r.u64("keys")?;
+        let pairs = pairs.filter(|pairs| pairs.len() as u64 == count);
+        let pairs = pairs.ok_or(DecodeError::Malformed("keys of the snapshot are missing"))?;
+        let mut state = Self::decode(r.bytes("state")?.unwrap_or_default())?;
+        state.keys.replace_pairs(pairs.clone());
+        Ok(state)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {

@@ -71,6 +71,8 @@ struct State {
     membership: Arc<StoredMembership>,
     /// Whether a lock has waiters. They may be on any member, and need every commit immediately.
     has_waiters: bool,
+    /// The last voter that has reported that its memory for topics is full, and when.
+    full: Option<(String, Instant)>,
 }
 
 impl LastContact {
@@ -85,6 +87,15 @@ impl LastContact {
     /// The time since the last request from a leader.
     pub(crate) fn leader_silence(&self) -> Duration {
         self.state().leader.map_or(Duration::MAX, |at| at.elapsed())
+    }
+
+    pub(crate) fn note_full(&self, voter: &str) {
+        self.state().full = Some((voter.to_owned(), Instant::now()));
+    }
+
+    pub(crate) fn full_voter(&self, within: Duration) -> Option<String> {
+        let (voter, at) = self.state().full.clone()?;
+        (at.elapsed() < within).then_some(voter)
     }
 
     pub(crate) fn answered(&self, voter: DiskId) {

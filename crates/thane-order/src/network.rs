@@ -106,6 +106,11 @@ impl<M: Member> VoterNetwork<M> {
             Ok(VoterResponse::Failed(why)) => Err(Error::unavailable(format!("{name}: {why}"))),
             Ok(response) => {
                 self.last_contact.answered(to);
+                if matches!(what, VoterRequest::AppendEntries(_))
+                    && answer == VoterResponse::APPENDED_BUT_FULL
+                {
+                    self.last_contact.note_full(name);
+                }
                 Ok(response)
             }
             Err(error) => Err(Error::invalid(format!("{name}: {error}"))),
@@ -344,7 +349,7 @@ impl<M: Member> VoterConnection<M> {
             REQUEST_TIMEOUT,
         )
         .await?;
-        let (meta, state) = self.shared.capture(&self.network.member).await;
+        let (meta, state) = self.shared.capture().await;
         let last = meta.last_log_id;
         if last.is_some_and(|last| last.leader_id > vote.leader_id) {
             return Err(unreachable("this voter no longer leads"));
@@ -352,7 +357,6 @@ impl<M: Member> VoterConnection<M> {
         self.update(vote, |follower| follower.receiving = last);
         let state = self.network.member.offload(move || state.encode()).await;
         let response = self.install(vote, meta, state).await;
-        self.update(vote, |follower| follower.receiving = None);
         match response? {
             VoterResponse::InstallSnapshot(theirs) if theirs == vote => {
                 self.update(vote, |follower| {
@@ -484,11 +488,13 @@ impl<M: Member> RaftNetworkV2<TypeConfig> for VoterConnection<M> {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        tokio::select! {
+        let result = tokio::select! {
             biased;
-            theirs = self.send_state(vote) => Ok(SnapshotResponse::new(theirs?)),
+            theirs = self.send_state(vote) => theirs.map_err(Into::into),
             closed = cancel => Err(closed.into()),
-        }
+        };
+        self.update(vote, |follower| follower.receiving = None);
+        result.map(SnapshotResponse::new)
     }
 
     fn backoff(&self) -> Option<Backoff> {

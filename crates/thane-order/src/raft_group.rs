@@ -46,15 +46,17 @@ pub(crate) use self::access_control::is_voter_elsewhere;
 use self::confirmation::Confirmations;
 use self::consistent_keys::KeysState;
 use self::followers::Snapshots;
+use self::requests::Loading;
 use self::reverted::VotingFloor;
 use self::versions::Admission;
 use crate::disk::{Content, Disk};
+use crate::group_state::GroupState;
 use crate::last_contact::LastContact;
 use crate::log::Log;
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::network::{Replication, VoterNetwork};
 use crate::recovery::{is_refused, reverted_id};
-use crate::state_machine::{ReceivedState, SharedState, Snapshot, StateMachine};
+use crate::state_machine::{SharedState, Snapshot, StateMachine};
 use crate::types::{
     ANY_DISK, AppendEntriesResponse, DiskId, LOG_VERSION, Proposal, Setup, SnapshotMeta,
     TypeConfig, Vote, VoterRequest, VoterResponse,
@@ -98,6 +100,8 @@ pub(crate) struct RaftGroup<M: Member> {
     shared: Arc<SharedState>,
     network: VoterNetwork<M>,
     proposals: mpsc::Sender<Proposal>,
+    /// A separate queue, so that no backlog of writes lets a session expire.
+    renewals: mpsc::Sender<Proposal>,
     /// Callers waiting for their proposal to be committed, by sender and proposal number.
     waiting_callers: Mutex<BTreeMap<(Sender, u64), Vec<Respond>>>,
     /// A reference count: each uncommitted write holds a clone.
@@ -165,6 +169,8 @@ impl<M: Member> RaftGroup<M> {
         content: &Arc<Content>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Arc<Self>, Error> {
+        let since = Instant::now();
+        let mut loading = Loading::new(member.serve(thane::topics::authority::service(group)));
         let load = {
             let member = member.clone();
             let disk = disk.clone();
@@ -175,8 +181,8 @@ impl<M: Member> RaftGroup<M> {
                 StateMachine::open(group, member, (disk, log.clone()), &content).map(|it| (log, it))
             }
         };
-        let (log, state_machine) = member
-            .offload(load)
+        let (log, state_machine) = loading
+            .during(member.offload(load))
             .await
             .map_err(|error| unreadable(&error))?;
         state_machine.tell_keys().await;
@@ -191,16 +197,18 @@ impl<M: Member> RaftGroup<M> {
             log: log.clone(),
             shared: Arc::clone(&shared),
         };
-        let raft = Raft::new(
-            own,
-            Arc::new(config()),
-            replication,
-            log.clone(),
-            state_machine,
-        )
-        .await
-        .map_err(stopped)?;
+        let raft = loading
+            .during(Raft::new(
+                own,
+                Arc::new(config()),
+                replication,
+                log.clone(),
+                state_machine,
+            ))
+            .await
+            .map_err(stopped)?;
         let (proposals, waiting) = mpsc::channel(PROPOSALS_MAX);
+        let (renewals, waiting_renewals) = mpsc::channel(PROPOSALS_MAX);
         let raft_group = Arc::new(Self {
             group,
             setup,
@@ -212,6 +220,7 @@ impl<M: Member> RaftGroup<M> {
             shared,
             network,
             proposals,
+            renewals,
             waiting_callers: Mutex::default(),
             pending_writes: Arc::default(),
             successor: Mutex::default(),
@@ -226,11 +235,13 @@ impl<M: Member> RaftGroup<M> {
             incoming_snapshot: Mutex::default(),
             membership_lock: tokio::sync::Mutex::default(),
             given_up: watch::Sender::default(),
-            since: Instant::now(),
+            since,
         });
+        raft_group.note_reported(loading.reported);
         tasks.spawn(Arc::clone(&raft_group).serve_voters());
-        tasks.spawn(Arc::clone(&raft_group).serve_members());
+        tasks.spawn(Arc::clone(&raft_group).serve_members(loading.calls));
         tasks.spawn(Arc::clone(&raft_group).order(waiting));
+        tasks.spawn(Arc::clone(&raft_group).order(waiting_renewals));
         tasks.spawn(Arc::clone(&raft_group).learn_voting_floor());
         tasks.spawn(Arc::clone(&raft_group).track_leader_disk());
         tasks.spawn(Arc::clone(&raft_group).run_elections());
@@ -372,7 +383,13 @@ impl<M: Member> RaftGroup<M> {
                     Ok((_, request)) => raft_group.handle_in_time(&by, request).await,
                     Err(error) => VoterResponse::Failed(error.to_string()),
                 };
-                answer(response.encode());
+                let is_appended =
+                    response == VoterResponse::AppendEntries(AppendEntriesResponse::Success);
+                answer(if is_appended && raft_group.member.is_overfull() {
+                    VoterResponse::APPENDED_BUT_FULL
+                } else {
+                    response.encode()
+                });
             }));
         }
     }
@@ -479,12 +496,15 @@ impl<M: Member> RaftGroup<M> {
         meta: SnapshotMeta,
         state: Bytes,
     ) -> Result<VoterResponse, Error> {
-        let state = self.member.offload(|| ReceivedState::decode(state)).await;
+        let state = self
+            .member
+            .offload(move || GroupState::decode(&state))
+            .await;
         let state = state
             .map_err(|error| Error::invalid(format!("the snapshot cannot be read: {error}")))?;
         let snapshot = Snapshot {
             meta: meta.into(),
-            snapshot: Some(state),
+            snapshot: Some(Arc::new(state)),
         };
         let response = self
             .raft

@@ -13,7 +13,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use thane::consistent::{ConsistentStore, Replica, Why};
+use thane::consistent::{ConsistentStore, Pairs, Replica, Why};
 use thane::sync::lock;
 use thane::topics::authority::{Reply, Request};
 use thane_wire::DecodeError;
@@ -27,7 +27,7 @@ use crate::log::Log;
 use crate::member::Member;
 use crate::restore::{Committed, Upload};
 use crate::sequencer::Sequencer;
-use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, entry_size};
 
 pub(crate) const SNAPSHOT: &str = "snapshot";
 /// A pause after each batch, which applies backpressure while other members are behind.
@@ -35,8 +35,8 @@ const BACK_PRESSURE: Duration = Duration::from_millis(5);
 /// The delay before retrying a failed request to this member's topics layer.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The number of messages after which a long run of entries yields to gossip.
-const MESSAGES_PER_TURN: usize = 1024;
+/// The size after which a long run of entries yields to gossip.
+const BYTES_PER_TURN: usize = 128 << 10;
 
 /// An entry, and for each of its topics the number after the last message.
 type Unpersisted = (LogId, Vec<(u64, u64)>);
@@ -46,23 +46,8 @@ type Capture = (SnapshotMeta, Arc<GroupState>);
 
 /// The contents of a snapshot from the leader. A voter's own snapshots have none: keeping them
 /// would double its memory, and it sends its current state instead.
-pub(crate) type SnapshotData = Option<ReceivedState>;
+pub(crate) type SnapshotData = Option<Arc<GroupState>>;
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
-
-#[derive(Debug)]
-pub(crate) struct ReceivedState {
-    encoded: Bytes,
-    state: GroupState,
-}
-
-impl ReceivedState {
-    pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
-        Ok(Self {
-            state: GroupState::decode(&encoded)?,
-            encoded,
-        })
-    }
-}
 
 /// The part of the state machine that the other tasks of the group read.
 #[derive(Debug, Default)]
@@ -104,13 +89,11 @@ impl SharedState {
     /// Replaces the keys with a backup. Installing them wakes all watchers, and makes every member
     /// that follows this voter load a snapshot.
     fn restore_backup(&self, committed: Committed, entry: u64) {
-        // Decoding takes long, so the sequencer must not stay locked.
+        // Decoding takes long, so nothing may stay locked.
         let id = committed.id;
         let mut sequencer = self.sequencer().clone();
-        match self
-            .replica
-            .read(|keys| committed.restore(keys, &mut sequencer, entry))
-        {
+        let keys = self.replica.read(Clone::clone);
+        match committed.restore(&keys, &mut sequencer, entry) {
             Ok(restored) => {
                 *self.sequencer() = sequencer;
                 self.replica.install(restored);
@@ -133,14 +116,10 @@ impl SharedState {
     }
 
     /// Returns a copy of the applied state.
-    pub(crate) async fn capture(self: &Arc<Self>, member: &impl Member) -> Capture {
+    pub(crate) async fn capture(&self) -> Capture {
         let applied = self.applied.lock().await;
-        let shared = Arc::clone(self);
-        let keys = member
-            .offload(move || shared.replica.read(Clone::clone))
-            .await;
         let state = GroupState {
-            keys,
+            keys: self.replica.read(Clone::clone),
             sequencer: self.sequencer().clone(),
             upload: self.upload().clone(),
         };
@@ -178,9 +157,9 @@ impl SharedState {
 
     /// Copies the state for the next snapshot, unless an earlier copy is still waiting. Returns
     /// whether it can be saved.
-    pub(crate) async fn prepare_snapshot(self: &Arc<Self>, member: &impl Member) -> bool {
+    pub(crate) async fn prepare_snapshot(&self) -> bool {
         if lock(&self.next_snapshot).is_none() {
-            let capture = self.capture(member).await;
+            let capture = self.capture().await;
             *lock(&self.next_snapshot) = Some(capture);
         }
         lock(&self.next_snapshot)
@@ -237,8 +216,9 @@ impl<M: Member> StateMachine<M> {
         let mut snapshot = None;
         if let Some(bytes) = content.get(group, SNAPSHOT) {
             let StoredSnapshot { meta, state } = wire::decode(bytes)?;
-            shared.install(GroupState::decode(&state)?);
-            *shared.saved_bytes.get_mut() = state.len();
+            let pairs = content.snapshot_keys.get(&group);
+            shared.install(GroupState::decode_stored(&state, pairs)?);
+            *shared.saved_bytes.get_mut() = state.len() + pairs.map_or(0, Pairs::bytes);
             *shared.applied.get_mut() = meta.clone().into();
             snapshot = Some(meta);
         }
@@ -285,24 +265,32 @@ impl<M: Member> StateMachine<M> {
     async fn save(
         &self,
         meta: SnapshotMeta,
-        state: Bytes,
+        state: Arc<GroupState>,
         changes: impl IntoIterator<Item = Write>,
     ) -> io::Result<()> {
-        self.shared
-            .saved_bytes
-            .store(state.len(), Ordering::Relaxed);
         let head = meta.clone();
-        let value = self
-            .member
-            .offload(move || wrap(|w| RaftForm::write(&head, w), state).into())
-            .await;
+        let encode = move || {
+            let (state, pairs) = state.encode_stored();
+            (
+                Bytes::from(wrap(|w| RaftForm::write(&head, w), state)),
+                pairs,
+            )
+        };
+        let (value, pairs) = self.member.offload(encode).await;
+        let size = value.len() + pairs.as_ref().map_or(0, Pairs::bytes);
+        self.shared.saved_bytes.store(size, Ordering::Relaxed);
+
+        let keys = pairs.map(|pairs| Write::SnapshotKeys {
+            group: self.group,
+            pairs,
+        });
         let write = Write::Set {
             group: self.group,
             name: SNAPSHOT,
             value,
         };
         self.disk
-            .write_and_wait([write].into_iter().chain(changes).collect())
+            .write_and_wait([write].into_iter().chain(keys).chain(changes).collect())
             .await
             .map_err(io::Error::other)?;
         *lock(&self.snapshot) = Some(meta);
@@ -334,12 +322,13 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         let mut batches = Vec::new();
         let known_keys = self.shared.sequencer().keys().len();
         let mut applied = self.shared.applied.lock().await;
-        let mut messages = 0;
+        let mut bytes = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
-            if messages >= MESSAGES_PER_TURN {
-                messages = 0;
+            if bytes >= BYTES_PER_TURN {
+                bytes = 0;
                 tokio::task::yield_now().await;
             }
+            bytes += entry_size(&entry);
             applied.last_log_id = Some(entry.log_id);
             let mut outcome = Vec::new();
             match &entry.payload {
@@ -353,7 +342,6 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
                         self.shared
                             .sequencer()
                             .apply(self.group, entry.log_id.index, command);
-                    messages += new.iter().map(|batch| batch.payloads.len()).sum::<usize>();
                     self.shared.replica.apply(take_commands(&mut new));
                     let committed = self.shared.upload().apply(command, || {
                         self.shared
@@ -406,8 +394,7 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
         meta: &SnapshotMetaOf<TypeConfig>,
         data: SnapshotData,
     ) -> io::Result<()> {
-        let ReceivedState { encoded, state } =
-            data.ok_or_else(|| io::Error::other("the snapshot has no contents"))?;
+        let state = data.ok_or_else(|| io::Error::other("the snapshot has no contents"))?;
         let _one_at_a_time = self.saving.lock().await;
         let mut applied = self.shared.applied.lock().await;
         // Use one transaction, so that the log and the snapshot are consistent after a crash.
@@ -415,9 +402,9 @@ impl<M: Member> RaftStateMachine<TypeConfig> for StateMachine<M> {
             .last_log_id
             .into_iter()
             .flat_map(|id| self.log.purge_writes(id));
-        self.save(meta.clone().into(), encoded, replaced).await?;
-        let shared = Arc::clone(&self.shared);
-        self.member.offload(move || shared.install(state)).await;
+        self.save(meta.clone().into(), Arc::clone(&state), replaced)
+            .await?;
+        self.shared.install(Arc::unwrap_or_clone(state));
         *applied = meta.clone();
         *lock(&self.shared.next_snapshot) = None;
         lock(&self.shared.unpersisted).clear();
@@ -441,8 +428,7 @@ impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
             .clone()
             .filter(|capture| self.shared.can_save(capture));
         if let Some((meta, state)) = prepared {
-            let encoded = self.member.offload(move || state.encode()).await;
-            self.save(meta, encoded, []).await?;
+            self.save(meta, state, []).await?;
             let saved = lock(&self.shared.next_snapshot).take();
             self.member.offload(|| drop(saved)).await;
         }
@@ -452,3 +438,6 @@ impl<M: Member> RaftSnapshotBuilder<TypeConfig> for StateMachine<M> {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests;

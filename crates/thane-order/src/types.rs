@@ -10,7 +10,7 @@ use openraft::BasicNode;
 use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias;
-use thane::consistent::{Command, RestoreStep};
+use thane::consistent::{Command, RestoreStep, SessionId};
 use thane::topics::Sender;
 use thane::topics::authority::{Item, KEYS_TOPIC};
 use thane_wire::DecodeError;
@@ -187,6 +187,14 @@ impl Proposal {
             .iter()
             .filter(|item| item.topic == KEYS_TOPIC)
             .flat_map(|item| &item.payloads)
+    }
+
+    /// Returns the sessions, if the proposal does nothing except renew them.
+    pub(crate) fn renewed_sessions(&self) -> Option<Vec<SessionId>> {
+        if self.items.iter().any(|item| item.topic != KEYS_TOPIC) {
+            return None;
+        }
+        self.commands().map(Command::renewal_in).collect()
     }
 
     pub(crate) fn commands_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
@@ -421,6 +429,10 @@ impl VoterRequest {
 }
 
 impl VoterResponse {
+    /// A successful append, followed by a flag that earlier releases ignore: ordered messages fill
+    /// the voter's memory for topics.
+    pub(crate) const APPENDED_BUT_FULL: Bytes = Bytes::from_static(&[0, 0xc3]);
+
     pub(crate) const fn yes_if(condition: bool) -> Self {
         if condition { Self::Yes } else { Self::No }
     }

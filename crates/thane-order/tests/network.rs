@@ -5,6 +5,8 @@
     reason = "tests should panic on unexpected results"
 )]
 
+mod overload;
+
 use std::time::Duration;
 
 use thane::consistent::{Election, Lock, LockOptions};

@@ -126,6 +126,10 @@ wire_form! {
         topics_delayed: Numbers,
         /// The `bytes` in use, if messages that must not be evicted fill the memory budget.
         topics_full: Numbers,
+        /// The number of requests of each client that were recently delayed or refused.
+        held_clients: Numbers,
+        /// The cause of the longest recent step, and its milliseconds, if it was too long.
+        long_steps: Numbers,
         /// Topics that lost their name to another topic, and that name.
         topics_set_aside: Texts,
         /// Members whose signing key this agent does not trust, and when that key was made.

@@ -298,6 +298,8 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(topics(view));
     findings.extend(super::pressure::members_behind(view));
     findings.extend(super::pressure::full_budget(view));
+    findings.extend(super::pressure::overload(view));
+    findings.extend(super::pressure::long_step(view));
     findings.extend(store(view));
     findings.extend(set_aside(view));
     findings.extend(store_history(view));

@@ -1,4 +1,4 @@
-//! Checks of the load that topics put on lines and memory.
+//! Checks of the load on the agent, its lines and its memory.
 
 use std::time::Duration;
 
@@ -34,4 +34,25 @@ pub(super) fn full_budget(view: &View) -> Option<Finding> {
         what,
         remedy,
     ))
+}
+
+pub(super) fn overload(view: &View) -> Option<Finding> {
+    let clients = &view.diagnosis.held_clients;
+    let (client, most) = clients.iter().max_by_key(|(_, count)| **count)?;
+    let all = clients
+        .values()
+        .fold(0, |sum, count| count.saturating_add(sum));
+    let what =
+        format!("has recently delayed or refused {all} writes, {most} of them from {client}");
+    let remedy = "Clients write faster than this agent's link, disk or voters can take. Slow that \
+                  client down, or give it a separate agent. Refused writes are safe to retry.";
+    Some(Finding::warning("overloaded", view.name(), what, remedy))
+}
+
+pub(super) fn long_step(view: &View) -> Option<Finding> {
+    let (cause, milliseconds) = view.diagnosis.long_steps.first_key_value()?;
+    let what = format!("was recently blocked for {milliseconds} ms by {cause}");
+    let remedy = "Pings or lock renewals had to wait. Split that work into smaller requests, or give \
+                  the agent a faster CPU.";
+    Some(Finding::warning("long-step", view.name(), what, remedy))
 }

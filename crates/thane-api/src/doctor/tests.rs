@@ -85,6 +85,18 @@ fn a_healthy_agent_has_no_findings() {
 }
 
 #[test]
+fn overload_and_long_steps_are_reported() {
+    check(
+        &[("held_clients", "10.0.0.7", "12")],
+        &[("overloaded", Severity::Warning)],
+    );
+    check(
+        &[("long_steps", "/v1/txn", "450")],
+        &[("long-step", Severity::Warning)],
+    );
+}
+
+#[test]
 fn pressure_on_topics_is_reported() {
     check(
         &[

@@ -193,8 +193,26 @@ impl Keys {
 
     /// Waits for the next updates of a watch. The number 0 starts a watch.
     pub(crate) fn watch(&mut self, prefix: &str, watch: u64) -> Result<KeyUpdates, RpcError> {
+        self.watch_for(WAIT, prefix, watch)
+    }
+
+    /// The name of the key space in requests.
+    pub(crate) fn space_name(&self) -> &'static str {
+        if self.parsed[SHARED] {
+            "shared"
+        } else {
+            self.space.name()
+        }
+    }
+
+    pub(crate) fn watch_for(
+        &mut self,
+        wait: Duration,
+        prefix: &str,
+        watch: u64,
+    ) -> Result<KeyUpdates, RpcError> {
         let prefix = prefix.to_owned();
-        let wait_ns = WAIT.as_nanos() as u64;
+        let wait_ns = wait.as_nanos() as u64;
         let is_stale = self.is_stale;
         if self.is_consistent() {
             self.client.call(&WatchConsistentKeys {

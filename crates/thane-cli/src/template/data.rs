@@ -40,12 +40,20 @@ pub(super) struct Rendered {
     pub(super) warnings: BTreeSet<String>,
 }
 
+/// The keys and prefixes that templates have tried to read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct KeysRead {
+    pub(super) keys: BTreeSet<String>,
+    pub(super) prefixes: BTreeSet<String>,
+}
+
 /// The state that all functions share.
 struct Session {
     keys: Keys,
     warnings: BTreeSet<String>,
     /// False once the other key space has been unavailable, so that it delays a render only once.
     can_search: bool,
+    read: KeysRead,
 }
 
 impl Session {
@@ -177,6 +185,7 @@ impl Data {
             keys: connect_to_keys(parsed)?,
             warnings: BTreeSet::new(),
             can_search: true,
+            read: KeysRead::default(),
         };
         let shared = Arc::new(Mutex::new(session));
         let mut environment = jinja::environment();
@@ -198,6 +207,10 @@ impl Data {
             environment,
             shared,
         })
+    }
+
+    pub(super) fn keys_read(&self) -> KeysRead {
+        lock(&self.shared).read.clone()
     }
 
     /// Renders a template with the agent's current data.
@@ -324,6 +337,7 @@ fn services(session: &mut Session) -> Result<Value, Error> {
 
 /// Returns the value of a key. A missing key is undefined, so that the `default` filter works.
 fn key(session: &mut Session, name: &str) -> Result<Value, Error> {
+    session.read.keys.insert(name.to_owned());
     let entry = answered(session.keys.get(name))?;
     session.note_staleness("keys");
     let Some(entry) = entry else {
@@ -335,6 +349,7 @@ fn key(session: &mut Session, name: &str) -> Result<Value, Error> {
 
 /// Returns the keys with this prefix, and their values.
 fn keys(session: &mut Session, prefix: &str) -> Result<Value, Error> {
+    session.read.prefixes.insert(prefix.to_owned());
     let mut all = BTreeMap::new();
     let mut after = String::new();
     loop {

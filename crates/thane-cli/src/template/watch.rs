@@ -2,15 +2,17 @@
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, thread};
 
+use thane::sync::lock;
 use thane_api::client::RpcError;
 use thane_term::goflags::Parsed;
 use thane_term::output::Failure;
-use thane_wire::rpc::WaitForServices;
+use thane_wire::rpc::{KeyUpdate, SelectKeys, WaitForServices};
 
-use super::data::{connect_to_keys, is_unavailable};
+use super::data::{KeysRead, connect_to_keys, is_unavailable};
 use crate::kv::space::Keys;
 
 /// How long one request waits for a change.
@@ -22,6 +24,8 @@ const RETRY: Duration = Duration::from_secs(5);
 const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
 /// The interval at which templates are checked for edits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of keys and prefixes that are watched individually.
+const SELECTED_MAX: usize = 1024;
 /// The event filter for membership changes.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
 
@@ -31,13 +35,23 @@ const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-updat
 pub(super) struct Watch {
     changes: Receiver<()>,
     sender: SyncSender<()>,
+    read: Arc<Mutex<KeysRead>>,
 }
+
+type Follow = Box<dyn Fn(Keys, &SyncSender<()>) -> Result<(), RpcError> + Send>;
 
 impl Watch {
     pub(super) fn start(parsed: &Parsed, templates: Vec<PathBuf>) -> Result<Self, Failure> {
         // A single pending notification covers all later changes.
         let (sender, changes) = sync_channel(1);
-        for follow in [follow_members, follow_services, follow_keys] {
+        let read = Arc::<Mutex<KeysRead>>::default();
+        let selected = Arc::clone(&read);
+        let keys = move |keys, sender: &SyncSender<()>| follow_keys(keys, &selected, sender);
+        for follow in [
+            Box::new(follow_members) as Follow,
+            Box::new(follow_services),
+            Box::new(keys),
+        ] {
             let parsed = parsed.clone();
             let sender = sender.clone();
             let watching = move || {
@@ -47,9 +61,13 @@ impl Watch {
                         notify(&sender);
                         // Any other error means that the agent is gone, or has this feature turned
                         // off.
-                        if follow(keys, &sender).is_err_and(|error| is_unavailable(&error)) {
-                            thread::sleep(RETRY_WHILE_LOADING);
-                            continue;
+                        match follow(keys, &sender) {
+                            Ok(()) => continue,
+                            Err(error) if is_unavailable(&error) => {
+                                thread::sleep(RETRY_WHILE_LOADING);
+                                continue;
+                            }
+                            Err(_) => {}
                         }
                     }
                     thread::sleep(RETRY);
@@ -74,7 +92,16 @@ impl Watch {
         };
         let started = thread::Builder::new().spawn(watching);
         started.map_err(|error| Failure::new(format!("cannot start a thread: {error}")))?;
-        Ok(Self { changes, sender })
+        Ok(Self {
+            changes,
+            sender,
+            read,
+        })
+    }
+
+    /// Replaces the keys that are watched.
+    pub(super) fn select(&self, read: KeysRead) {
+        *lock(&self.read) = read;
     }
 
     /// Returns a function that wakes [`Watch::wait`] as if something had changed.
@@ -124,13 +151,38 @@ fn follow_services(Keys { mut client, .. }: Keys, sender: &SyncSender<()>) -> Re
     }
 }
 
-fn follow_keys(mut keys: Keys, sender: &SyncSender<()>) -> Result<(), RpcError> {
-    let mut watch = 0;
-    loop {
-        let changes = keys.watch("", watch)?;
+/// Returns when the selection has changed. Only closing the connection ends a watch.
+fn follow_keys(
+    mut keys: Keys,
+    read: &Mutex<KeysRead>,
+    sender: &SyncSender<()>,
+) -> Result<(), RpcError> {
+    while *lock(read) == KeysRead::default() {
+        thread::sleep(RETRY_WHILE_LOADING);
+    }
+    let selected = lock(read).clone();
+    let mut request = SelectKeys::default();
+    keys.space_name().clone_into(&mut request.space);
+    request.keys.extend(selected.keys.iter().cloned());
+    request.prefixes.extend(selected.prefixes.iter().cloned());
+    let prefix = request.common_prefix().to_owned();
+    if request.keys.len() + request.prefixes.len() > SELECTED_MAX {
+        request.keys.clear();
+        request.prefixes = vec![prefix.clone()];
+    }
+    // An older agent watches the common prefix instead.
+    let mut watch = keys.try_call(&request)?.map_or(0, |started| started.watch);
+    // A key may have changed since it was read.
+    notify(sender);
+    while *lock(read) == selected {
+        let changes = keys.watch_for(POLL_INTERVAL, &prefix, watch)?;
         watch = changes.watch;
+        if changes.updates.contains(&KeyUpdate::Again) {
+            break;
+        }
         if !changes.updates.is_empty() {
             notify(sender);
         }
     }
+    Ok(())
 }

@@ -70,8 +70,11 @@ pub use self::command::{Check, Command, Outcome, Refusal, Step, Why};
 use self::epochs::Epochs;
 pub use self::epochs::{Epoch, Position};
 pub use self::pair::{Holder, Pair};
-use self::pairs::Pairs;
+#[doc(hidden)]
+pub use self::pairs::{Comparison, Pairs};
 pub use self::session::{LockDelay, NoSessionId, OnEnd, Session, SessionId};
+#[doc(hidden)]
+pub use self::snapshot::SnapshotDecoder;
 pub use self::snapshot::{SnapshotError, VERSION};
 
 /// The contents of a replica.
@@ -86,8 +89,6 @@ pub struct ConsistentStore {
     delays: BTreeMap<Arc<str>, LockDelay>,
     /// The keys that each session holds as locks.
     locks: BTreeSet<(SessionId, Arc<str>)>,
-    /// The size of all keys and values, with their overhead.
-    bytes: usize,
     /// The capacity in bytes, or 0 if the store has the fixed limits of earlier releases.
     capacity: u64,
     /// Whether a replica with those limits would have come to a different state.
@@ -105,7 +106,24 @@ pub struct Applied {
     pub has_new_sessions: bool,
 }
 
+/// The result of a [`Step::DeleteTree`] with many keys.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct DeletedTree {
+    pub prefix: Arc<str>,
+    pub pairs: Pairs,
+}
+
 impl Applied {
+    fn including(mut self, trees: &[DeletedTree]) -> Self {
+        let pairs = trees.iter().flat_map(|tree| tree.pairs.iter());
+        self.changed.extend(pairs.map(|pair| Arc::clone(&pair.key)));
+        self.changed.sort_unstable();
+        self.changed.dedup();
+        self
+    }
+
     fn done() -> Self {
         Self::with(Outcome::Done(Vec::new()))
     }
@@ -128,10 +146,18 @@ impl ConsistentStore {
     /// command's timestamp in the total order, in milliseconds since the Unix epoch, and is only
     /// informational.
     pub fn apply(&mut self, revision: u64, time: u64, command: &Command) -> Applied {
-        self.execute(revision, time, command.clone())
+        let mut trees = Vec::new();
+        self.execute(revision, time, command.clone(), &mut trees)
+            .including(&trees)
     }
 
-    fn execute(&mut self, revision: u64, time: u64, command: Command) -> Applied {
+    fn execute(
+        &mut self,
+        revision: u64,
+        time: u64,
+        command: Command,
+        trees: &mut Vec<DeletedTree>,
+    ) -> Applied {
         debug_assert!(
             revision > self.revision,
             "revision {revision} must be higher than {}",
@@ -176,18 +202,33 @@ impl ConsistentStore {
                     ..Applied::done()
                 }
             }
-            Command::Transact(steps) => self.transact(revision, time, steps),
+            Command::Transact(steps) => self.transact(revision, time, steps, trees),
         }
     }
 
     /// Like [`ConsistentStore::apply`], but for an encoded command. A command that this release
     /// does not know is rejected.
     pub fn apply_encoded(&mut self, revision: u64, time: u64, command: &Bytes) -> Applied {
+        let mut trees = Vec::new();
+        self.apply_in_bulk(revision, time, command, &mut trees)
+            .including(&trees)
+    }
+
+    /// Like [`ConsistentStore::apply_encoded`], but adds large deleted trees to `trees`, instead of
+    /// listing and freeing each of their keys.
+    #[doc(hidden)]
+    pub fn apply_in_bulk(
+        &mut self,
+        revision: u64,
+        time: u64,
+        command: &Bytes,
+        trees: &mut Vec<DeletedTree>,
+    ) -> Applied {
         if let Some(capacity) = Command::capacity_in(command) {
             self.resize(capacity);
         }
         match Command::decode(command) {
-            Ok(command) => self.execute(revision, time, command),
+            Ok(command) => self.execute(revision, time, command, trees),
             Err(_unknown) => {
                 self.revision = revision;
                 Applied::refused(Why::Invalid)
@@ -271,7 +312,13 @@ impl ConsistentStore {
 
     /// The size of all keys and values, each with an overhead of [`limits::PAIR_COST`].
     pub const fn bytes(&self) -> usize {
-        self.bytes
+        self.pairs.bytes()
+    }
+
+    /// All pairs. A long read clones them first, so that it does not block updates.
+    #[doc(hidden)]
+    pub const fn pairs(&self) -> &Pairs {
+        &self.pairs
     }
 
     /// Replaces or removes a pair, and returns the previous pair.
@@ -279,12 +326,12 @@ impl ConsistentStore {
         let holder =
             |pair: &Option<Pair>| pair.as_ref().and_then(|it| it.holder).map(|it| it.session);
         let taken = holder(&pair);
-        self.bytes += pair.as_ref().map_or(0, Pair::bytes);
+
         let former = match pair {
             Some(pair) => self.pairs.insert(pair),
             None => self.pairs.remove(key),
         };
-        self.bytes -= former.as_ref().map_or(0, Pair::bytes);
+
         let given_up = holder(&former);
         if taken != given_up {
             given_up.map(|session| self.locks.remove(&(session, Arc::clone(key))));

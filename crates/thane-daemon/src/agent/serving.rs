@@ -404,6 +404,7 @@ fn site(api: &Api, agent: &Agent, backend: &Arc<Backend>, tasks: &mut JoinSet<()
     let site = api.guard(api.router_with(http::openapi::describe).merge(routes));
     let site = site
         .declaring(&http::DECLARATIONS)
+        .admitted_by(agent.admission.clone())
         .drained_by(agent.drain.clone());
     match &agent.metrics {
         Some(metrics) => site.observed_by(metrics.http_observer()),

@@ -22,6 +22,18 @@ pub(crate) enum Store {
 }
 
 impl Store {
+    /// Parses the name of a key space. Returns `None` for the consistent keys.
+    pub(crate) fn named(space: &str) -> Result<Option<Self>, thane::Error> {
+        match space {
+            "store" => Ok(Some(Self::Own)),
+            "shared" => Ok(Some(Self::Shared)),
+            "consistent" => Ok(None),
+            other => Err(thane::Error::invalid(format!(
+                "unknown key space {other:?}; use store, shared or consistent"
+            ))),
+        }
+    }
+
     pub(crate) fn of(self, node: &Node) -> thane::kv::Kv {
         match self {
             Self::Own => node.kv(),

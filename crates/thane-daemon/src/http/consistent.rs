@@ -38,7 +38,7 @@ pub(super) fn routes(api: &mut Routes) {
         "List keys at a single revision, or watch them",
         list_keys,
     )
-    .rpc("consistent-read consistent-watch export-keys")
+    .rpc("consistent-read consistent-watch select-keys export-keys")
     .query("prefix", string(), "Return only keys with this prefix.")
     .with(reads)
     .returns(list(named("ConsistentKey")))
@@ -162,19 +162,14 @@ async fn list_keys(State(context): State<Context>, mut caller: Caller, request: 
         prefix: request.text("prefix"),
         consistency: request.consistency()?,
     };
-    let lines = caller
-        .call(list)
-        .await?
-        .into_iter()
-        .enumerate()
-        .map(|(index, pair)| {
-            let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
-            Ok::<_, serde_json::Error>(if index == 0 {
-                line
-            } else {
-                format!(",\n{line}")
-            })
-        });
+    let lines = caller.call(list).await?.enumerate().map(|(index, pair)| {
+        let line = json_line(&ConsistentKeyDocument::of(consistent::key(&pair)))?;
+        Ok::<_, serde_json::Error>(if index == 0 {
+            line
+        } else {
+            format!(",\n{line}")
+        })
+    });
     let parts = [Ok("[".to_owned())]
         .into_iter()
         .chain(lines)

@@ -26,6 +26,8 @@ const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a browser waits before it reconnects.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// A stream with more events than this lets other requests go first.
+const SMALL_BATCH_MAX: usize = 16;
 /// Stops nginx from buffering events.
 const UNBUFFERED: (HeaderName, &str) = (HeaderName::from_static("x-accel-buffering"), "no");
 
@@ -83,6 +85,9 @@ impl Context {
                 events = source.next() => events?,
                 () = backend.stopping() => return None,
             };
+            if events.len() > SMALL_BATCH_MAX {
+                thane_http::bulk::take_turn().await;
+            }
             Some((iter(events), (source, backend, permit)))
         });
         let events = iter([Event::default().retry(RETRY)])

@@ -17,6 +17,7 @@ use thane::access::{Level, Principal};
 use thane::topics::batches::{Batch, Batches};
 use thane::{CommandError, Error, ErrorKind};
 use thane_http::Upgraded;
+use thane_http::admission::{Intake, Lane};
 use thane_http::openapi::schema::string;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
@@ -191,21 +192,32 @@ impl Stream {
         let mut caller = self.caller();
         let mut input = BytesMut::new();
         let mut published = 0;
+        let client = self.principal.describe();
         loop {
-            let is_oversized = input.len() > 2 * BATCH_BYTES;
-            let batch = frames::take_batch(&mut input)?;
-            if batch.is_empty() {
-                self.read(reader, &mut input).await?;
-                continue;
-            }
-            if is_oversized {
-                // One large frame must not pin its buffer for the life of the stream.
+            let lane = Lane::Topic(self.topic.clone());
+            let intake = self
+                .context
+                .backend
+                .admission()
+                .begin(lane, client.clone(), None);
+            let mut intake = intake.waiting_up_to(BUSY_MAX);
+            let (size, batch) = loop {
+                let size = input.len();
+                match frames::take_batch(&mut input)? {
+                    batch if batch.is_empty() => self.read(reader, &mut input, &mut intake).await?,
+                    batch => break (size, batch),
+                }
+            };
+            intake.complete(size);
+            if size > 2 * READ_BYTES {
+                // A stream that is idle, or waits for admission, must not keep a large buffer.
                 input = BytesMut::from(&input[..]);
             }
 
             let _publishing = self.publishing.lock().await;
             let _in_flight = self.context.backend.drain().admit()?;
             self.publish(&mut caller, &batch).await?;
+            drop(intake);
             let count = batch.len() as u64;
             published += count;
             self.context
@@ -220,9 +232,17 @@ impl Stream {
 
     /// Waits for input, and then takes what has already arrived. The buffer grows with the bytes
     /// that arrive, never with the length that a frame claims.
-    async fn read(&self, reader: &mut Reader, input: &mut BytesMut) -> Result<(), End> {
+    async fn read(
+        &self,
+        reader: &mut Reader,
+        input: &mut BytesMut,
+        intake: &mut Intake,
+    ) -> Result<(), End> {
         input.reserve(READ_BYTES);
-        let Ok(read) = timeout(IDLE_MAX, reader.read_buf(input)).await else {
+        let Ok(read) = intake
+            .read(input.len(), timeout(IDLE_MAX, reader.read_buf(input)))
+            .await?
+        else {
             if self.level == Level::Read && input.is_empty() {
                 return Ok(());
             }
@@ -233,6 +253,10 @@ impl Stream {
         };
         if read? == 0 {
             return Err(End::Disconnected(io::ErrorKind::UnexpectedEof.into()));
+        }
+        intake.read(input.len(), std::future::ready(())).await?;
+        if input.len() >= READ_BYTES {
+            input.reserve(BATCH_BYTES.saturating_sub(input.len()));
         }
         // The next call detects an error or the end again.
         while input.len() < BATCH_BYTES

@@ -1,6 +1,7 @@
 //! Watches as streams: the current entries, then `{"complete":true}`, then each change.
 
 use axum::response::sse::Event;
+use futures_util::FutureExt as _;
 use serde::Serialize;
 use thane::Error;
 use thane_http::openapi::schema::{boolean, named};
@@ -16,6 +17,9 @@ use crate::operations::consistent::OpenWatch;
 
 /// The ID of every event, which lets us tell a reconnecting client from a new one.
 const SEEN: &str = "seen";
+/// Maximum number of events in a batch, and its approximate maximum size.
+const BATCH_MAX: usize = 256;
+const BATCH_BYTES: usize = 64 << 10;
 
 /// Declares that a route can stream entries with this schema.
 pub(super) fn declare(route: &mut Route, entry: &str) {
@@ -119,13 +123,24 @@ struct Pairs {
 
 impl Source for Pairs {
     async fn next(&mut self) -> Option<Vec<Event>> {
-        let update = self.watch.as_mut()?.next().await;
+        let mut next = Some(self.watch.as_mut()?.next().await);
         let mut events = self.markers.batch();
-        events.extend(match update {
-            Ok(PairUpdate::Complete) => Some(self.markers.complete()),
-            Ok(update) => (self.describe)(&self.markers, &update),
-            Err(error) => self.watch.take().map(|_| failure(&error)),
-        });
+        let mut bytes = 0;
+        while let Some(update) = next {
+            if let Ok(PairUpdate::Put(pair)) = &update {
+                bytes += pair.value.len();
+            }
+            events.extend(match update {
+                Ok(PairUpdate::Complete) => Some(self.markers.complete()),
+                Ok(update) => (self.describe)(&self.markers, &update),
+                Err(error) => self.watch.take().map(|_| failure(&error)),
+            });
+            let watch = self
+                .watch
+                .as_mut()
+                .filter(|_| events.len() < BATCH_MAX && bytes < BATCH_BYTES);
+            next = watch.and_then(|watch| watch.next().now_or_never());
+        }
         Some(events)
     }
 }

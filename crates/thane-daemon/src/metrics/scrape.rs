@@ -13,6 +13,7 @@ use thane::cells::Links;
 use thane::services::Health;
 use thane_api::expiry;
 use thane_dns::RequestCounts;
+use thane_http::admission::Admission;
 use thane_http::{Observer, Tls};
 use thane_services::{Counters, Registry};
 
@@ -33,9 +34,17 @@ pub(super) struct Sources {
     dns: OnceLock<RequestCounts>,
     http: OnceLock<HttpRequests>,
     tls: OnceLock<Tls>,
+    admission: OnceLock<Admission>,
 }
 
 impl Metrics {
+    pub(crate) fn report_admission(&self, admission: &Admission) {
+        self.shared
+            .sources
+            .admission
+            .get_or_init(|| admission.clone());
+    }
+
     pub(super) fn report_node(&self, node: &Node) {
         self.shared.sources.node.get_or_init(|| node.clone());
     }
@@ -89,6 +98,7 @@ impl Metrics {
             dns,
             http,
             tls,
+            admission,
         } = &self.shared.sources;
         let mut text = Text::default();
         if let Some(node) = node.get() {
@@ -98,6 +108,9 @@ impl Metrics {
             }
             replicas::write(&mut text, &replicas);
             write_disk(&mut text, node.disk_write_time());
+            if let Some(admission) = admission.get() {
+                super::load::write(&mut text, &admission.load(), node.dropped_writes());
+            }
             if let Some(pressure) = node.topic_pressure().await {
                 topics::write(&mut text, &pressure);
             }

@@ -17,6 +17,7 @@ use thane::{
 };
 use thane_api::exposure::{Exposure, Surface};
 use thane_api::key_space::KeySpace;
+use thane_http::admission::Admission;
 use thane_services::Registry;
 use thane_wire::rpc;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -79,6 +80,7 @@ pub(crate) struct Agent {
     tags_change: tokio::sync::Mutex<()>,
     /// The writes of RPC and HTTP clients, which finish before the node stops.
     pub(crate) drain: thane_http::Drain,
+    pub(crate) admission: Admission,
     leaving: watch::Sender<Leaving>,
     shutdown: watch::Sender<bool>,
     /// Reload requests, sent to the task that performs reloads.
@@ -132,7 +134,9 @@ pub(crate) enum Leaving {
 impl Agent {
     pub(crate) fn new(node: Node, log: Log, handlers: BTreeMap<String, String>) -> Self {
         let (reloads, reload_requests) = mpsc::channel(1);
+        node.drop_abandoned_writes();
         Self {
+            admission: Admission::new(node.clone()),
             node,
             log,
             authorizer: Authorizer::default(),

@@ -76,7 +76,7 @@ pub(crate) struct ListConsistentKeys<'a> {
 }
 
 impl Operation for ListConsistentKeys<'_> {
-    type Output = Vec<Pair>;
+    type Output = Box<dyn Iterator<Item = Pair> + Send>;
     const VIEW: View = View::ConsistentKeys;
 
     fn consistency(&self) -> Consistency {
@@ -87,10 +87,17 @@ impl Operation for ListConsistentKeys<'_> {
         vec![Need::list(Kind::Key, self.prefix)]
     }
 
-    async fn run(self, cx: Context<'_>) -> Result<Vec<Pair>, Error> {
-        let mut pairs = cx.node().consistent_kv().await?.list(self.prefix);
-        pairs.retain(|pair| cx.principal.sees(Kind::Key, &pair.key));
-        Ok(pairs)
+    async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
+        let pairs = cx
+            .node()
+            .consistent_kv()
+            .await?
+            .pairs(self.prefix)
+            .into_pairs();
+        let principal = cx.principal.clone();
+        Ok(Box::new(
+            pairs.filter(move |pair| principal.sees(Kind::Key, &pair.key)),
+        ))
     }
 }
 
@@ -107,7 +114,8 @@ impl Operation for WriteConsistentKeys {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
-        self.start(cx).await?.outcome.await
+        let steps = checked_steps(self.edits, &cx).await?;
+        Ok(transact(cx.node(), steps).await?.iter().map(key).collect())
     }
 }
 
@@ -124,24 +132,8 @@ impl Pipelined for WriteConsistentKeys {
     }
 
     async fn start(self, cx: Context<'_>) -> Result<Started<Self::Output>, Error> {
-        if self.edits.len() > STEPS_MAX {
-            let count = self.edits.len();
-            return Err(Error::invalid(format!(
-                "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
-            )));
-        }
-        let mut steps = Vec::with_capacity(self.edits.len());
-        for edit in self.edits {
-            steps.push(step(edit)?);
-        }
+        let steps = checked_steps(self.edits, &cx).await?;
         let kv = cx.node().consistent_kv().await?;
-        for step in &steps {
-            if let Step::Acquire { session, .. } = step {
-                cx.principal
-                    .require_session(&kv, *session, cx.node().name())
-                    .await??;
-            }
-        }
         let keys = |pairs: Result<Vec<Pair>, _>| {
             Ok(pairs
                 .map_err(doubtful_if_stopped)?
@@ -154,6 +146,28 @@ impl Pipelined for WriteConsistentKeys {
             None => Started::deferred(async move { keys(kv.transact(steps).await) }),
         })
     }
+}
+
+async fn checked_steps(edits: Vec<ConsistentEdit>, cx: &Context<'_>) -> Result<Vec<Step>, Error> {
+    if edits.len() > STEPS_MAX {
+        let count = edits.len();
+        return Err(Error::invalid(format!(
+            "the transaction has {count} edits, and the maximum is {STEPS_MAX}"
+        )));
+    }
+    let mut steps = Vec::with_capacity(edits.len());
+    for edit in edits {
+        steps.push(step(edit)?);
+    }
+    let kv = cx.node().consistent_kv().await?;
+    for step in &steps {
+        if let Step::Acquire { session, .. } = step {
+            cx.principal
+                .require_session(&kv, *session, cx.node().name())
+                .await??;
+        }
+    }
+    Ok(steps)
 }
 
 pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {

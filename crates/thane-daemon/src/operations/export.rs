@@ -1,9 +1,10 @@
 //! Exports of one key space at a single moment, and imports that keep Consul's flags.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::time::Duration;
-use std::vec;
 
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Level, Need};
@@ -121,15 +122,23 @@ impl Follower {
 }
 
 /// A paginated export that a client has not finished reading.
-#[derive(Debug)]
 pub(crate) struct Export {
     /// The request for the next page.
     next: ExportKeys,
     revision: u64,
     is_stale: bool,
-    keys: vec::IntoIter<Key>,
+    keys: Peekable<Keys>,
     _slot: OwnedSemaphorePermit,
 }
+
+impl fmt::Debug for Export {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.next.fmt(f)
+    }
+}
+
+/// Keys are converted and freed page by page.
+type Keys = Box<dyn Iterator<Item = Key> + Send + Sync>;
 
 #[derive(Debug)]
 enum Key {
@@ -182,7 +191,7 @@ impl Caller {
             export.next.after.clone_from(&key.entry.key);
             keys.push(key);
         }
-        let is_last = export.keys.len() == 0;
+        let is_last = export.keys.peek().is_none();
         let revision = export.revision;
         let is_stale = export.is_stale;
         *current = (!is_last).then_some(export);
@@ -197,16 +206,7 @@ impl Caller {
 
     async fn begin_export(&mut self, request: ExportKeys) -> Result<Export, Error> {
         let slot = self.call(Reserve::Export).await?;
-        let store = match request.space.as_str() {
-            "store" => Some(Store::Own),
-            "shared" => Some(Store::Shared),
-            "consistent" => None,
-            other => {
-                return Err(Error::invalid(format!(
-                    "unknown key space {other:?}; use store, shared or consistent"
-                )));
-            }
-        };
+        let store = Store::named(&request.space)?;
         let (revision, keys, freshness) = if let Some(store) = store {
             let keys = self.store_keys(store, &request).await?;
             (
@@ -221,21 +221,24 @@ impl Caller {
                 )))
                 .await?;
             let freshness = self.call(OpenNode).await?.consistent_freshness();
-            kv.read(|store| {
-                let pairs = store.list(&request.prefix, Some(&request.after));
-                (
-                    store.revision(),
-                    pairs.cloned().map(Key::Consistent).collect(),
-                    freshness,
-                )
-            })
+            let (revision, pairs) =
+                kv.read(|store| (store.revision(), store.pairs().with_prefix(&request.prefix)));
+            let after = request.after.clone();
+            let pairs = pairs
+                .into_pairs()
+                .skip_while(move |pair| *pair.key <= *after);
+            (
+                revision,
+                Box::new(pairs.map(Key::Consistent)) as Keys,
+                freshness,
+            )
         };
         let is_stale = matches!(freshness, Some(Freshness::Stale { .. }));
         Ok(Export {
             next: request,
             revision,
             is_stale,
-            keys: keys.into_iter(),
+            keys: keys.peekable(),
             _slot: slot,
         })
     }
@@ -243,34 +246,29 @@ impl Caller {
     /// The store keeps flags in companion keys. An export attaches the flags to the keys that they
     /// describe, so that they are preserved when only a prefix is exported, or when the keys are
     /// imported as consistent keys.
-    async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Vec<Key>, Error> {
-        let ExportKeys { prefix, after, .. } = request;
+    async fn store_keys(&mut self, store: Store, request: &ExportKeys) -> Result<Keys, Error> {
+        let ExportKeys { prefix, after, .. } = request.clone();
         let companion = |key: &str| format!("{FLAGS_PREFIX}{key}");
-        let mut prefixes = vec![prefix.clone(), companion(prefix)];
+        let mut prefixes = vec![prefix.clone(), companion(&prefix)];
         prefixes.dedup_by(|longer, shorter| longer.starts_with(&*shorter));
-        let entries = self.call_on(store, ReadAtOneMoment(prefixes)).await?;
+        let mut before = self.call_on(store, ReadAtOneMoment(prefixes)).await?;
+        let mut companions = BTreeMap::new();
+        if store == Store::Own && !prefix.starts_with(FLAGS_PREFIX) {
+            companions = before.split_off(FLAGS_PREFIX);
+        }
+        let later = companions.split_off(companion(&char::MAX.to_string()).as_str());
 
-        let hides_companions = store == Store::Own && !prefix.starts_with(FLAGS_PREFIX);
-        let is_hidden = |key: &str| hides_companions && key.starts_with(FLAGS_PREFIX);
-        let is_wanted =
-            |key: &str| key.starts_with(prefix) && key > after.as_str() && !is_hidden(key);
-        let with_flags = |entry: &Entry| {
-            let flags = match (&entry.value, entries.get(companion(&entry.key).as_str())) {
-                (Value::Register(value), Some(companion)) if hides_companions => {
-                    stored_flags(companion, value)
-                }
+        let with_flags = move |entry: Entry| {
+            let flags = match (&entry.value, companions.get(companion(&entry.key).as_str())) {
+                (Value::Register(value), Some(companion)) => stored_flags(companion, value),
                 _ => 0,
             };
-            Key::Store {
-                entry: entry.clone(),
-                flags,
-            }
+            Key::Store { entry, flags }
         };
-        Ok(entries
-            .values()
-            .filter(|entry| is_wanted(&entry.key))
-            .map(with_flags)
-            .collect())
+        let entries = before.into_values().chain(later.into_values());
+        let wanted =
+            entries.filter(move |entry| entry.key.starts_with(&prefix) && *entry.key > *after);
+        Ok(Box::new(wanted.map(with_flags)))
     }
 }
 

@@ -1,5 +1,7 @@
 //! The key watches of one connection, which its client polls.
 
+mod selected;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -25,11 +27,13 @@ const WATCHES_MAX: usize = 64;
 pub(super) enum Updates {
     Store(Watch),
     Consistent(Box<PairWatch>),
+    Selected(selected::Selected),
 }
 
 impl Updates {
     async fn next(&mut self) -> Result<KeyUpdate, Error> {
         Ok(match self {
+            Self::Selected(watch) => watch.next().await?,
             Self::Store(watch) => match watch.next_event().await.ok_or(CommandError::Stopped)? {
                 KvEvent::Put(stored) => KeyUpdate::Is(entry(&stored)),
                 KvEvent::Deleted(key) => KeyUpdate::Gone(key.to_string()),
@@ -60,6 +64,30 @@ struct FilteredWatch {
 }
 
 impl Watches {
+    fn add(
+        &mut self,
+        principal: &Principal,
+        prefix: String,
+        updates: Updates,
+    ) -> Result<u64, Error> {
+        if self.all.len() >= WATCHES_MAX {
+            return Err(Error::overloaded(format!(
+                "This connection has reached the limit of {WATCHES_MAX} watches; open another \
+                     connection"
+            )));
+        }
+        self.last += 1;
+        self.all.insert(
+            self.last,
+            FilteredWatch {
+                updates,
+                prefix,
+                principal: principal.clone(),
+            },
+        );
+        Ok(self.last)
+    }
+
     /// Returns a watch's pending updates. If there are none, waits for the next update until the
     /// client's timeout. `open` starts watching a prefix.
     pub(super) async fn next(
@@ -73,22 +101,7 @@ impl Watches {
         open: impl Fn(&str) -> Result<Updates, Error>,
     ) -> Result<KeyUpdates, Error> {
         if number == 0 {
-            if self.all.len() >= WATCHES_MAX {
-                return Err(Error::overloaded(format!(
-                    "This connection has reached the limit of {WATCHES_MAX} watches; open another \
-                     connection"
-                )));
-            }
-            self.last += 1;
-            number = self.last;
-            self.all.insert(
-                number,
-                FilteredWatch {
-                    updates: open(&prefix)?,
-                    prefix,
-                    principal: principal.clone(),
-                },
-            );
+            number = self.add(principal, prefix.clone(), open(&prefix)?)?;
         }
         let watch = self.all.get_mut(&number).ok_or_else(|| {
             Error::not_found("this connection has no such watch; use watch number 0 to start one")

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::Error;
 use thane_http::Socket;
+use thane_http::admission::{FREE_BYTES, Intake};
 use thane_wire::DecodeError;
 use thane_wire::rpc::{Request, RequestDecoder, RpcCommand as _, TakeLock};
 use tracing::{debug, error, warn};
@@ -80,12 +82,23 @@ async fn read_requests(
     let client = session.client();
     let mut decoder = RequestDecoder::new();
     let mut chunk = vec![0; READ_BYTES];
-    let mut unfinished_bytes = 0;
+    let mut unfinished = Unfinished::default();
     loop {
-        let read = tokio::select! {
-            biased;
-            () = finish_writes(session, writer), if session.has_writes() => continue,
-            read = socket.read(&mut chunk) => read,
+        if unfinished.bytes > FREE_BYTES
+            && unfinished.intake.is_none()
+            && let Some(header) = decoder.pending_header()
+        {
+            unfinished.intake = session.begin_intake(&header.command);
+        }
+        let read = {
+            let mut read = std::pin::pin!(unfinished.read(&mut socket, &mut chunk));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = finish_writes(session, writer), if session.has_writes() => {}
+                    read = &mut read => break read,
+                }
+            }
         };
         let bytes = match read {
             Ok(0) => return,
@@ -96,11 +109,10 @@ async fn read_requests(
             }
         };
         decoder.push(&chunk[..bytes]);
-        unfinished_bytes += bytes;
+        unfinished.bytes += bytes;
         loop {
-            match next_step(&mut decoder, session, writer, &mut socket).await {
+            match next_step(&mut decoder, &mut unfinished, session, writer, &mut socket).await {
                 Ok(Step::Handled) => {
-                    unfinished_bytes = 0;
                     activity.set();
                 }
                 Ok(Step::NeedsBytes) => break,
@@ -115,7 +127,7 @@ async fn read_requests(
                 }
             }
         }
-        if unfinished_bytes > REQUEST_BYTES_MAX {
+        if unfinished.bytes > REQUEST_BYTES_MAX {
             warn!(
                 target: "agent.ipc",
                 "Client {client} sent a request of more than {REQUEST_BYTES_MAX} bytes; closing \
@@ -123,6 +135,27 @@ async fn read_requests(
             );
             return;
         }
+    }
+}
+
+/// The request that is arriving.
+#[derive(Default)]
+struct Unfinished {
+    bytes: usize,
+    intake: Option<Box<Intake>>,
+    /// A refused request is still read, because only its end shows where the next one starts.
+    refusal: Option<Error>,
+}
+
+impl Unfinished {
+    async fn read(&mut self, socket: &mut ReadHalf<'_>, chunk: &mut [u8]) -> io::Result<usize> {
+        if let (Some(intake), None) = (&mut self.intake, &self.refusal) {
+            match intake.read(self.bytes, socket.read(chunk)).await {
+                Ok(read) => return read,
+                Err(refusal) => self.refusal = Some(refusal),
+            }
+        }
+        socket.read(chunk).await
     }
 }
 
@@ -142,6 +175,7 @@ enum Step {
 /// writes.
 async fn next_step(
     decoder: &mut RequestDecoder,
+    unfinished: &mut Unfinished,
     session: &mut Session,
     writer: &Writer<'_>,
     socket: &mut ReadHalf<'_>,
@@ -160,6 +194,18 @@ async fn next_step(
             }
         });
     };
+    let Unfinished {
+        bytes,
+        mut intake,
+        refusal,
+    } = std::mem::take(unfinished);
+    if let Some(refusal) = refusal {
+        session.refuse_in_order(seq, &request, &refusal).await;
+        return Ok(Step::Handled);
+    }
+    if let Some(intake) = &mut intake {
+        intake.complete(bytes);
+    }
     while session.is_held_back(&request) {
         writer.flush();
         session.finish_writes().await;
@@ -171,7 +217,7 @@ async fn next_step(
     // until its lease expires.
     let waits_for_lock = request.command().name() == TakeLock::NAME;
     let next = {
-        let handled = session.handle(seq, request);
+        let handled = session.handle(seq, request, intake);
         tokio::pin!(handled);
         tokio::select! {
             biased;

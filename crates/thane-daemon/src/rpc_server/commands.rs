@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thane::access::{Client, Interface, Origin, Principal};
+use thane::steps::measure;
 use thane::{Error, ErrorCode, MemberFilter};
+use thane_http::admission::{Intake, Lane};
 use thane_wire::rpc::{
     self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
     RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
@@ -149,6 +151,40 @@ impl Session {
         }
     }
 
+    /// Starts the admission of a large request. Restores have limits of their own.
+    pub(super) fn begin_intake(&mut self, command: &Command) -> Option<Box<Intake>> {
+        let lane = match command.name() {
+            "backup-upload" => return None,
+            "consistent-write" | "consistent-import" | "replace-keys" | "migration-write" => {
+                Lane::Voters
+            }
+            "kv-write" | "shared-write" => Lane::Store,
+            // The topic follows the messages, but most connections publish to only one.
+            "publish" => Lane::Topic(
+                self.pipeline
+                    .topic()
+                    .map_or_else(|| self.client().to_string(), str::to_owned),
+            ),
+            _ => Lane::Other,
+        };
+        let client = self
+            .dispatcher
+            .caller
+            .principal()
+            .map_or_else(|_| self.client().ip().to_string(), |it| it.describe());
+        Some(Box::new(
+            self.shared.backend.admission().begin(lane, client, None),
+        ))
+    }
+
+    /// Responds to a request that was not admitted.
+    pub(super) async fn refuse_in_order(&mut self, seq: u64, request: &Request, error: &Error) {
+        while self.has_writes() {
+            self.finish_writes().await;
+        }
+        self.refuse(seq, error, empty_body(&request.command()));
+    }
+
     /// Whether any write is waiting for its response.
     pub(super) fn has_writes(&self) -> bool {
         !self.pipeline.is_empty()
@@ -174,7 +210,12 @@ impl Session {
 
     /// Responds to a request that is not [held back](Self::is_held_back), or starts it if it is a
     /// write.
-    pub(super) async fn handle(&mut self, seq: u64, request: Request) -> Next {
+    pub(super) async fn handle(
+        &mut self,
+        seq: u64,
+        request: Request,
+        intake: Option<Box<Intake>>,
+    ) -> Next {
         let command = request.command();
         if let Some(metrics) = self.shared.backend.metrics() {
             metrics.ipc_command();
@@ -210,19 +251,25 @@ impl Session {
         let responded = match ThaneRequest::try_from(request) {
             Ok(ThaneRequest::Publish(write)) => {
                 self.pipeline
-                    .start(&mut self.dispatcher.caller, seq, write)
+                    .start(&mut self.dispatcher.caller, seq, write, intake)
                     .await;
                 Ok(())
             }
             Ok(ThaneRequest::WriteConsistentKeys(write)) => {
                 self.pipeline
-                    .start(&mut self.dispatcher.caller, seq, write)
+                    .start(&mut self.dispatcher.caller, seq, write, intake)
                     .await;
                 Ok(())
             }
             // Boxed, because this future is moved for every request, and theirs take several
             // kilobytes.
-            Ok(request) => Box::pin(self.thane_command(seq, request)).await,
+            Ok(request) => {
+                measure(
+                    command.name(),
+                    Box::pin(self.thane_command(seq, request)).as_mut(),
+                )
+                .await
+            }
             Err(request) => Box::pin(self.serf_command(seq, request)).await,
         };
         self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;

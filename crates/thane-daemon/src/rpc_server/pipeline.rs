@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use futures_util::FutureExt as _;
 use thane::Error;
+use thane_http::admission::Intake;
 use thane_http::{Drain, InFlight};
 use thane_wire::rpc::{Request, ResponseHeader, RpcCommand, ThaneRequest};
 
@@ -37,6 +38,7 @@ struct Write {
     bytes: usize,
     response: Outcome<Vec<u8>>,
     _in_flight: Option<InFlight>,
+    _intake: Option<Box<Intake>>,
 }
 
 impl Pipeline {
@@ -48,6 +50,11 @@ impl Pipeline {
             topic: None,
             is_blocked: false,
         }
+    }
+
+    /// The topic of the last write, if it had one.
+    pub(super) fn topic(&self) -> Option<&str> {
+        self.topic.as_deref()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -68,8 +75,13 @@ impl Pipeline {
     }
 
     /// Starts a write. The pipeline must be empty, or [admit](Self::admits) it.
-    pub(super) async fn start<C>(&mut self, caller: &mut Caller, seq: u64, request: C)
-    where
+    pub(super) async fn start<C>(
+        &mut self,
+        caller: &mut Caller,
+        seq: u64,
+        request: C,
+        intake: Option<Box<Intake>>,
+    ) where
         C: RpcCommand<Answer: Send> + Pipelined<Output = C::Answer> + 'static,
     {
         if self.is_empty() {
@@ -98,6 +110,7 @@ impl Pipeline {
             bytes,
             response,
             _in_flight: in_flight,
+            _intake: intake,
         });
         self.bytes += bytes;
         self.is_blocked = !is_queued;

@@ -200,13 +200,13 @@ pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
 ///
 /// # Errors
 /// If the parameters are malformed, or `evaluate` fails.
-pub(crate) async fn respond(
+pub(crate) async fn respond<F: Future<Output = Result<Answer, ApiError>>>(
     params: &Params,
     mut changes: impl Changes,
-    mut evaluate: impl FnMut() -> Result<Answer, ApiError>,
+    mut evaluate: impl FnMut() -> F,
 ) -> Reply {
     let wanted = Wanted::read(params)?;
-    let mut answer = evaluate()?;
+    let mut answer = evaluate().await?;
     let Some(Wanted { index: known, wait }) = wanted else {
         let index = answer.index();
         return Ok(answer.payload.with_index(index));
@@ -215,7 +215,7 @@ pub(crate) async fn respond(
         drop(answer);
         // The wait ends early if this member learns of a change.
         _ = tokio::time::timeout(CATCH_UP, changes.changed()).await;
-        answer = evaluate()?;
+        answer = evaluate().await?;
     }
     let begun = now();
     if !answer.is_known_by(known, begun) {
@@ -245,7 +245,7 @@ pub(crate) async fn respond(
             tokio::time::sleep_until(until.min(Instant::now() + pause)).await;
         }
         _ = tokio::time::timeout_at(until, changes.changed()).await;
-        let answer = evaluate()?;
+        let answer = evaluate().await?;
         if answer.hash != hash || Instant::now() >= until {
             let index = if answer.hash == hash && !is_doubtful {
                 known

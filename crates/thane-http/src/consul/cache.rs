@@ -29,9 +29,13 @@ struct Entries<V> {
 
 impl<V: Copy + PartialEq> Cache<V> {
     pub(crate) fn get(&self, request: &str, version: V) -> Option<Answer> {
+        self.find(request, |cached| cached == version)
+    }
+
+    pub(crate) fn find(&self, request: &str, accepts: impl FnOnce(V) -> bool) -> Option<Answer> {
         let entries = lock(&self.0);
         let (cached, answer) = entries.by_request.get(request)?;
-        (*cached == Some(version)).then(|| answer.clone())
+        cached.is_some_and(accepts).then(|| answer.clone())
     }
 
     /// Stores a response, whose version may be unknown. If the cached body is identical, the

@@ -51,6 +51,9 @@ fn undecided(error: ConsistentError) -> ApiError {
         None if thane::Error::from(error.clone()).kind() == thane::ErrorKind::Denied => {
             thane::Error::from(error).into()
         }
+        None if thane::Error::from(error.clone()).kind() == thane::ErrorKind::Overloaded => {
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string())
+        }
         None => ApiError::internal(format!("No cluster leader: {error}")),
     }
 }
@@ -102,14 +105,11 @@ impl Mode {
 /// The index of a response is the revision of the last change in its scope, as Patroni expects. A
 /// blocking query that is not `stale` fails when the agent loses the leader, because that is how
 /// Consul's clients learn that their lock may be gone.
-///
-/// Reads with the same `request` share one body.
-async fn respond(
+async fn respond<F: Future<Output = Result<Answer, ApiError>>>(
     api: &Api,
     params: &Params,
     scope: Scope,
-    request: Option<&str>,
-    read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError> + Send,
+    read: impl FnOnce(ConsistentKv) -> F + Send,
 ) -> Reply {
     let known = blocking::known_index(params)?;
     let mode = Mode::read(params)?;
@@ -131,8 +131,6 @@ async fn respond(
                     && kv.catch_up().await.is_ok()
                     && is_ahead());
         let is_over = changes.is_none() || Instant::now() >= until;
-        // A non-blocking query needs no index yet, and finding the index of a prefix means visiting
-        // every key.
         let (is_lost, changed) = if known > 0 {
             kv.read_scope(&scope, |store| store.skips(known))
         } else {
@@ -153,10 +151,7 @@ async fn respond(
         }
         let Answer {
             payload, changed, ..
-        } = match request {
-            Some(request) => read_shared(api, &kv, &scope, request, &read)?,
-            None => read_once(&kv, &scope, &read)?,
-        };
+        } = read(kv.clone()).await?;
         let index = if is_new || changed > known {
             changed
         } else {
@@ -184,24 +179,6 @@ fn read_once(
         hash: 0,
         changed,
     })
-}
-
-fn read_shared(
-    api: &Api,
-    kv: &ConsistentKv,
-    scope: &Scope,
-    request: &str,
-    read: impl Fn(&ConsistentStore) -> Result<Payload, ApiError>,
-) -> Result<Answer, ApiError> {
-    let cache = &api.keys().answers;
-    // A restore changes the revision of every prefix, but can change a single key's contents
-    // without changing its revision.
-    let is_versioned = matches!(scope, Scope::Prefix(_));
-    if is_versioned && let Some(cached) = cache.get(request, kv.read_scope(scope, |_| ()).1) {
-        return Ok(cached);
-    }
-    let answer = read_once(kv, scope, read)?;
-    Ok(cache.share(request, is_versioned.then_some(answer.changed), answer))
 }
 
 /// Adds the headers that say how current a response is. `last_contact` is `None` if the leader has

@@ -30,6 +30,7 @@ use super::blocking::{self, Answer};
 use super::cache::Cache;
 use super::fingerprint::Fingerprint;
 use super::reads::with_freshness;
+use crate::bulk::Worker;
 use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
 use crate::{Api, ApiError, Params};
@@ -38,6 +39,8 @@ use crate::{Api, ApiError, Params};
 const VALUE_BYTES_MAX: usize = 512 << 10;
 /// Maximum total size of the keys and values in one response.
 pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of keys that are listed on the server's thread.
+const INLINE_KEYS_MAX: usize = 128;
 /// The error for clients that request locks. Patroni and Vault log it.
 const NO_LOCKS: &str = "locks need agents with -voters and -http-kv=order";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
@@ -128,7 +131,7 @@ impl<'a> Wanted<'a> {
         Ok(wanted)
     }
 
-    fn read(params: &'a Params) -> Self {
+    pub(super) fn read(params: &'a Params) -> Self {
         if params.has("keys") {
             Self::Names {
                 separator: params.get("separator").unwrap_or_default(),
@@ -171,41 +174,54 @@ pub(crate) fn is_listed_when_empty(prefix: &str, principal: &Principal) -> bool 
     prefix.is_empty() && principal.is_restricted()
 }
 
-async fn read(
-    ApiRequest {
+async fn read(asked: ApiRequest) -> Reply {
+    let ApiRequest {
         api,
         principal,
         name: key,
         params,
-    }: ApiRequest,
-) -> Reply {
-    let wanted = Wanted::authorized(&params, &key, &principal)?;
+    } = &asked;
+    let wanted = Wanted::authorized(params, key, principal)?;
     let keys = api.keys();
-    let store = keys.store(&api).await?;
+    let store = keys.store(api).await?;
     // Subscribe before the first read, so that no change is missed.
-    let waiting = if blocking::waits(&params)? {
-        Some(keys.waiting.watch(&store, &key)?)
+    let waiting = if blocking::waits(params)? {
+        Some(keys.waiting.watch(&store, key)?)
     } else {
         None
     };
     let known = params.get("index").and_then(|it| it.parse().ok());
-    let request = wanted.identify(&key, &principal);
+    let request = wanted.identify(key, principal);
     let waits = waiting.is_some();
-    blocking::respond(&params, waiting, || {
+    blocking::respond(params, waiting, || async {
         // A member that started alone returns to the loading state when it meets other replicas.
         store.ensure_loaded().map_err(ApiError::internal)?;
         // The version can lag behind a write. A watcher is woken when the version catches up, but a
         // plain read must see the write immediately.
-        let version = if waits {
-            keys.waiting.version(&key)
+        let current = || waits.then(|| keys.waiting.version(key)).flatten();
+        let oldest = current();
+        let cached =
+            || oldest.and_then(|oldest| keys.answers.find(&request, |version| version >= oldest));
+        let is_large = || {
+            !wanted.is_one_key()
+                && store.list_after(key, None, INLINE_KEYS_MAX + 1).len() > INLINE_KEYS_MAX
+        };
+        let worker = if cached().is_none() && is_large() {
+            Some(Worker::acquire().await)
         } else {
             None
         };
-        let mut answer = match version.and_then(|version| keys.answers.get(&request, version)) {
-            Some(cached) => cached,
-            None => keys
-                .answers
-                .share(&request, version, find(&store, &principal, &key, wanted)?),
+        let version = current();
+        let mut answer = match (cached(), worker) {
+            (Some(cached), _) => cached,
+            (None, None) => {
+                keys.answers
+                    .share(&request, version, find(&store, principal, key, wanted)?)
+            }
+            (None, Some(worker)) => {
+                let asked = asked.clone();
+                worker.run(move || list_and_share(&asked, version)).await?
+            }
         };
         // Some clients block on the index of the pair rather than the index of the response.
         if !(wanted.is_one_key() && known == Some(answer.index())) {
@@ -217,6 +233,18 @@ async fn read(
     })
     .await
     .map(|response| with_freshness(response, store.freshness()))
+}
+
+fn list_and_share(asked: &ApiRequest, version: Option<u64>) -> Result<Answer, ApiError> {
+    let wanted = Wanted::read(&asked.params);
+    let answer = find(
+        &asked.api.node().kv(),
+        &asked.principal,
+        &asked.name,
+        wanted,
+    )?;
+    let request = wanted.identify(&asked.name, &asked.principal);
+    Ok(asked.api.keys().answers.share(&request, version, answer))
 }
 
 /// Builds the response to a read. Its timestamp is the time of the latest write that it contains.

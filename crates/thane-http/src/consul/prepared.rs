@@ -190,7 +190,10 @@ async fn respond(
         )
     };
     Ok(with_age(
-        blocking::respond(params, changes.map(QueryChanges), evaluate).await?,
+        blocking::respond(params, changes.map(QueryChanges), || {
+            std::future::ready(evaluate())
+        })
+        .await?,
         services.catalog(),
     ))
 }

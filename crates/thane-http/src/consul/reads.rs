@@ -200,7 +200,7 @@ impl Read {
             })
         };
         Ok(with_age(
-            blocking::respond(&self.params, watched, evaluate).await?,
+            blocking::respond(&self.params, watched, || std::future::ready(evaluate())).await?,
             catalog,
         ))
     }

@@ -26,8 +26,8 @@ use super::stall_budget::StallBudget;
 const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 /// The first byte of every response.
 const PROBE: &[u8] = b"H";
-/// Time from the end of the client's input to the probe. Most responses are faster, and arrive in
-/// one piece.
+/// Time from the start of a request to the probe. Most responses are faster, and arrive in one
+/// piece.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
 /// Time between checks for a reset.
 const RESET_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,6 +54,7 @@ pub(super) struct Connection<T> {
     transport: T,
     exchange: Exchange,
     framing: Framing,
+    request_began: Instant,
     /// Escaped input that hyper has not read yet.
     escaped: Bytes,
     /// The timer for the next liveness check, for a client that closed its sending side before
@@ -72,6 +73,7 @@ impl<T: Transport> Connection<T> {
             transport,
             exchange,
             framing: Framing::default(),
+            request_began: Instant::now(),
             escaped: Bytes::new(),
             liveness_check: None,
             is_probe_sent: false,
@@ -99,6 +101,8 @@ impl<T: Transport> Connection<T> {
         }
         let delay = if phase == Phase::WaitingToWrite {
             Duration::ZERO
+        } else if phase == Phase::Handling {
+            PROBE_DELAY.saturating_sub(self.request_began.elapsed())
         } else {
             PROBE_DELAY
         };
@@ -156,6 +160,9 @@ impl<T: Transport> AsyncRead for Connection<T> {
                 }
                 _ if buffer.filled().len() == start => return this.poll_end_of_input(context),
                 _ => {}
+            }
+            if this.framing.is_between_requests() {
+                this.request_began = Instant::now();
             }
             let Some(escaped) = this.framing.escape(&buffer.filled()[start..]) else {
                 return Poll::Ready(Ok(()));

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
+use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::{JSON, Params};
 
 /// Minimum size of a body to compress. A shorter one fits in one packet anyway.
@@ -62,35 +63,43 @@ impl Encoding {
             && headers
                 .get(header::CONTENT_TYPE)
                 .is_some_and(|kind| kind == JSON);
-        let compresses = |length: usize| self.is_compressed && length >= COMPRESSED_BYTES_MIN;
+        let compresses = move |length: usize| self.is_compressed && length >= COMPRESSED_BYTES_MIN;
         if !(indents || compresses(length)) || headers.contains_key(header::CONTENT_ENCODING) {
             return response;
         }
         let (mut parts, body) = response.into_parts();
         let mut body = to_bytes(body, length).await.unwrap_or_default();
         let Encodings(forms) = parts.extensions.remove().unwrap_or_default();
-        if indents {
-            body = forms
-                .indented
-                .get_or_init(|| indent(&body).unwrap_or_else(|| body.clone()))
-                .clone();
+        let is_cached = !indents && forms.compressed.get().is_some();
+        let encode = move || {
+            if indents {
+                body = forms
+                    .indented
+                    .get_or_init(|| indent(&body).unwrap_or_else(|| body.clone()))
+                    .clone();
+            }
+            if compresses(body.len()) {
+                let form = if indents {
+                    &forms.indented_and_compressed
+                } else {
+                    &forms.compressed
+                };
+                body = form.get_or_init(|| gzip(&body)).clone();
+                parts
+                    .headers
+                    .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+                parts
+                    .headers
+                    .append(header::VARY, HeaderValue::from_static("accept-encoding"));
+            }
+            parts.headers.remove(header::CONTENT_LENGTH);
+            Response::from_parts(parts, body.into())
+        };
+        if length <= INLINE_BYTES_MAX || is_cached {
+            encode()
+        } else {
+            Worker::acquire().await.run(encode).await
         }
-        if compresses(body.len()) {
-            let form = if indents {
-                &forms.indented_and_compressed
-            } else {
-                &forms.compressed
-            };
-            body = form.get_or_init(|| gzip(&body)).clone();
-            parts
-                .headers
-                .insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-            parts
-                .headers
-                .append(header::VARY, HeaderValue::from_static("accept-encoding"));
-        }
-        parts.headers.remove(header::CONTENT_LENGTH);
-        Response::from_parts(parts, body.into())
     }
 }
 

@@ -20,6 +20,8 @@ use super::encoding::Encoding;
 use super::guard::Caller;
 use super::redirect::{Redirect, without_blocking};
 use super::{Declaration, DeclaredRoute, Observer, declarations, revocation, size};
+use crate::admission::body::{Admitted, lane};
+use crate::admission::{Admission, FREE_BYTES, Lane};
 use crate::consul::{CommonParams, access};
 use crate::{Api, ApiError, Params, openapi};
 
@@ -35,6 +37,7 @@ pub struct Site {
     declarations: &'static [DeclaredRoute],
     observer: Option<Arc<dyn Observer>>,
     pub(super) drain: Drain,
+    admission: Admission,
 }
 
 impl Api {
@@ -47,6 +50,7 @@ impl Api {
             declarations: &[],
             observer: None,
             drain: Drain::default(),
+            admission: Admission::new(self.node().clone()),
         }
     }
 }
@@ -67,6 +71,13 @@ impl Site {
     #[must_use]
     pub fn drained_by(self, drain: Drain) -> Self {
         Self { drain, ..self }
+    }
+
+    /// Shares the space for requests with other servers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitted_by(self, admission: Admission) -> Self {
+        Self { admission, ..self }
     }
 
     /// Declares what the application's own routes need if ACLs are enforced. Only the root token
@@ -91,12 +102,26 @@ impl Site {
 
     pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
         let api = &self.served.0;
-        let (parts, body) = request.into_parts();
+        let (parts, mut body) = request.into_parts();
         let declaration = self.declaration(&parts);
         let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
         };
+        let lane = lane(parts.uri.path(), api.settings().keys);
+        let waits_for_voters = lane == Some(Lane::Voters);
+        let size = body
+            .size_hint()
+            .exact()
+            .and_then(|size| usize::try_from(size).ok());
+        let admitted = lane
+            .filter(|_| size.is_none_or(|size| size > FREE_BYTES))
+            .map(|lane| {
+                Admitted::new(
+                    self.admission.begin(lane, principal.describe(), size),
+                    &mut body,
+                )
+            });
         let response = if api.authorizer().has_tokens()
             && let Some(plain_read) = without_blocking(&parts).map(Box::new)
         {
@@ -105,6 +130,12 @@ impl Site {
             self.redirect_or_route(&principal, declaration, parts, body)
                 .await
         };
+        if let Some(refusal) = admitted.and_then(Admitted::refusal) {
+            return refusal;
+        }
+        if waits_for_voters && response.status() == StatusCode::TOO_MANY_REQUESTS {
+            self.admission.report(&principal.describe());
+        }
         revocation::limit_stream(&principal, response)
     }
 

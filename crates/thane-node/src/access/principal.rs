@@ -55,6 +55,15 @@ pub(super) enum Identity {
 }
 
 impl Principal {
+    /// Names the sender of a request for an operator, by its address and the name of its token.
+    #[doc(hidden)]
+    pub fn describe(&self) -> String {
+        match &self.client {
+            Some(client) => format!("{} (token {:?})", client.origin.client, self.name()),
+            None => "the application".to_owned(),
+        }
+    }
+
     /// The application itself. It may do everything, never changes, and is not audited.
     pub const fn internal() -> Self {
         Self {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::contender::{Action, Contender, Purpose};
 use super::{Changes, ConsistentError, ConsistentKv, Scope};
+use crate::topics::orderer::Patience;
 
 /// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -142,6 +143,7 @@ impl Attempt<'_> {
             let revision = self.kv.node().decide(
                 vec![Command::Transact(steps).encode()],
                 self.contender.slack(),
+                Patience::Deadline,
             );
             self.kv.outcome(revision.await?).await
         } else {

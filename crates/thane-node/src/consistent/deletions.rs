@@ -52,11 +52,21 @@ impl Deletions {
             return;
         }
         self.keys.remove(&key);
+        self.forget(&key, revision);
+    }
+
+    /// Records the deletion of all keys with a prefix.
+    pub(super) fn record_tree(&mut self, prefix: &str, revision: u64) {
+        self.keys.retain(|key, _| !key.starts_with(prefix));
+        self.forget(prefix, revision);
+    }
+
+    fn forget(&mut self, prefix: &str, revision: u64) {
         let has_room = self.directories.len() < DIRECTORIES_MAX;
-        match directory(&key).map(|name| (name, self.directories.get_mut(name))) {
-            Some((_, Some(last))) => *last = revision,
+        match directory(prefix).map(|name| (name, self.directories.get_mut(name))) {
+            Some((_, Some(last))) => *last = revision.max(*last),
             Some((name, None)) if has_room => _ = self.directories.insert(name.into(), revision),
-            _ => self.elsewhere = revision,
+            _ => self.elsewhere = revision.max(self.elsewhere),
         }
     }
 

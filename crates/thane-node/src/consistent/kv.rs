@@ -6,13 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_core::Freshness;
 use thane_core::consistent::{
-    Command, ConsistentStore, Outcome, Pair, Refusal, Session, SessionId, Step, Why,
+    Command, ConsistentStore, Outcome, Pair, Pairs, Refusal, Session, SessionId, Step, Why,
 };
 
 use super::follow::Replicas;
 use super::unchanged::Reduced;
 use super::{Changes, ConsistentError, IdenticalCas, REPLICA_TIMEOUT, Replica, Scope, handover};
 use crate::node::Node;
+use crate::topics::orderer::Patience;
+
+/// How long a renewal that the leader has confirmed waits for this member's replica, which may be
+/// far behind on a slow link.
+const RENEWAL_WAIT: Duration = Duration::from_millis(200);
 
 /// A handle to the strongly consistent keys. Clones are cheap.
 ///
@@ -107,7 +112,13 @@ impl ConsistentKv {
     /// Lists all pairs with this prefix from this member's replica, which may be stale, as for
     /// [`get`](Self::get).
     pub fn list(&self, prefix: &str) -> Vec<Pair> {
-        self.read(|store| store.list(prefix, None).cloned().collect())
+        self.pairs(prefix).iter().cloned().collect()
+    }
+
+    /// Like [`ConsistentKv::list`], but takes microseconds for any number of keys.
+    #[doc(hidden)]
+    pub fn pairs(&self, prefix: &str) -> Pairs {
+        self.read(|store| store.pairs().with_prefix(prefix))
     }
 
     /// Reads this member's replica at a single revision. The closure blocks updates, so keep it
@@ -263,9 +274,9 @@ impl ConsistentKv {
         {
             return None;
         }
-        let revision = self
-            .node
-            .try_decide(self.encode(&Command::Transact(steps.to_vec())))?;
+        let command = Command::Transact(steps.to_vec());
+        let patience = self.patience(&command, Patience::Pipelined);
+        let revision = self.node.try_decide(self.encode(&command), patience)?;
         let kv = self.clone();
         Some(async move { kv.outcome(revision.await?).await })
     }
@@ -291,7 +302,13 @@ impl ConsistentKv {
     /// # Errors
     /// A [`Why::NoSession`] refusal if the session has ended. See also [`ConsistentKv::put`].
     pub async fn renew_session(&self, id: SessionId) -> Result<(), ConsistentError> {
-        self.decide(&Command::Renew(id)).await.map(drop)
+        let renewed = self.node.renew(id).await?;
+        let outcome = self.outcome(renewed.revision);
+        if renewed.is_confirmed && self.read(|store| store.session(id).is_some()) {
+            self.node.within(RENEWAL_WAIT, outcome).await;
+            return Ok(());
+        }
+        outcome.await.map(drop)
     }
 
     /// Ends a session and releases its locks.
@@ -315,12 +332,29 @@ impl ConsistentKv {
     }
 
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        self.outcome(
-            self.node
-                .decide(self.encode(command), Duration::ZERO)
-                .await?,
-        )
-        .await
+        let patience = self.patience(command, Patience::Deadline);
+        let revision = self
+            .node
+            .decide(self.encode(command), Duration::ZERO, patience);
+        self.outcome(revision.await?).await
+    }
+
+    /// Returns [`Patience::Release`] for a command that may free a lock.
+    fn patience(&self, command: &Command, otherwise: Patience) -> Patience {
+        let releases = |step: &Step| match step {
+            Step::Release { .. } => true,
+            Step::Delete { key, .. } => self.get(key).is_some_and(|pair| pair.holder.is_some()),
+            Step::DeleteTree(prefix) => self.read(|store| {
+                let mut held = store.sessions().flat_map(|(id, _)| store.locks_of(id));
+                held.any(|key| key.starts_with(&**prefix))
+            }),
+            _ => false,
+        };
+        match command {
+            Command::End(_) => Patience::Release,
+            Command::Transact(steps) if steps.iter().any(releases) => Patience::Release,
+            _ => otherwise,
+        }
     }
 
     pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {

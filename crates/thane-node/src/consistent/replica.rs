@@ -4,12 +4,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, RwLock, Weak};
 use std::time::Duration;
 
-use thane_core::consistent::{Applied, ConsistentStore, Outcome, Position};
+use thane_core::consistent::limits::LARGE_STEPS_MAX;
+use thane_core::consistent::{Applied, ConsistentStore, DeletedTree, Outcome, Position};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::deletions::Deletions;
 use super::scopes::{Changes, Scope, Scopes};
+use crate::steps;
 use crate::sync::{read_lock, write_lock};
 use crate::topics::authority::Decided;
 
@@ -32,6 +34,8 @@ const DOWNLOAD_TTL: Duration = Duration::from_secs(30);
 /// The approximate memory that each retained command and each pair in its outcome takes, besides
 /// the command's bytes.
 const RECENT_OVERHEAD: usize = 128;
+/// Maximum number of keys that are freed on the calling thread.
+const FREED_INLINE_MAX: usize = 10_000;
 
 /// The consistent keys on this member. A voter applies its Raft log to one replica. Applications
 /// read a second replica, which outlives the voter. That replica either mirrors the local voter's,
@@ -62,6 +66,9 @@ struct Shared {
 
 impl Shared {
     fn notify(&self, change: &Change, last: u64) {
+        if !change.trees.is_empty() {
+            self.scopes.all_changed();
+        }
         self.scopes.changed(&change.keys, change.has_new_sessions);
         self.revision
             .send_if_modified(|revision| std::mem::replace(revision, last.max(*revision)) < last);
@@ -72,6 +79,7 @@ impl Shared {
 #[derive(Default)]
 struct Change {
     keys: Vec<Arc<str>>,
+    trees: Vec<DeletedTree>,
     has_new_sessions: bool,
 }
 
@@ -79,6 +87,9 @@ struct Change {
 struct Contents {
     store: ConsistentStore,
     recent: VecDeque<Recent>,
+    /// The outcomes of large writes before those. A burst of them can displace a command within
+    /// milliseconds, before its writer has looked.
+    displaced: VecDeque<(u64, Outcome)>,
     /// The position before the first recent command.
     before: Position,
     recent_bytes: usize,
@@ -103,6 +114,19 @@ struct Recent {
     position: Position,
 }
 
+/// Drops a value with this many keys, on another thread if that would take long.
+fn free(keys: usize, value: impl Send + 'static) {
+    if keys > FREED_INLINE_MAX {
+        // If the thread cannot start, the value is dropped here.
+        _ = std::thread::Builder::new().spawn(move || drop(value));
+    }
+}
+
+fn free_contents(contents: Arc<RwLock<Contents>>) {
+    let keys = read_lock(&contents).store.len();
+    free(keys, contents);
+}
+
 fn pairs_of(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Done(pairs) => pairs.len(),
@@ -117,11 +141,17 @@ impl Contents {
             time,
             command,
         } = &decided;
+        let earlier_trees = change.trees.len();
         let Applied {
             outcome,
             changed,
             has_new_sessions,
-        } = self.store.apply_encoded(*revision, *time, command);
+        } = self
+            .store
+            .apply_in_bulk(*revision, *time, command, &mut change.trees);
+        for tree in &change.trees[earlier_trees..] {
+            self.deleted.record_tree(&tree.prefix, *revision);
+        }
         for key in changed.iter().filter(|key| self.store.get(key).is_none()) {
             self.deleted.record(key, *revision);
         }
@@ -153,6 +183,12 @@ impl Contents {
             self.recent_bytes -= oldest.decided.command.len();
             self.recent_pairs -= pairs_of(&oldest.outcome);
             self.before = oldest.position;
+            let has_values = matches!(&oldest.outcome, Outcome::Done(pairs) if pairs.len() > LARGE_STEPS_MAX || pairs.iter().any(|pair| !pair.value.is_empty()));
+            if self.recent.len() < RECENT_MIN && !has_values {
+                self.displaced.truncate(RECENT_MIN);
+                self.displaced
+                    .push_front((oldest.decided.revision, oldest.outcome));
+            }
         }
         change.keys.extend(changed);
         change.has_new_sessions |= has_new_sessions;
@@ -175,9 +211,10 @@ impl Contents {
                 .map_or_else(|| self.deleted.of_key(key), |pair| pair.modified),
             Scope::Prefix(prefix) => self
                 .store
-                .list(prefix, None)
-                .map(|pair| pair.modified)
-                .fold(self.deleted.of_prefix(prefix), u64::max),
+                .pairs()
+                .with_prefix(prefix)
+                .modified()
+                .max(self.deleted.of_prefix(prefix)),
             Scope::Sessions => self.sessions_changed,
         }
     }
@@ -196,7 +233,10 @@ impl Replica {
             contents.mirror = Weak::new();
             replacement(&contents)
         };
-        *current = Arc::new(RwLock::new(replacement));
+        free_contents(std::mem::replace(
+            &mut *current,
+            Arc::new(RwLock::new(replacement)),
+        ));
     }
 
     /// Shares the contents of `source` if both replicas are at the same position. This lasts until
@@ -216,7 +256,7 @@ impl Replica {
             theirs.sessions_changed = own.sessions_changed;
             theirs.mirror = Arc::downgrade(&self.0);
             drop((own, theirs));
-            *current = Arc::clone(&shared);
+            free_contents(std::mem::replace(&mut *current, Arc::clone(&shared)));
         }
     }
 
@@ -248,6 +288,7 @@ impl Replica {
         if commands.peek().is_none() {
             return;
         }
+        let _step = steps::begin("applying writes to the consistent keys");
         if self.is_mirror() {
             self.replace(Contents::clone);
         }
@@ -266,6 +307,10 @@ impl Replica {
         for replica in mirror.iter().chain([&self.0]) {
             replica.notify(&change, last);
         }
+        free(
+            change.trees.iter().map(|tree| tree.pairs.len()).sum(),
+            change,
+        );
     }
 
     /// Replaces all contents with a snapshot.
@@ -399,7 +444,9 @@ impl Replica {
             guess
                 .filter(|it| it.decided.revision == revision)
                 .or_else(search)
-                .map(|it| it.outcome.clone())
+                .map(|it| &it.outcome)
+                .or_else(|| Some(&contents.displaced.iter().find(|(at, _)| *at == revision)?.1))
+                .cloned()
         })
     }
 }

@@ -87,11 +87,14 @@ impl From<Error> for RestoreReply {
     }
 }
 
+/// The number of pairs that are copied before other tasks get a turn.
+const PAIRS_PER_TURN: usize = 8192;
+
 impl ConsistentKv {
     /// Copies all keys of this member's replica at one revision, without sessions and locks. Call
     /// [`ConsistentKv::catch_up`] first to include every acknowledged write.
     pub fn backup(&self) -> KeysBackup {
-        self.read(super::ConsistentStore::backup)
+        self.read(Clone::clone).backup()
     }
 
     /// Atomically replaces the keys of the whole cluster with the contents of a backup, and returns
@@ -117,7 +120,15 @@ impl ConsistentKv {
         let above = above.max(backup.position.revision.saturating_add(margin));
         let id = u64::from_be_bytes(self.node().host().random()?);
 
-        let encoded = backup.encode();
+        let mut copy = KeysBackup {
+            position: backup.position,
+            pairs: Vec::with_capacity(backup.pairs.len()),
+        };
+        for pairs in backup.pairs.chunks(PAIRS_PER_TURN) {
+            copy.pairs.extend_from_slice(pairs);
+            tokio::task::yield_now().await;
+        }
+        let encoded = self.node().host().offload(move || copy.encode()).await;
         let mut leader = LeaderLink {
             node: self.node(),
             hint: None,

@@ -67,6 +67,9 @@ impl Driver {
                 Ok(event) => self.stream_event(event),
                 Err(_none) => return false,
             }
+            if self.is_turn_over() {
+                break;
+            }
         }
         true
     }
@@ -95,6 +98,9 @@ impl Driver {
                 return false;
             };
             self.command(command);
+            if self.is_turn_over() {
+                break;
+            }
         }
         true
     }

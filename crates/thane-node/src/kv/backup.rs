@@ -79,3 +79,18 @@ async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {
     }
     Ok(history)
 }
+
+/// Reduces a huge counter to a few parts, in short steps, so that one more step can delete it.
+pub(super) async fn shrink_counter(kv: &Kv, key: &str) {
+    let steps = kv.view().parts(key) / thane_core::kv::backup::ABSORBED_MAX;
+    let command = BackupCommand::Absorb {
+        key: key.to_owned(),
+    };
+    for _ in 0..steps {
+        if kv.node.ensure_admitted().is_err() {
+            return;
+        }
+        // The deletion reports a failing disk or a stopped node.
+        _ = execute(kv, &command).await;
+    }
+}

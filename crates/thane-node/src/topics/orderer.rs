@@ -2,14 +2,17 @@
 
 pub mod batching;
 mod group;
+pub(super) mod held;
 mod leader_route;
 pub mod proposer;
 mod questions;
+mod renewals;
 mod restarts;
 mod routing;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,11 +22,12 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::proposer::{RETRY_DELAY, TIMEOUT};
+use self::held::HeldWrites;
+use self::proposer::{Proposal, RETRY_DELAY, TIMEOUT};
 use self::routing::route_all;
 use super::authority::{Card, KEYS, Reply, Request, service};
 use super::{Published, Topic, unexpected, voters};
-use crate::calls::CallError;
+use crate::calls::{BULK_LINES, CallError};
 use crate::driver::events::Marks;
 use crate::node::Node;
 use crate::sync::lock;
@@ -32,6 +36,10 @@ use crate::sync::lock;
 const WAITING_MAX: usize = 4096;
 /// Maximum total size of the messages in one request. A single message may exceed it.
 const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
+/// A larger request uses a separate connection, so that renewals and reads do not wait behind it.
+const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
+/// The slowest supported link to the voters, in bytes per second.
+const BANDWIDTH_MIN: u32 = 125_000;
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -41,6 +49,11 @@ static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
     queue: Mutex<Option<mpsc::Sender<Waiting>>>,
+    renewals: OnceLock<mpsc::Sender<Proposal<renewals::Reply>>>,
+    held_writes: HeldWrites,
+    /// See [`Node::drop_abandoned_writes`].
+    drops_abandoned: AtomicBool,
+    dropped: AtomicU64,
     /// Topics that were totally ordered when they were last used. The next use detects whether that
     /// has changed.
     ordered: Mutex<BTreeSet<Arc<str>>>,
@@ -72,6 +85,17 @@ impl Orderer {
 
 type Outcome = Result<Published, CommandError>;
 
+/// When a call may be dropped before it has been sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// After a deadline, or when its caller has gone.
+    Deadline,
+    /// Only when its caller has gone, because the caller chose to queue it behind other calls.
+    Pipelined,
+    /// Never, because it frees a lock.
+    Release,
+}
+
 /// The messages of one call.
 #[derive(Debug)]
 struct Waiting {
@@ -82,6 +106,7 @@ struct Waiting {
     since: Instant,
     /// How long the call may wait for another call, so that both share a batch and a disk sync.
     slack: Duration,
+    patience: Patience,
     reply: oneshot::Sender<Outcome>,
 }
 
@@ -116,9 +141,12 @@ impl Topic {
         if !self.node.feature::<Orderer>().orders(&self.name) {
             return None;
         }
-        let outcome =
-            self.node
-                .try_queue(Arc::clone(&self.name), key.clone(), payloads.to_vec())?;
+        let outcome = self.node.try_queue(
+            Arc::clone(&self.name),
+            key.clone(),
+            payloads.to_vec(),
+            Patience::Pipelined,
+        )?;
         let topic = self.clone();
         let payloads = payloads.to_vec();
         Some(async move {
@@ -171,6 +199,7 @@ impl Topic {
                 payloads: together,
                 since,
                 slack: Duration::ZERO,
+                patience: Patience::Deadline,
                 reply,
             };
             let queue = self.node.order_queue();
@@ -228,6 +257,7 @@ impl Node {
         &self,
         payloads: Vec<Bytes>,
         slack: Duration,
+        patience: Patience,
     ) -> Result<u64, CommandError> {
         self.ensure_admitted()?;
         let size = payloads.iter().map(Bytes::len).sum::<usize>();
@@ -245,10 +275,19 @@ impl Node {
             payloads,
             since,
             slack,
+            patience,
             reply,
         };
         let queue = self.order_queue();
-        if !matches!(
+        let held = &self.feature::<Orderer>().held_writes;
+        if patience == Patience::Release && (!held.is_empty() || queue.capacity() == 0) {
+            let earlier = held.earlier();
+            // The task outlives a caller that gives up.
+            self.inner.runtime.spawn(async move {
+                earlier.await;
+                _ = queue.send(waiting).await;
+            });
+        } else if !matches!(
             self.within(TIMEOUT, queue.send(waiting)).await,
             Some(Ok(()))
         ) {
@@ -262,8 +301,12 @@ impl Node {
     pub(crate) fn try_decide(
         &self,
         commands: Vec<Bytes>,
+        patience: Patience,
     ) -> Option<impl Future<Output = Result<u64, CommandError>> + use<>> {
-        self.try_queue(Arc::clone(&KEYS_NAME), None, commands)
+        if patience == Patience::Release && !self.feature::<Orderer>().held_writes.is_empty() {
+            return None;
+        }
+        self.try_queue(Arc::clone(&KEYS_NAME), None, commands, patience)
             .map(revision)
     }
 
@@ -274,6 +317,7 @@ impl Node {
         topic: Arc<str>,
         key: Option<Bytes>,
         payloads: Vec<Bytes>,
+        patience: Patience,
     ) -> Option<oneshot::Receiver<Outcome>> {
         let fits = (1..=BATCH_MESSAGES_MAX).contains(&payloads.len())
             && payloads.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX;
@@ -285,6 +329,7 @@ impl Node {
             payloads,
             since: Instant::now(),
             slack: Duration::ZERO,
+            patience,
             reply,
         };
         self.order_queue().try_send(waiting).ok()?;
@@ -304,6 +349,27 @@ impl Node {
         }
     }
 
+    /// Makes this node drop an unsent write whose future was dropped. A server does that when its
+    /// client has gone, while an application may just have no interest in the outcome.
+    #[doc(hidden)]
+    pub fn drop_abandoned_writes(&self) {
+        self.feature::<Orderer>()
+            .drops_abandoned
+            .store(true, Ordering::Relaxed);
+    }
+
+    /// The number of writes that were dropped before they were sent to the voters.
+    #[doc(hidden)]
+    pub fn dropped_writes(&self) -> u64 {
+        self.feature::<Orderer>().dropped.load(Ordering::Relaxed)
+    }
+
+    /// Whether this topic was totally ordered when this member last published to it.
+    #[doc(hidden)]
+    pub fn orders_topic(&self, name: &str) -> bool {
+        self.feature::<Orderer>().orders(name)
+    }
+
     fn marks(&self) -> Marks {
         self.inner.hub.marks().borrow().clone()
     }
@@ -319,6 +385,10 @@ impl Node {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
+        let is_bulk = request.len() > SMALL_REQUEST_BYTES_MAX;
+        let line = service(group) + if is_bulk { BULK_LINES } else { 0 };
+        // A retry would only add to the bytes that are still on their way.
+        let timeout = timeout + Duration::from_secs(request.len() as u64) / BANDWIDTH_MIN;
         let mut marks = self.inner.hub.marks();
         let is_last_resort = marks.borrow().contains(voter);
         let marked = marks.wait_for(|marks| {
@@ -326,7 +396,7 @@ impl Node {
         });
         tokio::select! {
             biased;
-            response = self.call(voter, service(group), request, timeout) => response,
+            response = self.call_on(line, voter, service(group), request, timeout) => response,
             true = async { marked.await.is_ok() }, if !is_last_resort => Err(CallError::NoAnswer(voter.to_owned())),
         }
     }

@@ -150,7 +150,7 @@ impl<M: Member> RaftGroup<M> {
         if is_outdated && !self.shared.has_next_snapshot() {
             _ = timeout(TURN_WAIT_MAX, self.wait_for_turn(&metrics)).await;
         }
-        if is_outdated && self.shared.prepare_snapshot(&self.member).await {
+        if is_outdated && self.shared.prepare_snapshot().await {
             _ = self.raft.trigger().snapshot().await;
             // A large snapshot takes longer, and the next attempt purges its entries.
             _ = self

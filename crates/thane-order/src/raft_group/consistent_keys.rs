@@ -22,6 +22,8 @@ use crate::types::{CAPACITIES, COMMANDS, LogCommand};
 /// How long a leader waits after its own start before it starts an epoch. If the leader was
 /// restored from a backup, the delay lets members report the higher revisions that they have seen.
 const REPORTS_DUE: Duration = Duration::from_secs(2);
+/// Higher revisions are ignored: no epoch could start above them, so the leader would retry forever.
+pub(super) const REPORTED_MAX: u64 = REVISION_JUMP_MAX - GAP_MAX - 1;
 /// Maximum time for applying the entries of earlier terms.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader caches the reason that it cannot start an epoch. It then checks again, because
@@ -53,9 +55,7 @@ impl History {
 impl<M: Member> RaftGroup<M> {
     /// Records the highest revision that a member has seen.
     pub(super) fn note_reported(&self, revision: u64) {
-        // Ignore excessive revisions: no epoch could start above them, so the leader would retry
-        // forever.
-        if revision < REVISION_JUMP_MAX - GAP_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
+        if revision <= REPORTED_MAX && !self.member.has_bug(PlantedBug::FencesFall) {
             self.keys.reported.fetch_max(revision, Ordering::Relaxed);
         }
     }

@@ -5,18 +5,20 @@ use std::collections::btree_map::Entry;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use thane::CollectExt;
-use thane::consistent::has_waiters;
+use thane::consistent::{SessionId, has_waiters};
 use thane::sync::lock;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
 use thane::topics::batching::Batching;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
+use thane_wire::wire;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
 use super::client_write::NotCommitted;
-use super::{ELECTION_TIMEOUT, RaftGroup, Respond};
+use super::{ELECTION_TIMEOUT, REACHABLE_FOR, RaftGroup, Respond};
 use crate::member::Member;
 use crate::sequencer::{Outcome, PROPOSAL_TOPICS_MAX};
 use crate::types::{LogCommand, Proposal};
@@ -63,22 +65,36 @@ impl<M: Member> RaftGroup<M> {
     /// Queues a proposal. A retry joins the original attempt if that is still in progress, because
     /// a second copy would waste bandwidth.
     fn accept(&self, proposal: Proposal, back: Respond) {
+        let renewed = proposal.renewed_sessions();
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
-            return back(answer_of(outcome).encode());
+            return back(self.response(outcome, renewed));
         }
+        let full_voter = if proposal.has_commands() || proposal.items.is_empty() {
+            None
+        } else if self.member.is_overfull() {
+            Some(self.member.name())
+        } else {
+            self.network.last_contact.full_voter(REACHABLE_FOR)
+        };
+        let queue = if renewed.is_some() {
+            &self.renewals
+        } else {
+            &self.proposals
+        };
         let key = (proposal.sender.clone(), proposal.number);
         let mut waiting_callers = self.waiting_callers();
         match waiting_callers.entry(key) {
             Entry::Occupied(it) if it.get().len() >= RETRIES_MAX => back(Answer::Busy.encode()),
             Entry::Occupied(mut it) => it.get_mut().push(self.in_doubt_if_dropped(back)),
-            // `Busy` would make the member retry, and its lock renewals would wait behind that.
-            Entry::Vacant(_) if !proposal.has_commands() && self.member.is_overfull() => {
-                back(Answer::encode_refusal(&thane::Error::overloaded(
-                    "ordered messages that a voter may still need fill the leader's topic_memory; \
+            // `Busy` would make the member retry, and its other writes would wait behind that.
+            Entry::Vacant(_) if full_voter.is_some() => {
+                back(Answer::encode_refusal(&thane::Error::overloaded(format!(
+                    "ordered messages that a voter may still need fill the topic_memory of {}; \
                      bring back or remove the missing voter, or raise that setting",
-                )));
+                    full_voter.unwrap_or_default()
+                ))));
             }
-            Entry::Vacant(it) => match self.proposals.try_send(proposal) {
+            Entry::Vacant(it) => match queue.try_send(proposal) {
                 Ok(()) => _ = it.insert(vec![self.in_doubt_if_dropped(back)]),
                 Err(_full) => back(Answer::Busy.encode()),
             },
@@ -133,7 +149,10 @@ impl<M: Member> RaftGroup<M> {
             )));
         }
         let (_, log_bytes) = self.log.size();
-        if log_bytes > LOG_BYTES_FULL && log_bytes - LOG_BYTES_FULL > self.held_bytes_max() {
+        if log_bytes > LOG_BYTES_FULL
+            && log_bytes - LOG_BYTES_FULL > self.held_bytes_max()
+            && proposal.renewed_sessions().is_none()
+        {
             return Some(Answer::Busy);
         }
         self.cannot_lead().or_else(|| {
@@ -198,6 +217,7 @@ impl<M: Member> RaftGroup<M> {
             .iter()
             .map(|proposal| (proposal.sender.clone(), proposal.number))
             .collect();
+        let renewed: Vec<_> = proposals.iter().map(Proposal::renewed_sessions).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
         let membership = self.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
         self.network
@@ -212,27 +232,36 @@ impl<M: Member> RaftGroup<M> {
         };
         match written {
             Ok(outcomes) => {
-                for (asked, outcome) in asked.into_iter().zip(outcomes) {
-                    answer_all(asked, &answer_of(outcome));
+                for ((asked, outcome), renewed) in asked.into_iter().zip(outcomes).zip(renewed) {
+                    answer_all(asked, &self.response(outcome, renewed));
                 }
             }
             Err(NotCommitted::NotLeader(leader)) => {
-                answer_all(asked.into_iter().flatten(), &Answer::Led(leader));
+                answer_all(asked.into_iter().flatten(), &Answer::Led(leader).encode());
             }
             Err(NotCommitted::Unknown) => drop(asked),
         }
     }
-}
 
-fn answer_of(outcome: Outcome) -> Answer {
-    match outcome {
-        Outcome::Ordered { time, firsts } => Answer::Published { time, firsts },
-        Outcome::Forgotten => Answer::Forgotten,
+    /// The response to renewals also says whether their sessions exist, so that the member does not
+    /// have to wait for its replica. Earlier releases ignore that.
+    fn response(&self, outcome: Outcome, renewed: Option<Vec<SessionId>>) -> Bytes {
+        let Outcome::Ordered { time, firsts } = outcome else {
+            return Answer::Forgotten.encode();
+        };
+        let answer = Answer::Published { time, firsts };
+        let Some(sessions) = renewed else {
+            return answer.encode();
+        };
+        let exist = self
+            .shared
+            .replica
+            .read(|store| sessions.iter().all(|id| store.session(*id).is_some()));
+        wire::encode(&(answer, exist)).into()
     }
 }
 
-fn answer_all(asked: impl IntoIterator<Item = Respond>, answer: &Answer) {
-    let answer = answer.encode();
+fn answer_all(asked: impl IntoIterator<Item = Respond>, answer: &Bytes) {
     for back in asked {
         back(answer.clone());
     }

@@ -9,8 +9,10 @@ use thane::consistent::Command;
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Hints, KEYS_TOPIC, Question, relay, relayed, service};
 use thane_wire::wire;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::consistent_keys::REPORTED_MAX;
 use super::proposals::IsFor;
 use super::{RaftGroup, Respond};
 use crate::member::{IncomingCall, Member, PlantedBug};
@@ -39,6 +41,37 @@ impl Drop for Undecided {
     }
 }
 
+/// Collects the revisions that members report while the voter loads its log, so that the time for
+/// those reports overlaps with loading.
+pub(super) struct Loading {
+    pub(super) calls: mpsc::Receiver<IncomingCall>,
+    pub(super) reported: u64,
+}
+
+impl Loading {
+    pub(super) const fn new(calls: mpsc::Receiver<IncomingCall>) -> Self {
+        Self { calls, reported: 0 }
+    }
+
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        loop {
+            let call = tokio::select! {
+                biased;
+                result = &mut work => return result,
+                Some(call) = self.calls.recv() => call,
+            };
+            if let Ok((_, hints)) = Hints::split(&call.body)
+                && hints.highest_revision <= REPORTED_MAX
+                && roles::require(&call.by, call.role, Role::Locks).is_ok()
+            {
+                self.reported = self.reported.max(hints.highest_revision);
+            }
+            (call.answer)(Answer::Led(None).encode());
+        }
+    }
+}
+
 impl<M: Member> RaftGroup<M> {
     /// Makes a caller learn that the outcome is unknown if it gets no other response, for example
     /// because this voter's disk has failed. A dropped call would otherwise get a busy response,
@@ -51,8 +84,7 @@ impl<M: Member> RaftGroup<M> {
         Box::new(move |response| caller.respond(response))
     }
 
-    pub(super) async fn serve_members(self: Arc<Self>) {
-        let mut calls = self.member.serve(service(self.group));
+    pub(super) async fn serve_members(self: Arc<Self>, mut calls: mpsc::Receiver<IncomingCall>) {
         let mut tasks = JoinSet::new();
         while let Some(IncomingCall {
             by,

@@ -191,7 +191,33 @@ pub struct FindKeys {
     pub is_whole: bool,
 }
 
+/// Starts a watch that reports only that one of several keys has changed. Continue it with the
+/// watch command of its key space.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct SelectKeys {
+    /// `store`, `shared` or `consistent`.
+    pub space: String,
+    /// Single keys.
+    pub keys: Vec<String>,
+    /// Prefixes of further keys.
+    pub prefixes: Vec<String>,
+}
+
+impl SelectKeys {
+    /// The longest prefix of all selected keys.
+    pub fn common_prefix(&self) -> &str {
+        let all = self.keys.iter().chain(&self.prefixes).map(String::as_str);
+        let common = all.reduce(|common, next| {
+            let same = common.chars().zip(next.chars()).take_while(|(a, b)| a == b);
+            &common[..same.map(|(same, _)| same.len_utf8()).sum()]
+        });
+        common.unwrap_or_default()
+    }
+}
+
 wire! {
+    map SelectKeys { keys: "Keys", prefixes: "Prefixes", space: "Space" }
     map KeySpaces { consul: "Consul", default: "Default" }
     map FindKeys { prefix: "Prefix", space: "Space", is_whole: "Whole" }
     map ReadKeys { after: "After", count: "Count", prefix: "Prefix", is_whole: "Whole" }

@@ -18,8 +18,8 @@ use super::error_text::UNSUPPORTED_COMMAND;
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{
-    FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, WatchKeys,
-    WriteKeys, Written,
+    FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, SelectKeys,
+    WatchKeys, WriteKeys, Written,
 };
 use super::member_keys::{
     CheckKeyChange, DistrustMemberKey, ForceKeyChange, MemberKey, MemberKeys, RenewMemberKey,
@@ -314,6 +314,7 @@ commands! {
     "token-clock"         ReadTokenClock    -> u64 as "Now";
     @later
     "read-payloads"       ReadPayloads      -> Payloads, Long;
+    "select-keys"         SelectKeys        -> KeyUpdates, Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

@@ -121,7 +121,7 @@ impl ConsistentStore {
             .iter()
             .any(|pair| restored.exceeds_fixed_limits(&pair.key));
         restored.has_outgrown_fixed_limits |= exceeds;
-        if restored.bytes > self.bytes_max_with_reserve() {
+        if restored.bytes() > self.bytes_max_with_reserve() {
             Err(Why::Full)
         } else {
             Ok(restored)

@@ -83,7 +83,7 @@ impl ConsistentStore {
 
     /// Whether this key or the store's size exceeds the limits of earlier releases.
     pub(super) const fn exceeds_fixed_limits(&self, key: &str) -> bool {
-        key.len() > KEY_BYTES_MAX || self.bytes > BYTES_MAX
+        key.len() > KEY_BYTES_MAX || self.bytes() > BYTES_MAX
     }
 
     /// Whether the store may grow to `total` bytes by a pair of `size` bytes.

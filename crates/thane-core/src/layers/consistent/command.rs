@@ -14,6 +14,8 @@ use super::session::{Session, SessionId};
 /// [admitted](Command::admit).
 const TRANSACT: u8 = 7;
 const ADMITTED: u8 = 8;
+/// The first byte of [`Command::Renew`].
+const RENEW: u8 = 3;
 
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,6 +222,12 @@ impl Command {
         }
         let steps = bytes.slice(1..);
         <Most<LARGE_STEPS_MAX>>::read(&mut Reader::of(&steps), "steps").map(Self::Transact)
+    }
+
+    /// Returns the session of an encoded [`Command::Renew`].
+    #[doc(hidden)]
+    pub fn renewal_in(encoded: &Bytes) -> Option<SessionId> {
+        wire::decode(&encoded.slice_ref(encoded.strip_prefix(&[RENEW])?)).ok()
     }
 
     /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that

@@ -1,84 +1,363 @@
-//! The table of pairs, with an index for lookups and an index for listings.
+//! The table of pairs: a B+ tree whose copies share their nodes.
+//!
+//! Each subtree knows its size and its latest revision. Copying the table, and selecting or deleting
+//! a prefix, therefore take microseconds for any number of keys.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::{fmt, mem};
 
 use super::Pair;
 
-/// Minimum number of free slots before the table is rebuilt to release memory.
-const FREE_SLOTS_MIN: usize = 1024;
+/// Maximum number of pairs or subtrees in a node.
+const WIDTH_MAX: usize = if cfg!(test) { 6 } else { 32 };
 
-/// Pairs by key.
-///
-/// Every write looks its key up several times on each replica. A search in a tree compares dozens
-/// of keys that are scattered over the heap, so lookups use a hash table.
+/// Pairs in key order. Clones are cheap, and later changes do not affect them.
 #[derive(Clone, Default)]
-pub(super) struct Pairs {
-    slots: Vec<Option<Pair>>,
-    free: Vec<usize>,
-    #[expect(
-        clippy::disallowed_types,
-        reason = "it is never iterated, so its seed affects no result"
-    )]
-    by_hash: std::collections::HashMap<Arc<str>, usize>,
-    in_order: BTreeMap<Arc<str>, usize>,
+pub struct Pairs {
+    /// The highest key.
+    last: Option<Arc<str>>,
+    summary: Summary,
+    node: Arc<Node>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Summary {
+    len: usize,
+    bytes: usize,
+    modified: u64,
+}
+
+/// A leaf has only pairs, and any other node only subtrees, none of which is empty.
+#[derive(Clone, Default)]
+struct Node {
+    pairs: Vec<Pair>,
+    children: Vec<Pairs>,
+}
+
+impl Node {
+    fn width(&self) -> usize {
+        self.pairs.len() + self.children.len()
+    }
+
+    fn find(&self, key: &str) -> Result<usize, usize> {
+        self.pairs.binary_search_by(|pair| (*pair.key).cmp(key))
+    }
+
+    /// The index of the subtree in which a key belongs, or `None` in a leaf.
+    fn child_for(&self, key: &str) -> Option<usize> {
+        let (_, others) = self.children.split_last()?;
+        Some(others.partition_point(|child| child.last.as_deref() < Some(key)))
+    }
+
+    /// Removes empty subtrees, and merges small neighbors.
+    fn compact(&mut self) {
+        self.children.retain(|child| !child.is_empty());
+        self.children.dedup_by(|next, child| {
+            let fits = child.node.width() + next.node.width() <= WIDTH_MAX * 3 / 4;
+            if fits {
+                child.update(|node| {
+                    node.pairs.extend_from_slice(&next.node.pairs);
+                    node.children.extend_from_slice(&next.node.children);
+                });
+            }
+            fits
+        });
+    }
+}
+
+/// Inserts an item. If the node is full, returns the items of its new right neighbor.
+fn insert_or_split<T>(items: &mut Vec<T>, at: usize, item: T) -> Vec<T> {
+    if items.len() < WIDTH_MAX {
+        items.insert(at, item);
+        return Vec::new();
+    }
+    // Keys that arrive in order leave their nodes nearly full.
+    let middle = at.clamp(WIDTH_MAX / 2, WIDTH_MAX - 2);
+    let mut upper = Vec::with_capacity(WIDTH_MAX);
+    upper.extend(items.drain(middle..));
+    if at <= middle {
+        items.insert(at, item);
+    } else {
+        upper.insert(at - middle, item);
+    }
+    upper
+}
+
+/// Whether a key is before, among or after the keys with a prefix.
+fn place(key: &str, prefix: &str) -> Ordering {
+    if key.starts_with(prefix) {
+        Ordering::Equal
+    } else {
+        key.cmp(prefix)
+    }
 }
 
 impl Pairs {
-    pub(super) fn len(&self) -> usize {
-        self.in_order.len()
+    /// The number of pairs.
+    pub const fn len(&self) -> usize {
+        self.summary.len
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Pair> {
-        self.slots[*self.by_hash.get(key)?].as_ref()
+    /// Whether there are no pairs.
+    pub const fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 
-    /// Returns the pairs from this bound on, in key order.
+    /// The size that counts toward the capacity.
+    pub const fn bytes(&self) -> usize {
+        self.summary.bytes
+    }
+
+    /// The highest [`Pair::modified`], or 0.
+    pub const fn modified(&self) -> u64 {
+        self.summary.modified
+    }
+
+    /// Returns the pair with this key.
+    pub fn get(&self, key: &str) -> Option<&Pair> {
+        match self.node.child_for(key) {
+            Some(at) => self.node.children[at].get(key),
+            None => Some(&self.node.pairs[self.node.find(key).ok()?]),
+        }
+    }
+
+    /// Iterates in key order.
+    pub fn iter(&self) -> impl Iterator<Item = &Pair> {
+        self.starting_at(Bound::Unbounded)
+    }
+
+    /// Like [`Pairs::iter`], but owns the pairs.
+    pub fn into_pairs(self) -> impl Iterator<Item = Pair> {
+        self.compared_with(Self::default())
+            .filter_map(|(_, pair)| pair)
+    }
+
     pub(super) fn starting_at<'a>(
         &'a self,
         begin: Bound<&str>,
     ) -> impl Iterator<Item = &'a Pair> + use<'a> {
-        let slots = self.in_order.range::<str, _>((begin, Bound::Unbounded));
-        slots.filter_map(|(_, slot)| self.slots[*slot].as_ref())
+        let (key, skipped) = match begin {
+            Bound::Included(key) => (key, 0),
+            Bound::Excluded(key) => (key, 1),
+            Bound::Unbounded => ("", 0),
+        };
+        let mut path = Vec::new();
+        let mut node = &*self.node;
+        while let Some(at) = node.child_for(key) {
+            path.push(node.children[at + 1..].iter());
+            node = &node.children[at].node;
+        }
+        let first = node.find(key).map_or_else(|at| at, |at| at + skipped);
+        let later = std::iter::from_fn(move || {
+            loop {
+                match path.last_mut()?.next() {
+                    Some(tree) if tree.node.children.is_empty() => return Some(&tree.node.pairs),
+                    Some(tree) => path.push(tree.node.children.iter()),
+                    None => _ = path.pop(),
+                }
+            }
+        });
+        node.pairs[first..].iter().chain(later.flatten())
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Pair> {
-        self.starting_at(Bound::Unbounded)
+    /// Returns the pairs with this prefix.
+    #[must_use]
+    pub fn with_prefix(&self, prefix: &str) -> Self {
+        self.select(prefix, Ordering::is_eq).without_stem()
+    }
+
+    pub(super) fn without_prefix(&self, prefix: &str) -> Self {
+        self.select(prefix, Ordering::is_ne).without_stem()
+    }
+
+    fn select(&self, prefix: &str, keeps: fn(Ordering) -> bool) -> Self {
+        let pairs = self
+            .node
+            .pairs
+            .iter()
+            .filter(|pair| keeps(place(&pair.key, prefix)));
+        let mut node = Node {
+            pairs: pairs.cloned().collect(),
+            children: Vec::new(),
+        };
+        for child in &self.node.children {
+            let end = place(child.last.as_deref().unwrap_or_default(), prefix);
+            if end.is_ge() && place(child.first(), prefix) != end {
+                node.children.push(child.select(prefix, keeps));
+            } else if keeps(end) {
+                node.children.push(child.clone());
+            }
+            if end.is_gt() && !keeps(end) {
+                break;
+            }
+        }
+        node.compact();
+        Self::of(node)
+    }
+
+    fn first(&self) -> &str {
+        match self.node.children.first() {
+            Some(child) => child.first(),
+            None => self.node.pairs.first().map_or("", |pair| &pair.key),
+        }
+    }
+
+    /// Removes roots that have a single subtree.
+    fn without_stem(mut self) -> Self {
+        while let [only] = &self.node.children[..] {
+            self = only.clone();
+        }
+        self
+    }
+
+    fn of(node: Node) -> Self {
+        let mut tree = Self::default();
+        tree.update(|empty| *empty = node);
+        tree
+    }
+
+    /// Changes the root node, after copying it if it is shared.
+    fn update<T>(&mut self, change: impl FnOnce(&mut Node) -> T) -> T {
+        let node = Arc::make_mut(&mut self.node);
+        let result = change(node);
+        let pairs = node.pairs.iter().map(|pair| Summary {
+            len: 1,
+            bytes: pair.bytes(),
+            modified: pair.modified,
+        });
+        let parts = pairs.chain(node.children.iter().map(|child| child.summary));
+        self.summary = parts.fold(Summary::default(), |sum, part| Summary {
+            len: sum.len + part.len,
+            bytes: sum.bytes + part.bytes,
+            modified: sum.modified.max(part.modified),
+        });
+        self.last = match node.children.last() {
+            Some(child) => child.last.clone(),
+            None => node.pairs.last().map(|pair| Arc::clone(&pair.key)),
+        };
+        result
     }
 
     /// Stores a pair, and returns the previous pair with its key.
-    pub(super) fn insert(&mut self, pair: Pair) -> Option<Pair> {
-        let slot = self
-            .by_hash
-            .get(&pair.key)
-            .copied()
-            .unwrap_or_else(|| self.allocate(&pair.key));
-        self.slots[slot].replace(pair)
+    pub fn insert(&mut self, pair: Pair) -> Option<Pair> {
+        let mut former = None;
+        if let Some(neighbor) = self.insert_below(pair, &mut former) {
+            let children = vec![mem::take(self), neighbor];
+            self.update(|root| root.children = children);
+        }
+        former
     }
 
-    fn allocate(&mut self, key: &Arc<str>) -> usize {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots.len() - 1
-        });
-        self.by_hash.insert(Arc::clone(key), slot);
-        self.in_order.insert(Arc::clone(key), slot);
-        slot
+    /// Returns the new neighbor if this subtree was split.
+    fn insert_below(&mut self, pair: Pair, former: &mut Option<Pair>) -> Option<Self> {
+        let mut upper = Node::default();
+        self.update(
+            |node| match (node.child_for(&pair.key), node.find(&pair.key)) {
+                (Some(at), _) => {
+                    if let Some(neighbor) = node.children[at].insert_below(pair, former) {
+                        upper.children = insert_or_split(&mut node.children, at + 1, neighbor);
+                    }
+                }
+                (None, Ok(at)) => *former = Some(mem::replace(&mut node.pairs[at], pair)),
+                (None, Err(at)) => upper.pairs = insert_or_split(&mut node.pairs, at, pair),
+            },
+        );
+        (upper.width() > 0).then(|| Self::of(upper))
     }
 
     pub(super) fn remove(&mut self, key: &str) -> Option<Pair> {
-        let slot = self.by_hash.remove(key)?;
-        self.in_order.remove(key);
-        self.free.push(slot);
-        let removed = self.slots[slot].take();
-        if self.free.len() > FREE_SLOTS_MIN.max(3 * self.len()) {
-            for pair in mem::take(self).slots.into_iter().flatten() {
-                self.insert(pair);
+        let removed = self.remove_below(key);
+        *self = self.clone().without_stem();
+        removed
+    }
+
+    fn remove_below(&mut self, key: &str) -> Option<Pair> {
+        self.update(|node| {
+            let Some(at) = node.child_for(key) else {
+                return Some(node.pairs.remove(node.find(key).ok()?));
+            };
+            let removed = node.children[at].remove_below(key);
+            if node.children[at].node.width() < WIDTH_MAX / 2 {
+                node.compact();
+            }
+            removed
+        })
+    }
+
+    /// Compares this table with an earlier version, without visiting the nodes that they share.
+    pub fn compared_with(self, earlier: Self) -> Comparison {
+        Comparison {
+            old: vec![Item::Tree(earlier)],
+            new: vec![Item::Tree(self)],
+        }
+    }
+}
+
+/// Yields the old and the new pair of each key that may have changed, in key order.
+#[derive(Debug, Default)]
+pub struct Comparison {
+    /// Both sides have their next item last.
+    old: Vec<Item>,
+    new: Vec<Item>,
+}
+
+#[derive(Debug)]
+enum Item {
+    Pair(Pair),
+    Tree(Pairs),
+}
+
+impl Item {
+    fn first(&self) -> &str {
+        match self {
+            Self::Pair(pair) => &pair.key,
+            Self::Tree(tree) => tree.first(),
+        }
+    }
+}
+
+/// Takes the next item if it is a pair, or else replaces it with its contents.
+fn advance(side: &mut Vec<Item>) -> Option<Pair> {
+    let node = match side.pop()? {
+        Item::Pair(pair) => return Some(pair),
+        Item::Tree(tree) => Arc::unwrap_or_clone(tree.node),
+    };
+    side.extend(node.pairs.into_iter().rev().map(Item::Pair));
+    side.extend(node.children.into_iter().rev().map(Item::Tree));
+    None
+}
+
+impl Iterator for Comparison {
+    type Item = (Option<Pair>, Option<Pair>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let order = match (self.old.last(), self.new.last()) {
+                (None, None) => return None,
+                (Some(Item::Tree(old)), Some(Item::Tree(new)))
+                    if Arc::ptr_eq(&old.node, &new.node) =>
+                {
+                    self.old.pop();
+                    self.new.pop();
+                    continue;
+                }
+                (Some(old), Some(new)) if old.first() != new.first() => {
+                    old.first().cmp(new.first())
+                }
+                // The larger tree may contain the smaller one.
+                (Some(Item::Tree(old)), Some(Item::Tree(new))) => new.len().cmp(&old.len()),
+                (Some(Item::Tree(_)), _) | (_, None) => Ordering::Less,
+                (_, Some(Item::Tree(_))) | (None, _) => Ordering::Greater,
+                (Some(Item::Pair(_)), Some(Item::Pair(_))) => Ordering::Equal,
+            };
+            let old = order.is_le().then(|| advance(&mut self.old)).flatten();
+            let new = order.is_ge().then(|| advance(&mut self.new)).flatten();
+            if old.is_some() || new.is_some() {
+                return Some((old, new));
             }
         }
-        removed
     }
 }
 
@@ -98,16 +377,16 @@ impl fmt::Debug for Pairs {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;
 
     fn pair(key: usize, modified: u64) -> Pair {
-        let key = key.to_string().into();
-        let value = bytes::Bytes::new();
         Pair {
-            key,
-            value,
+            key: key.to_string().into(),
+            value: bytes::Bytes::new(),
             flags: 0,
             created: 0,
             modified,
@@ -116,27 +395,59 @@ mod tests {
         }
     }
 
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(16))]
+    fn nodes(tree: &Pairs) -> usize {
+        1 + tree.node.children.iter().map(nodes).sum::<usize>()
+    }
 
+    proptest! {
         #[test]
         fn it_behaves_like_a_map_and_its_size_follows_the_live_keys(
-            runs in prop::collection::vec((any::<bool>(), 0..2000_usize, 0..3000_usize), 1..8),
+            runs in prop::collection::vec((0..4, 0..300_usize, 0..400_usize, "[0-4]{0,2}"), 1..10),
         ) {
             let mut pairs = Pairs::default();
             let mut model = BTreeMap::new();
-            for (revision, (inserts, first, count)) in (0..).zip(runs) {
+            for (revision, (action, first, count, prefix)) in (1..).zip(runs) {
+                let before = pairs.clone();
+                let mut followed = model.clone();
                 for pair in (first..first + count).map(|key| pair(key, revision)) {
                     prop_assert_eq!(pairs.get(&pair.key), model.get(&pair.key));
-                    if inserts {
+                    if action > 0 {
                         prop_assert_eq!(pairs.insert(pair.clone()), model.insert(pair.key.clone(), pair));
                     } else {
                         prop_assert_eq!(pairs.remove(&pair.key), model.remove(&pair.key));
                     }
                 }
+                let part = pairs.with_prefix(&prefix);
+                prop_assert!(part.iter().eq(model.values().filter(|it| it.key.starts_with(&prefix))));
+                prop_assert_eq!(part.modified(), part.iter().map(|it| it.modified).max().unwrap_or(0));
+                let later = model.values().filter(|it| *it.key > *prefix);
+                prop_assert!(pairs.starting_at(Bound::Excluded(&prefix)).eq(later));
+                if action == 1 {
+                    pairs = pairs.without_prefix(&prefix);
+                    model.retain(|key, _| !key.starts_with(&prefix));
+                }
                 prop_assert!(pairs.iter().eq(model.values()));
-                prop_assert!(pairs.slots.len() <= 4 * model.len() + FREE_SLOTS_MIN);
+                prop_assert_eq!(pairs.len(), model.len());
+                prop_assert!(nodes(&pairs) <= model.len() + 8);
+
+                for (old, new) in pairs.clone().compared_with(before) {
+                    let key = &old.as_ref().or(new.as_ref()).unwrap().key;
+                    prop_assert_eq!(&followed.remove(key), &old);
+                    followed.extend(new.map(|pair| (pair.key.clone(), pair)));
+                }
+                prop_assert_eq!(&followed, &model);
             }
         }
+    }
+
+    #[test]
+    fn a_comparison_skips_what_has_not_changed() {
+        let mut pairs = Pairs::default();
+        for key in 0..20_000 {
+            pairs.insert(pair(key, 1));
+        }
+        let before = pairs.with_prefix("1");
+        pairs.insert(pair(150_000, 2));
+        assert!(pairs.with_prefix("1").compared_with(before).count() <= 4 * WIDTH_MAX);
     }
 }

@@ -6,17 +6,28 @@ use bytes::Bytes;
 
 use super::capacity::Purpose;
 use super::limits::{LARGE_STEPS_MAX, PAIR_COST, VALUE_BYTES_MAX};
-use super::{Applied, Check, ConsistentStore, Holder, Outcome, Pair, Refusal, Step, Why};
+use super::{
+    Applied, Check, ConsistentStore, DeletedTree, Holder, Outcome, Pair, Pairs, Refusal, SessionId,
+    Step, Why,
+};
+
+/// A tree with more keys than this is cut out whole.
+const SMALL_TREE_MAX: usize = if cfg!(test) { 2 } else { 256 };
+
+/// The state before a change.
+enum Undo {
+    Key(Arc<str>, Option<Pair>),
+    /// The whole table, and the locks in the tree.
+    Tree(Pairs, Vec<(SessionId, Arc<str>)>),
+}
 
 /// A transaction in progress.
 struct Transaction<'a> {
     store: &'a mut ConsistentStore,
     revision: u64,
     time: u64,
-    /// The keys changed so far, in order.
-    changed: Vec<Arc<str>>,
-    /// The previous pair for each of those changes.
-    undo: Vec<Option<Pair>>,
+    undo: Vec<Undo>,
+    trees: Vec<DeletedTree>,
     results: Vec<Pair>,
     exceeds_fixed_limits: bool,
 }
@@ -41,20 +52,26 @@ impl ConsistentStore {
         }
     }
 
-    pub(super) fn transact(&mut self, revision: u64, time: u64, steps: Vec<Step>) -> Applied {
+    pub(super) fn transact(
+        &mut self,
+        revision: u64,
+        time: u64,
+        steps: Vec<Step>,
+        deleted: &mut Vec<DeletedTree>,
+    ) -> Applied {
         if steps.len() > LARGE_STEPS_MAX {
             return Applied::refused(Why::Invalid);
         }
         // Most transactions have one result, and replicas retain thousands of them.
         let results = Vec::with_capacity(1);
-        let changed = Vec::with_capacity(steps.len());
+
         let undo = Vec::with_capacity(steps.len());
         let mut transaction = Transaction {
             store: self,
             revision,
             time,
-            changed,
             undo,
+            trees: Vec::new(),
             results,
             exceeds_fixed_limits: false,
         };
@@ -65,14 +82,21 @@ impl ConsistentStore {
             }
         }
         let Transaction {
-            mut changed,
             undo,
+            trees,
             results,
             exceeds_fixed_limits,
             ..
         } = transaction;
         if refusals.is_empty() {
             self.has_outgrown_fixed_limits |= exceeds_fixed_limits;
+            deleted.extend(trees);
+            let mut changed = Vec::with_capacity(undo.len());
+            for change in undo {
+                if let Undo::Key(key, _) = change {
+                    changed.push(key);
+                }
+            }
             changed.sort_unstable();
             changed.dedup();
             return Applied {
@@ -80,8 +104,14 @@ impl ConsistentStore {
                 ..Applied::with(Outcome::Done(results))
             };
         }
-        for (key, former) in changed.iter().zip(undo).rev() {
-            self.replace(key, former);
+        for change in undo.into_iter().rev() {
+            match change {
+                Undo::Key(key, former) => _ = self.replace(&key, former),
+                Undo::Tree(pairs, locks) => {
+                    self.pairs = pairs;
+                    self.locks.extend(locks);
+                }
+            }
         }
         Applied::with(Outcome::Refused(refusals))
     }
@@ -161,16 +191,7 @@ impl Transaction<'_> {
                 }
                 self.replace(key, None);
             }
-            Step::DeleteTree(prefix) => {
-                let keys: Vec<_> = self
-                    .store
-                    .list(&prefix, None)
-                    .map(|pair| Arc::clone(&pair.key))
-                    .collect();
-                for key in keys {
-                    self.replace(key, None);
-                }
-            }
+            Step::DeleteTree(prefix) => self.delete_tree(prefix),
             Step::Get(key) => {
                 let found = self.store.pairs.get(&key).ok_or(Why::Missing)?;
                 self.results.push(found.clone());
@@ -204,7 +225,7 @@ impl Transaction<'_> {
         if added > freed
             && !self
                 .store
-                .has_room(&key, added, self.store.bytes - freed + added, purpose)
+                .has_room(&key, added, self.store.bytes() - freed + added, purpose)
         {
             return Err(Why::Full);
         }
@@ -231,7 +252,31 @@ impl Transaction<'_> {
     }
 
     fn replace(&mut self, key: Arc<str>, pair: Option<Pair>) {
-        self.undo.push(self.store.replace(&key, pair));
-        self.changed.push(key);
+        let former = self.store.replace(&key, pair);
+        self.undo.push(Undo::Key(key, former));
+    }
+
+    fn delete_tree(&mut self, prefix: Arc<str>) {
+        let pairs = self.store.pairs.with_prefix(&prefix);
+        if pairs.len() <= SMALL_TREE_MAX {
+            for pair in pairs.iter() {
+                self.replace(Arc::clone(&pair.key), None);
+            }
+            return;
+        }
+        let locks = self
+            .store
+            .locks
+            .iter()
+            .filter(|(_, key)| key.starts_with(&*prefix));
+        self.undo.push(Undo::Tree(
+            self.store.pairs.clone(),
+            locks.cloned().collect(),
+        ));
+        self.store
+            .locks
+            .retain(|(_, key)| !key.starts_with(&*prefix));
+        self.store.pairs = self.store.pairs.without_prefix(&prefix);
+        self.trees.push(DeletedTree { prefix, pairs });
     }
 }

@@ -52,6 +52,11 @@ pub enum BackupCommand {
     },
     /// Merges the version vector. Every saved key must have been merged.
     Finish,
+    /// Prepares the deletion of a huge counter, by reducing its parts without changing its value.
+    Absorb {
+        /// The counter's key.
+        key: String,
+    },
 }
 
 /// The result of a [`BackupCommand`].
@@ -63,6 +68,9 @@ pub struct BackupAnswer {
     /// this number.
     pub number: u64,
 }
+
+/// Maximum number of parts that one [`BackupCommand::Absorb`] removes.
+pub const ABSORBED_MAX: usize = 1024;
 
 /// A key in a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +119,7 @@ impl DotRange {
 }
 
 wire! {
-    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish }
+    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key } }
     struct BackupAnswer { history, number }
     struct SavedKey[3] { key, value, writes }
     struct SavedWrites { writes: Unbounded }
@@ -235,6 +243,7 @@ impl Command for BackupCommand {
                         .try_for_each(|key| replica.merge_saved(cx, contents, key))?;
                 }
                 Self::Finish => replica.finish_restore(cx),
+                Self::Absorb { key } => replica.absorb_parts(cx, contents, &key),
             }
             let has_changed = replica.persistence.journal.backlog() > 0;
             let number = replica

@@ -13,15 +13,17 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::ops::Bound;
 
+use super::backup::ABSORBED_MAX;
 use super::command::Action;
 use super::contents::Contents;
 use super::key_table::{Key, hash_of};
 use super::messages::Change;
 use super::replica::{PlantedBug, Replica};
 use super::write::{Dot, Payload, Write};
-use crate::compat::v0_1_1::FOLD_PREFIX;
+use crate::compat::v0_1_1::{FOLD_PREFIX, keeps_writers};
 use crate::layer::LayerContext;
 use crate::util::digest::mix;
+use crate::util::packed_table::PackedTable;
 
 /// The keys of resets begin with this prefix. Applications can neither see nor write them.
 pub const RESETS_PREFIX: &str = ".thane/resets/";
@@ -229,6 +231,47 @@ impl Replica {
             };
             self.write(cx, contents, change);
         }
+    }
+
+    /// Deletes some parts of a packed counter, and adds their amounts to this process's part. Two
+    /// members that do this concurrently count them twice, so the counter must be deleted next.
+    pub(super) fn absorb_parts(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        contents: &mut Contents,
+        key: &str,
+    ) {
+        let Some(counter) = contents
+            .find(key)
+            .filter(|it| !it.is_mixed() && keeps_writers(cx))
+        else {
+            return;
+        };
+        let before = contents.total(counter);
+        let subtotals = counter.subtotals().into_iter().flat_map(PackedTable::iter);
+        let others = subtotals
+            .map(|subtotal| subtotal.dot)
+            .filter(|dot| dot.writer != self.writer());
+        let change = Change {
+            key: key.into(),
+            write: None,
+            replaces: others.take(ABSORBED_MAX).collect(),
+            fingerprints: Vec::new(),
+        };
+        if change.replaces.is_empty() {
+            return;
+        }
+        self.write(cx, contents, change);
+        let after = contents
+            .find(key)
+            .map_or(0, |counter| contents.total(counter));
+        self.perform(
+            cx,
+            contents,
+            key,
+            Action::Count(before.saturating_sub(after)),
+            None,
+        );
     }
 
     /// Removes the subtotals that a new reset has deleted.

@@ -42,7 +42,9 @@ const BURST_SPACING: Duration = Duration::from_millis(1);
 /// Maximum time from the last change of a burst until gossip resumes.
 const BURST_LINGER: Duration = Duration::from_millis(100);
 /// Maximum number of leases that expire in one input.
-const EXPIRED_MAX: usize = 4096;
+const EXPIRED_MAX: usize = 1024;
+/// The pause before more leases expire. A timer without a delay would fire within the same input.
+const EXPIRY_PAUSE: Duration = Duration::from_micros(1);
 
 /// A change that is being gossiped.
 #[derive(Debug)]
@@ -163,7 +165,7 @@ impl Replica {
     pub(super) fn schedule_expiry(cx: &mut LayerContext<'_>, contents: &Contents) {
         if let Some(at) = contents.next_expiry() {
             // The number of timers is far below the limit.
-            _ = cx.set_timer(timer::EXPIRY, at.since(cx.now()));
+            _ = cx.set_timer(timer::EXPIRY, at.since(cx.now()).max(EXPIRY_PAUSE));
         }
     }
 

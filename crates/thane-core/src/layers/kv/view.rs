@@ -237,6 +237,12 @@ impl Watch {
         self
     }
 
+    /// Omits the current entries, but not those that this member copies later.
+    #[doc(hidden)]
+    pub fn skip_listing(&mut self) {
+        self.is_listing = false;
+    }
+
     fn is_loaded(&self) -> bool {
         self.view.freshness(Time::ZERO).is_loaded()
     }

@@ -1,8 +1,10 @@
 //! Watches: subscriptions to the changes of keys with a prefix.
 //!
-//! A watch queues keys, not changes. A slow reader gets the latest value of each key, once.
+//! All watches of a prefix share one log, in which each has a cursor, so the cost of a change does
+//! not grow with them. The log has each key once, so a slow reader gets only its latest value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -11,7 +13,9 @@ use super::limits::CHANGES_WAITING_MAX;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Watches {
     next: u64,
-    all: BTreeMap<u64, Queue>,
+    all: BTreeMap<u64, Cursor>,
+    /// The logs by prefix, for each kind of [`Wanted`]. A busy prefix never overflows a quiet one.
+    logs: [BTreeMap<String, Log>; 2],
     /// The node has stopped.
     pub(crate) are_closed: bool,
     /// The current changes come from the first copy after joining.
@@ -27,14 +31,54 @@ pub(crate) enum Wanted {
     RumorBody,
 }
 
-/// The queue of one watch.
-#[derive(Debug, Clone, Default)]
-struct Queue {
+#[derive(Debug, Clone)]
+struct Cursor {
     prefix: String,
     wanted: Wanted,
-    changed: BTreeSet<Arc<str>>,
-    has_overflowed: bool,
-    waker: Option<Waker>,
+    /// The number of the last change that was taken.
+    taken: u64,
+}
+
+/// The changed keys that some watch has not taken yet.
+#[derive(Debug, Clone, Default)]
+struct Log {
+    keys: BTreeMap<u64, Arc<str>>,
+    numbers: BTreeMap<Arc<str>, u64>,
+    last: u64,
+    /// The last change that was removed from the log.
+    forgotten: u64,
+    /// Each watch with its position, slowest first.
+    readers: BTreeSet<(u64, u64)>,
+    wakers: BTreeMap<u64, Waker>,
+}
+
+impl Log {
+    fn push(&mut self, key: &str) {
+        let key = Arc::<str>::from(key);
+        self.last += 1;
+        if let Some(earlier) = self.numbers.insert(Arc::clone(&key), self.last) {
+            self.keys.remove(&earlier);
+        }
+        self.keys.insert(self.last, key);
+        self.trim();
+        self.wake();
+    }
+
+    fn trim(&mut self) {
+        let taken = self.readers.first().map_or(0, |(taken, _)| *taken);
+        while let Some(oldest) = self.keys.first_entry()
+            && (*oldest.key() <= taken || self.numbers.len() > CHANGES_WAITING_MAX)
+        {
+            self.forgotten = *oldest.key();
+            self.numbers.remove(&oldest.remove());
+        }
+    }
+
+    fn wake(&mut self) {
+        std::mem::take(&mut self.wakers)
+            .into_values()
+            .for_each(Waker::wake);
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -51,19 +95,43 @@ impl Watches {
 
     pub(crate) fn add(&mut self, prefix: &str, wanted: Wanted) -> u64 {
         self.next += 1;
+        let prefix = prefix.to_owned();
+        let log = self.logs[wanted as usize]
+            .entry(prefix.clone())
+            .or_default();
+        let taken = log.last;
+        log.readers.insert((taken, self.next));
         self.all.insert(
             self.next,
-            Queue {
-                prefix: prefix.to_owned(),
+            Cursor {
+                prefix,
                 wanted,
-                ..Queue::default()
+                taken,
             },
         );
         self.next
     }
 
     pub(crate) fn remove(&mut self, watch: u64) {
-        self.all.remove(&watch);
+        let Some(cursor) = self.all.remove(&watch) else {
+            return;
+        };
+        let logs = &mut self.logs[cursor.wanted as usize];
+        let Some(log) = logs.get_mut(&cursor.prefix) else {
+            return;
+        };
+        log.readers.remove(&(cursor.taken, watch));
+        log.wakers.remove(&watch);
+        log.trim();
+        if log.readers.is_empty() {
+            logs.remove(&cursor.prefix);
+        }
+    }
+
+    fn find(&mut self, watch: u64) -> Option<(&mut Cursor, &mut Log)> {
+        let cursor = self.all.get_mut(&watch)?;
+        let log = self.logs[cursor.wanted as usize].get_mut(&cursor.prefix)?;
+        Some((cursor, log))
     }
 
     /// Queues a changed key for the watches of its prefix.
@@ -79,39 +147,52 @@ impl Watches {
 
     /// Wakes only the watches that cover the key.
     fn wake(&mut self, key: &str, is_new: bool) {
-        let wants = |watch: &&mut Queue| {
-            key.starts_with(&watch.prefix) && (watch.wanted == Wanted::All || is_new)
-        };
-        for queue in self.all.values_mut().filter(wants) {
-            if !queue.has_overflowed {
-                queue.changed.insert(key.into());
-                if queue.changed.len() > CHANGES_WAITING_MAX {
-                    queue.changed = BTreeSet::new();
-                    queue.has_overflowed = true;
-                }
-            }
-            if let Some(waker) = queue.waker.take() {
-                waker.wake();
+        for logs in &mut self.logs[..=usize::from(is_new)] {
+            // Each step shortens the bound, so other prefixes cost next to nothing.
+            let mut end = Bound::Included(key);
+            while let Some((prefix, log)) = logs
+                .range_mut::<str, _>((Bound::Unbounded, end))
+                .next_back()
+            {
+                let common = prefix.chars().zip(key.chars()).take_while(|(a, b)| a == b);
+                let length = common.map(|(same, _)| same.len_utf8()).sum::<usize>();
+                end = if length == prefix.len() {
+                    log.push(key);
+                    Bound::Excluded(&key[..length])
+                } else {
+                    Bound::Included(&key[..length])
+                };
             }
         }
     }
 
     /// Takes up to `most` changed keys.
     pub(crate) fn take(&mut self, watch: u64, most: usize) -> Changed {
-        let Some(queue) = self.all.get_mut(&watch) else {
+        let Some((cursor, log)) = self.find(watch) else {
             return Changed::Keys(Vec::new());
         };
-        if std::mem::take(&mut queue.has_overflowed) {
-            return Changed::TooMany;
-        }
-        let keys = std::iter::from_fn(|| queue.changed.pop_first());
-        Changed::Keys(keys.take(most).collect())
+        log.readers.remove(&(cursor.taken, watch));
+        let changed = if cursor.taken < log.forgotten {
+            cursor.taken = log.last;
+            Changed::TooMany
+        } else {
+            let mut keys = Vec::new();
+            for (number, key) in log.keys.range(cursor.taken + 1..).take(most) {
+                cursor.taken = *number;
+                keys.push(Arc::clone(key));
+            }
+            keys.sort_unstable();
+            Changed::Keys(keys)
+        };
+        log.readers.insert((cursor.taken, watch));
+        log.trim();
+        changed
     }
 
     /// Registers the task to wake at the next change.
     pub(crate) fn wait(&mut self, watch: u64, waker: &Waker) {
-        if let Some(queue) = self.all.get_mut(&watch) {
-            queue.waker = Some(waker.clone());
+        if let Some((_, log)) = self.find(watch) {
+            log.wakers.insert(watch, waker.clone());
         }
     }
 
@@ -121,9 +202,10 @@ impl Watches {
     }
 
     pub(crate) fn wake_all(&mut self) {
-        for waker in self.all.values_mut().filter_map(|queue| queue.waker.take()) {
-            waker.wake();
-        }
+        self.logs
+            .iter_mut()
+            .flat_map(BTreeMap::values_mut)
+            .for_each(Log::wake);
     }
 }
 
@@ -161,5 +243,28 @@ mod tests {
         assert_eq!(keys(watches.take(watch, 9)), [""; 0]);
         watches.changed("a");
         assert_eq!(keys(watches.take(watch, 9)), ["a"]);
+    }
+
+    #[test]
+    fn watches_share_a_log_and_see_exactly_their_prefix() {
+        let mut watches = Watches::default();
+        let prefixes = ["", "a", "a", "aa", "aä", "aö", "aöx", "aöz", "b"];
+        let all = prefixes.map(|prefix| watches.add(prefix, Wanted::All));
+        let logged = |watches: &Watches| {
+            watches.logs[0]
+                .values()
+                .map(|log| log.keys.len())
+                .sum::<usize>()
+        };
+        watches.changed("aöy");
+        assert_eq!(logged(&watches), 3);
+        for (watch, prefix) in all.into_iter().zip(prefixes) {
+            assert_eq!(
+                keys(watches.take(watch, 9)) == ["aöy"],
+                "aöy".starts_with(prefix),
+                "{prefix}"
+            );
+        }
+        assert_eq!(logged(&watches), 0);
     }
 }

@@ -1,21 +1,23 @@
 //! A watch on consistent keys.
 //!
 //! The replica reports only that something in a scope has changed, so the watch compares the scope
-//! with the revisions that it has already delivered. That also covers a replica that was replaced
-//! by a snapshot.
+//! with the version that it has already delivered. Both share their memory with the replica, and
+//! the comparison skips what they have in common. That also covers a replica that was replaced by a
+//! snapshot.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use thane::Error;
 use thane::access::{Kind, Principal};
-use thane::consistent::{Changes, ConsistentKv, Pair, Scope};
+use thane::consistent::{Changes, Comparison, ConsistentKv, Pair, Pairs, Scope};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The pause after a comparison is this many times as long as the comparison, which blocks the
-/// replica's updates.
-const PAUSE_FACTOR: u32 = 10;
+/// Minimum time between two comparisons, so that a burst of changes costs each watch only one.
+const INTERVAL: Duration = Duration::from_millis(2);
+/// The number of keys that a watch compares before it lets other requests run.
+const KEYS_PER_TURN: usize = 1024;
 /// How often a watch checks whether the replica has been reloaded after a restore.
 const LOADING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -39,9 +41,11 @@ pub(crate) struct PairWatch {
     changes: Changes,
     has_changed: bool,
     pauses_until: Instant,
-    /// The revision of each key at the last comparison.
-    known: BTreeMap<Arc<str>, u64>,
-    pending: VecDeque<PairUpdate>,
+    /// The scope at the last comparison.
+    known: Pairs,
+    pending: Comparison,
+    compared: usize,
+    is_complete: bool,
 }
 
 impl PairWatch {
@@ -54,11 +58,13 @@ impl PairWatch {
             accepts_stale: false,
             has_changed: false,
             pauses_until: Instant::now(),
-            known: BTreeMap::new(),
-            pending: VecDeque::new(),
+            known: Pairs::default(),
+            pending: Comparison::default(),
+            compared: 0,
+            is_complete: false,
         };
         watch.compare();
-        watch.pending.push_back(PairUpdate::Complete);
+
         watch
     }
 
@@ -77,8 +83,21 @@ impl PairWatch {
     /// changed.
     pub(crate) async fn next(&mut self) -> Result<PairUpdate, Error> {
         loop {
-            if let Some(update) = self.pending.pop_front() {
-                return Ok(update);
+            if self.compared >= KEYS_PER_TURN {
+                thane_http::bulk::take_turn().await;
+                self.compared = 0;
+            }
+            self.compared += 1;
+            let sees = |pair: &Pair| self.principal.sees(Kind::Key, &pair.key);
+            match self.pending.next() {
+                Some((Some(old), Some(new))) if old.modified == new.modified => continue,
+                Some((_, Some(new))) if sees(&new) => return Ok(PairUpdate::Put(new)),
+                Some((Some(old), None)) if sees(&old) => return Ok(PairUpdate::Gone(old.key)),
+                Some(_) => continue,
+                None if !mem::replace(&mut self.is_complete, true) => {
+                    return Ok(PairUpdate::Complete);
+                }
+                None => {}
             }
             if !self.has_changed {
                 tokio::select! {
@@ -99,37 +118,16 @@ impl PairWatch {
     }
 
     fn compare(&mut self) {
-        let began = Instant::now();
-        let Self {
-            kv,
-            scope,
-            principal,
-            known,
-            pending,
-            ..
-        } = self;
-        kv.read(|store| {
-            known.retain(|key, _| {
-                let exists = store.get(key).is_some();
-                pending.extend((!exists).then(|| PairUpdate::Gone(Arc::clone(key))));
-                exists
-            });
-            let (prefix, count) = match &*scope {
-                Scope::Key(key) => (key, usize::from(store.get(key).is_some())),
-                Scope::Prefix(prefix) => (prefix, usize::MAX),
-                Scope::Sessions => return,
-            };
-            for pair in store
-                .list(prefix, None)
-                .take(count)
-                .filter(|pair| principal.sees(Kind::Key, &pair.key))
-            {
-                if known.insert(Arc::clone(&pair.key), pair.modified) != Some(pair.modified) {
-                    pending.push_back(PairUpdate::Put(pair.clone()));
-                }
-            }
-        });
+        let mut current = Pairs::default();
+        match &self.scope {
+            Scope::Key(key) => _ = self.kv.get(key).map(|pair| current.insert(pair)),
+            Scope::Prefix(prefix) => current = self.kv.pairs(prefix),
+            Scope::Sessions => {}
+        }
+        self.pending = current
+            .clone()
+            .compared_with(mem::replace(&mut self.known, current));
         self.has_changed = false;
-        self.pauses_until = Instant::now() + began.elapsed() * PAUSE_FACTOR;
+        self.pauses_until = Instant::now() + INTERVAL;
     }
 }

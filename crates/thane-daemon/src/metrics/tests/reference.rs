@@ -108,6 +108,7 @@ async fn every_metric() -> String {
     let mut pressure = thane::topics::Pressure::default();
     pressure.lags.push(thane::topics::Lag::default());
     crate::metrics::topics::write(&mut text, &pressure);
+    crate::metrics::load::write(&mut text, &thane_http::admission::Load::default(), 0);
     identity::write(
         &mut text,
         &identity::State::default(),

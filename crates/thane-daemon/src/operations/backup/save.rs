@@ -82,10 +82,10 @@ impl Caller {
         if let Some(node) = &node
             && has_voters(node).await?
         {
-            backup.consistent = self
+            let kv = self
                 .call_if_enabled(OpenConsistentKeys(consistency))
-                .await?
-                .map(|kv| kv.backup());
+                .await?;
+            backup.consistent = in_background(|| kv.map(|kv| kv.backup())).await?;
         }
         if let Some(kv) = &kv {
             backup.histories.store = Some(history(kv, "").await?);

@@ -36,6 +36,8 @@ const SET_ASIDE_MAX: usize = 5;
 const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time to wait for the seeds that are not members. A seed that is down never responds.
 const SEEDS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A longer step is reported. An unoptimized build is about ten times slower.
+const STEP_MAX: Duration = Duration::from_millis(if cfg!(debug_assertions) { 2000 } else { 200 });
 
 /// When to query other members for their gossip keys and settings. An unresponsive member delays
 /// the result by a few seconds.
@@ -68,6 +70,11 @@ impl Backend {
             .map(|(addr, reason)| (addr.to_string(), reason))
             .collect_map();
         diagnosis.cells_unreachable = unreachable.unwrap_or_default();
+        diagnosis.held_clients = agent.admission.load().clients;
+        let step = thane::steps::longest().filter(|(took, _)| *took > STEP_MAX);
+        diagnosis
+            .long_steps
+            .extend(step.map(|(took, cause)| (cause, took.as_millis() as u64)));
         access::add(agent, &survey, &mut diagnosis).await;
         identity::add(agent, &survey, &mut diagnosis).await;
         replicas::add(agent, &survey, &mut diagnosis).await;

@@ -7,10 +7,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use thane::access::{Kind, Need, Principal};
-use thane::consistent::{ConsistentStore, IdenticalCas, Pair, Scope, SessionId, Step, Why, limits};
+use thane::consistent::{
+    ConsistentKv, IdenticalCas, Pair, Pairs, Scope, SessionId, Step, Why, limits,
+};
 
-use super::{Payload, keys_of, respond, undecided};
-use crate::consul::blocking;
+use super::{Payload, keys_of, read_once, respond, undecided};
+use crate::bulk::{INLINE_BYTES_MAX, Worker};
+use crate::consul::blocking::{self, Answer};
 use crate::consul::kv::{self, ANSWER_BYTES_MAX, PairDocument, TEXT, Wanted};
 use crate::error::Reply;
 use crate::params::{ApiRequest, Content, ensure_given};
@@ -46,29 +49,78 @@ impl<'a> PairDocument<'a> {
     }
 }
 
-async fn read(
-    ApiRequest {
+async fn read(asked: ApiRequest) -> Reply {
+    let ApiRequest {
         api,
         principal,
         name: key,
         params,
-    }: ApiRequest,
-) -> Reply {
-    let wanted = Wanted::authorized(&params, &key, &principal)?;
-    let scope = if wanted.is_one_key() {
-        Scope::Key(key.clone())
-    } else {
-        Scope::Prefix(key.clone())
-    };
-    let request = wanted.identify(&key, &principal);
-    respond(&api, &params, scope, Some(&request), |store| {
-        Ok(find(store, &principal, &key, wanted)?.filtered_by(&principal))
+    } = &asked;
+    let wanted = Wanted::authorized(params, key, principal)?;
+    let request = &wanted.identify(key, principal);
+    if !wanted.is_one_key() {
+        let scope = Scope::Prefix(key.clone());
+        return respond(api, params, scope, |kv| Box::pin(list(kv, &asked, request))).await;
+    }
+    let scope = &Scope::Key(key.clone());
+    respond(api, params, scope.clone(), |kv| async move {
+        let answer = read_once(&kv, scope, |store| {
+            Ok(find(store.pairs(), principal, key, wanted)?.filtered_by(principal))
+        })?;
+        // A restore changes the revision of every prefix, but can change a single key's contents
+        // without changing its revision.
+        Ok(api.keys().answers.share(request, None, answer))
     })
     .await
 }
 
+/// Lists a prefix without blocking the replica. Reads with the same `request` share one body.
+async fn list(kv: ConsistentKv, asked: &ApiRequest, request: &str) -> Result<Answer, ApiError> {
+    let scope = Scope::Prefix(asked.name.clone());
+    let read = || kv.read_scope(&scope, |store| store.pairs().with_prefix(&asked.name));
+    let (pairs, wanted) = read();
+    let is_large = pairs.bytes() > INLINE_BYTES_MAX;
+    drop(pairs);
+    let cache = &asked.api.keys().answers;
+    let worker = match cache.get(request, wanted) {
+        Some(cached) => return Ok(cached),
+        None if is_large => Some(Worker::acquire().await),
+        None => None,
+    };
+    // Any revision since the start of this read will do, so all readers that waited share one.
+    let (pairs, changed) = read();
+    if let Some(cached) = cache.find(request, |version| (wanted..=changed).contains(&version)) {
+        return Ok(cached);
+    }
+    let asked = asked.clone();
+    let request = request.to_owned();
+    let build = move || {
+        let payload = find(
+            &pairs,
+            &asked.principal,
+            &asked.name,
+            Wanted::read(&asked.params),
+        )?;
+        let answer = Answer {
+            payload: payload.filtered_by(&asked.principal),
+            hash: 0,
+            changed,
+        };
+        Ok(asked
+            .api
+            .keys()
+            .answers
+            .share(&request, Some(changed), answer))
+    };
+    match worker {
+        Some(worker) => worker.run(build).await,
+        None => build(),
+    }
+}
+
+/// For a list, `store` must have only the pairs with the prefix.
 fn find(
-    store: &ConsistentStore,
+    store: &Pairs,
     principal: &Principal,
     key: &str,
     wanted: Wanted<'_>,
@@ -81,9 +133,9 @@ fn find(
         Wanted::Raw => Ok(store.get(key).map_or_else(Payload::nothing, |pair| {
             Payload::new(StatusCode::OK, TEXT, pair.value.clone())
         })),
-        Wanted::Tree => tree(store, principal, key),
+        Wanted::Tree => tree(store, principal),
         Wanted::Names { separator } => {
-            let keys = store.list(key, None).map(|pair| &*pair.key);
+            let keys = store.iter().map(|pair| &*pair.key);
             let names = kv::names(
                 keys.filter(|key| principal.sees(Kind::Key, key)),
                 key,
@@ -99,10 +151,10 @@ fn find(
     }
 }
 
-fn tree(store: &ConsistentStore, principal: &Principal, prefix: &str) -> Result<Payload, ApiError> {
+fn tree(store: &Pairs, principal: &Principal) -> Result<Payload, ApiError> {
     let pairs = || {
         store
-            .list(prefix, None)
+            .iter()
             .filter(|pair| principal.sees(Kind::Key, &pair.key))
     };
     if pairs()

@@ -318,11 +318,14 @@ async fn sessions(
     }: &ApiRequest,
     is_meant: impl Fn(SessionId, &Session) -> bool + Send + Sync,
 ) -> Reply {
-    respond(api, params, Scope::Sessions, None, |store| {
+    let list = |store: &thane::consistent::ConsistentStore| {
         let found = store.sessions().filter(|(id, session)| {
             is_meant(*id, session) && principal.sees(Kind::Session, &session.member)
         });
         Payload::json(&found.map(SessionDocument::of).collect::<Vec<_>>())
+    };
+    respond(api, params, Scope::Sessions, |kv| {
+        std::future::ready(super::read_once(&kv, &Scope::Sessions, list))
     })
     .await
 }

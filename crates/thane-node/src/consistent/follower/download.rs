@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use thane_core::consistent::{ConsistentStore, limits};
+use thane_core::consistent::{ConsistentStore, SnapshotDecoder, limits};
 
 use crate::Error;
 use crate::topics::authority::{Assurance, Question};
@@ -14,7 +14,8 @@ const SNAPSHOT_BYTES_MAX: u64 = 2 * limits::CAPACITY_MAX as u64;
 pub(super) struct Download {
     revision: u64,
     size: u64,
-    bytes: Vec<u8>,
+    received: u64,
+    decoder: SnapshotDecoder,
     /// Whether the voter checked with the leader before it sent the first part. Only then may the
     /// snapshot roll the replica back.
     is_assured: bool,
@@ -47,24 +48,24 @@ impl Download {
             _ if offset == 0 => Self {
                 revision,
                 size,
-                bytes: Vec::new(),
+                received: 0,
+                decoder: SnapshotDecoder::default(),
                 is_assured: assurance.is_some(),
             },
-            Some(it)
-                if (it.revision, it.bytes.len() as u64, it.size) == (revision, offset, size) =>
-            {
-                it
-            }
+            Some(it) if (it.revision, it.received, it.size) == (revision, offset, size) => it,
             _ => return Err(Error::invalid("it sent a part of a different snapshot")),
         };
         if part.is_empty() {
             return Err(Error::invalid("it sent an empty part of a snapshot"));
         }
-        download.bytes.extend_from_slice(part);
-        if (download.bytes.len() as u64) < size {
+        download.decoder.push(part);
+        download.received += part.len() as u64;
+        if download.received < size {
             return Ok(Progress::Partial(download));
         }
-        let store = ConsistentStore::decode(&download.bytes)
+        let store = download
+            .decoder
+            .finish()
             .map_err(|error| Error::invalid(error.to_string()))?;
         Ok(Progress::Complete {
             store: Box::new(store),
@@ -75,13 +76,13 @@ impl Download {
     pub(super) const fn next_question(&self) -> Question {
         Question::Snapshot {
             revision: self.revision,
-            offset: self.bytes.len() as u64,
+            offset: self.received,
         }
     }
 }
 
 impl fmt::Display for Download {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} bytes", self.bytes.len(), self.size)
+        write!(f, "{} of {} bytes", self.received, self.size)
     }
 }

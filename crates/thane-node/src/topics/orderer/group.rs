@@ -2,11 +2,13 @@
 //! that it committed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::topics::limits::BATCH_MESSAGES_MAX;
+use thane_core::topics::settings::Authority;
 use thane_core::{CommandError, Error};
 use thane_wire::CollectExt;
 use tokio::sync::mpsc;
@@ -14,13 +16,15 @@ use tokio::time::Instant;
 
 use super::batching::Batching;
 use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
-use super::{BATCH_BYTES_MAX, POLL_INTERVAL, Waiting};
+use super::{BATCH_BYTES_MAX, Orderer, POLL_INTERVAL, Patience, Waiting};
 use crate::node::{Inner, Node};
 use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name};
 use crate::topics::{Published, Sender};
 
 /// How long the result of a check for a distrusted key or for reused numbers is valid.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time that a call waits in the queue. It leaves a client time to get the refusal.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A proposal, with the publisher identity and the voters at the time of its submission.
 pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
@@ -61,7 +65,13 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             }
             batch.push(proposal);
         }
-        let Some(inner) = node.upgrade() else { return };
+        let Some(node) = Node::upgrade(&node) else {
+            return;
+        };
+        drop_obsolete(&node, &mut batch);
+        if batch.is_empty() {
+            continue;
+        }
         let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
         // A caller with slack is about to wait for a lock.
         let callers = batch
@@ -69,12 +79,39 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             .filter(|proposal| proposal.caller.slack.is_zero())
             .count();
         batching.sent(batch.len());
-        client.order(&Node { inner }, sender, &card, batch).await;
+        client.order(&node, sender, &card, batch).await;
         batching.responded(
             callers,
             waiting.len() + usize::from(next.is_some()),
             Instant::now(),
         );
+    }
+}
+
+/// Refuses the calls of a new batch that have waited too long, or whose caller has gone.
+fn drop_obsolete(node: &Node, batch: &mut Vec<Proposal<Waiting>>) {
+    let orderer = node.feature::<Orderer>();
+    let drops_abandoned = orderer.drops_abandoned.load(Ordering::Relaxed);
+    let now = Instant::now();
+    let obsolete = batch.extract_if(.., |it| {
+        let is_abandoned = drops_abandoned && it.caller.reply.is_closed();
+        let is_late = now - it.since > QUEUE_TIMEOUT && it.authority != Authority::Preferred;
+        match it.caller.patience {
+            // Optimistic subscribers already have these messages.
+            _ if it.item.ahead > 0 => false,
+            Patience::Deadline => is_abandoned || is_late,
+            Patience::Pipelined => is_abandoned,
+            Patience::Release => false,
+        }
+    });
+    for proposal in obsolete {
+        orderer.dropped.fetch_add(1, Ordering::Relaxed);
+        proposal
+            .caller
+            .end(Err(node.layer_error(Error::overloaded(format!(
+            "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
+             reach the voters; it was not sent, so it is safe to retry"
+        )))));
     }
 }
 
@@ -275,7 +312,7 @@ impl Client {
 }
 
 /// A random value that a process does not repeat after its memory was rolled back.
-fn entropy(node: &Node) -> u32 {
+pub(super) fn entropy(node: &Node) -> u32 {
     // If this fails, the clock is the only source of randomness.
     let random = node.host().random::<8>().unwrap_or_default();
     let now = node.host().unix_ms().to_le_bytes();

@@ -173,6 +173,10 @@ impl<T> Proposer<T> {
         self.route.set_marks(marks);
     }
 
+    pub(super) fn sender(&self) -> Sender {
+        self.sender.clone()
+    }
+
     fn set_sender(&mut self, sender: Sender) {
         self.is_registered &= sender == self.sender;
         self.sender = sender;

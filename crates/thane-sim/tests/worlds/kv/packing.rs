@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::kv::backup::{ABSORBED_MAX, BackupCommand};
 use thane_core::kv::command::Action;
 use thane_core::kv::{NUMBER, Value};
 use thane_core::{Capabilities, Config};
@@ -213,4 +214,29 @@ fn a_counter_keeps_its_old_limit_while_an_earlier_release_is_a_member() {
     cluster.restart(2);
     let error = count(&mut cluster, 0).unwrap_err();
     assert!(error.contains("maximum of 40960 parts"), "{error}");
+}
+
+#[test]
+fn absorbing_parts_keeps_the_value_until_the_counter_is_deleted() {
+    let mut cluster = with_history(1500, uncompressed);
+    start_all(&mut cluster);
+    let absorb = thane_wire::wire::encode(&BackupCommand::Absorb {
+        key: COUNTER.into(),
+    });
+    cluster
+        .world
+        .command(cluster.hosts[0], |node, now| {
+            node.command_layer(now, NUMBER, &absorb)
+        })
+        .unwrap()
+        .unwrap();
+    assert_eq!(cluster.view(0).parts(COUNTER), 1501 - ABSORBED_MAX);
+    cluster.settle(MINUTE);
+    assert_total(&cluster, 1500);
+
+    cluster
+        .write(0, vec![edit(COUNTER, Action::Delete)])
+        .unwrap();
+    cluster.settle(MINUTE);
+    assert!((0..3).all(|at| cluster.view(at).get(COUNTER).is_none()));
 }

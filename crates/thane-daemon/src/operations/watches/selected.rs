@@ -1,0 +1,111 @@
+//! Watches on several keys and prefixes, for clients that read the keys again after any change.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::task::Poll;
+
+use futures_util::FutureExt as _;
+use thane::access::{Kind, Need};
+use thane::consistent::{Changes, Scope};
+use thane::kv::{Entry, KvEvent, Watch};
+use thane::{CollectExt as _, CommandError, Error};
+use thane_wire::rpc::{KeyUpdate, KeyUpdates, SelectKeys};
+use tokio::task::coop::consume_budget;
+
+use super::Updates;
+use crate::events::kv::Store;
+use crate::operations::{Agent, Consistency, Context, Operation, View};
+
+#[derive(Debug)]
+pub(in crate::operations) enum Selected {
+    /// The number of watches on a store is limited, so one watch covers the common prefix.
+    Store {
+        watch: Watch,
+        keys: BTreeSet<String>,
+        prefixes: Vec<String>,
+    },
+    Consistent(Vec<Changes>),
+}
+
+impl Selected {
+    /// Waits for a change. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Result<KeyUpdate, Error> {
+        match self {
+            Self::Store {
+                watch,
+                keys,
+                prefixes,
+            } => {
+                while let KvEvent::Put(Entry { key, .. }) | KvEvent::Deleted(key) =
+                    watch.next_event().await.ok_or(CommandError::Stopped)?
+                    && !keys.contains(&*key)
+                    && !prefixes.iter().any(|prefix| key.starts_with(prefix))
+                {
+                    consume_budget().await;
+                }
+            }
+            Self::Consistent(scopes) => {
+                let mut all: Vec<_> = scopes
+                    .iter_mut()
+                    .map(|it| Box::pin(tokio::task::unconstrained(it.next())))
+                    .collect();
+                poll_fn(|context| {
+                    let changed = all
+                        .iter_mut()
+                        .map(|it| it.poll_unpin(context))
+                        .filter(Poll::is_ready);
+                    if changed.count() > 0 {
+                        Poll::Ready(())
+                    } else {
+                        Poll::Pending
+                    }
+                })
+                .await;
+            }
+        }
+        Ok(KeyUpdate::Complete)
+    }
+}
+
+impl Operation for SelectKeys {
+    type Output = KeyUpdates;
+    /// The key space is checked once it is known.
+    const VIEW: View = View::Cluster;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Key, "")]
+    }
+
+    async fn run(mut self, cx: Context<'_>) -> Result<KeyUpdates, Error> {
+        self.keys.retain(|key| cx.principal.sees(Kind::Key, key));
+        let store = Store::named(&self.space)?;
+        cx.backend
+            .require(
+                store.map_or(View::ConsistentKeys, View::Store),
+                Consistency::Local,
+            )
+            .await?;
+        let selected = if let Some(store) = store {
+            let mut watch = store.of(cx.node()).watch(self.common_prefix())?;
+            watch.skip_listing();
+            Selected::Store {
+                watch,
+                keys: self.keys.into_iter().collect_set(),
+                prefixes: self.prefixes,
+            }
+        } else {
+            cx.principal.require_locks_role()?;
+            let kv = cx.node().consistent_kv().await?;
+            let prefixes = self.prefixes.into_iter().map(Scope::Prefix);
+            let scopes = self.keys.into_iter().map(Scope::Key).chain(prefixes);
+            Selected::Consistent(scopes.map(|scope| kv.changes(scope)).collect())
+        };
+        let watch = cx
+            .watches
+            .add(cx.principal, String::new(), Updates::Selected(selected))?;
+        Ok(KeyUpdates {
+            watch,
+            updates: Vec::new(),
+        })
+    }
+}

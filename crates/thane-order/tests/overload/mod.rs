@@ -1,0 +1,157 @@
+//! Locks while writes arrive faster than the voters can take them.
+
+use thane::consistent::{ConsistentKv, Scope, Step};
+
+use super::*;
+
+/// Starts a voter, and a member that commits about two large writes a second.
+async fn distant_member(net: &Network) -> (Voter, Node, ConsistentKv) {
+    let builder = |name| {
+        Node::builder()
+            .name(name)
+            .test_network(net)
+            .seeds(["a"])
+            .locks(true)
+    };
+    let (node, order) = Order::voters(["a"])
+        .data_dir(net.data_dir("a"))
+        .start_node(builder("a"))
+        .await
+        .unwrap();
+    let member = builder("far").start().await.unwrap();
+    let kv = member.consistent_kv().await.unwrap();
+    kv.put("ready", "").await.unwrap();
+    net.delay(Duration::from_millis(200));
+    (
+        Voter {
+            node,
+            _order: order,
+        },
+        member,
+        kv,
+    )
+}
+
+fn flood(kv: &ConsistentKv) -> JoinSet<(String, Result<u64, Error>)> {
+    let write = |number| {
+        let kv = kv.clone();
+        async move {
+            let key = format!("bulk/{number}");
+            let written = kv.put(&key, vec![0; 300_000]).await;
+            (key, written.map(|pair| pair.modified).map_err(Error::from))
+        }
+    };
+    (0..60).map(write).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_costs_no_lock_and_its_refused_writes_never_apply() {
+    let net = Network::new(7);
+    let (_voter, member, kv) = distant_member(&net).await;
+    let lock = Lock::acquire(&member, "job").await.unwrap();
+    let results = flood(&kv).join_all().await;
+    assert!(!lock.is_lost());
+
+    kv.put("after", "").await.unwrap();
+    assert!(member.dropped_writes() > 0);
+    for (key, result) in results {
+        let stored = kv.get(&key).map(|pair| pair.modified);
+        assert_eq!(
+            result.map_err(|error| error.kind()),
+            stored.ok_or(ErrorKind::Overloaded)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_writes_are_dropped_but_a_release_follows_held_writes() {
+    let net = Network::new(7);
+    let (_voter, member, kv) = distant_member(&net).await;
+    member.drop_abandoned_writes();
+    let lock = Lock::acquire(&member, "job").await.unwrap();
+    let session = kv.get("locks/job").unwrap().holder.unwrap().session;
+    let server = member.clone();
+    let held = tokio::spawn(async move { server.hold_write() })
+        .await
+        .unwrap();
+    timeout(Duration::from_secs(1), flood(&kv).join_all())
+        .await
+        .unwrap_err();
+    timeout(Duration::from_secs(5), kv.end_session(session))
+        .await
+        .unwrap_err();
+
+    kv.put("protected", "").await.unwrap();
+    assert!(kv.list("bulk/").len() < 5);
+    assert!(kv.get("locks/job").is_some());
+    drop(held);
+    timeout(Duration::from_secs(2), lock.lost()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_tree_is_deleted_atomically_and_wakes_its_watchers() {
+    let net = Network::new(7);
+    let (_voter, _member, kv) = distant_member(&net).await;
+    for first in [0, 100, 200] {
+        let put = |number| Step::Put {
+            key: format!("tree/{number}").into(),
+            value: "v".into(),
+            flags: 0,
+            expects: None,
+        };
+        kv.transact((first..first + 100).map(put).collect())
+            .await
+            .unwrap();
+    }
+    let scope = Scope::Key("tree/7".into());
+    let mut changes = kv.changes(scope.clone());
+    let delete = Step::DeleteTree("tree/".into());
+    kv.transact(vec![delete.clone(), Step::Get("tree/7".into())])
+        .await
+        .unwrap_err();
+    assert_eq!(kv.list("tree/").len(), 300);
+
+    kv.transact(vec![delete]).await.unwrap();
+    timeout(Duration::from_secs(1), changes.next())
+        .await
+        .unwrap();
+    let ((keys, revision), changed) =
+        kv.read_scope(&scope, |store| (store.len(), store.revision()));
+    assert_eq!((keys, changed), (1, revision));
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_full_voter_stops_ordered_messages_but_not_locks() {
+    for small in ["a", "b"] {
+        let net = Network::new(7);
+        let mut voters = Vec::new();
+        for name in VOTERS {
+            let builder = Node::builder().name(name).test_network(&net).seeds(VOTERS);
+            let builder = builder.topic_memory(if name == small { 500_000 } else { 1 << 30 });
+            voters.push(
+                Order::voters(VOTERS)
+                    .data_dir(net.data_dir(name))
+                    .start_node(builder)
+                    .await
+                    .unwrap(),
+            );
+        }
+        let node = &voters[usize::from(small == "a")].0;
+        let lock = lead(node).await;
+        node.create_topic("t", [("order", "total")]).await.unwrap();
+        net.crash("c").await;
+        let mut accepted = 0;
+        let refusal = loop {
+            match node.topic("t").publish(vec![0; 50_000]).await {
+                Ok(_) => accepted += 1,
+                Err(error) => break error.to_string(),
+            }
+            assert!(accepted < 25, "{small} does not stop the publisher");
+        };
+        assert!(
+            refusal.contains(&format!("topic_memory of {small}")),
+            "{refusal}"
+        );
+        lock.release().await.unwrap();
+    }
+}
