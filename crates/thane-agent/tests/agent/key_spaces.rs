@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use serde_json::Value;
 use thane_test_support::wait_until;
@@ -260,4 +260,39 @@ fn a_return_to_the_store_is_reported_too_and_the_move_leaves_locks_alone() {
         (kv(&a, &["list"]), hidden_keys(&a)),
         (done("color\n"), None)
     );
+}
+
+#[test]
+fn a_template_follows_the_keys_that_it_reads() {
+    for space in ["consistent", "store"] {
+        let folders = Folders::new();
+        let file = Scratch::new();
+        let a = voter(&folders, &[&format!("-kv={space}")]);
+        fs::write(
+            file.path(),
+            "{{ keys(key('live') | default('none/')) | join }}",
+        )
+        .unwrap();
+        let target = format!("{}:{}", file.path(), folders.of("out"));
+        let mut template = Command::new(env!("CARGO_BIN_EXE_thane"))
+            .args(["template", &target])
+            .env("SERF_RPC_ADDR", a.address("RPC addr"))
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        for (key, value, expected) in [
+            ("blue/1", "v", ""),
+            ("live", "blue/", "blue/1"),
+            ("blue/2", "v", "blue/1blue/2"),
+            ("live", "green/", ""),
+            ("green/1", "v", "green/1"),
+        ] {
+            assert_eq!(kv(&a, &["put", key, value]), done(""));
+            wait_until(key, || {
+                fs::read_to_string(folders.of("out")).is_ok_and(|text| text == expected)
+            });
+        }
+        template.kill().unwrap();
+        template.wait().unwrap();
+    }
 }

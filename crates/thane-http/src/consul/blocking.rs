@@ -378,7 +378,9 @@ mod tests {
         let (hash, changes) = tokio::sync::watch::channel(1);
         let params = Params::parse(&format!("index={}", answer(1, previous).index()));
         let begun = Instant::now();
-        let response = respond(&params, changes, || Ok(answer(*hash.borrow(), previous)));
+        let response = respond(&params, changes, || {
+            std::future::ready(Ok(answer(*hash.borrow(), previous)))
+        });
         let (response, _former) = tokio::join!(biased; response, async { hash.send_replace(2) });
         assert!(response.is_ok());
         begun.elapsed()

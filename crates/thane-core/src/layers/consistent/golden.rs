@@ -155,3 +155,17 @@ fn a_snapshot_of_the_first_version_is_read() {
         Err(SnapshotError::Version(VERSION + 1))
     );
 }
+
+#[test]
+fn a_snapshot_decodes_in_parts_of_any_size_but_not_without_its_end() {
+    let whole = bytes(SNAPSHOT);
+    let decode = |bytes: &[u8], size| {
+        let mut decoder = super::SnapshotDecoder::default();
+        bytes.chunks(size).for_each(|part| decoder.push(part));
+        decoder.finish()
+    };
+    for size in 1..whole.len() {
+        assert_eq!(decode(&whole, size), ConsistentStore::decode(&whole));
+        assert!(decode(&whole[..size], 7).is_err());
+    }
+}

@@ -20,6 +20,7 @@ use thane::consistent::{
 use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
 use super::{Mode, add_freshness, keys_of, undecided};
+use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking;
 use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
 use crate::error::Reply;
@@ -85,7 +86,7 @@ async fn transact(
         }
     }
     if !is_read {
-        return respond(&visible(&principal, write(&kv, &operations).await?), None);
+        return respond_visible(principal, write(&kv, &operations).await?, None).await;
     }
     let last_contact = Mode::read(&params)?.accepts(&kv);
     if last_contact.is_none() {
@@ -95,7 +96,7 @@ async fn transact(
         ensure_fits(reads(&operations, store), 0).map(|()| read(store, &operations))
     })?;
     let meta = last_contact.map_or_else(ReadMeta::default, |age| ReadMeta::stale(&kv, age));
-    let mut response = respond(&visible(&principal, outcome), Some(meta))?;
+    let mut response = respond_visible(principal, outcome, Some(meta)).await?;
     add_freshness(
         response.headers_mut(),
         &kv,
@@ -126,12 +127,28 @@ fn denied(principal: &Principal, operations: &[Operation]) -> Vec<Failure> {
         .collect()
 }
 
-/// Removes the keys of a `get-tree` that the principal may not read.
-fn visible(principal: &Principal, mut outcome: Outcome) -> Outcome {
-    if let Ok(pairs) = &mut outcome {
-        pairs.retain(|pair| principal.sees(Kind::Key, &pair.key));
+/// Responds without the keys of a `get-tree` that the principal may not read.
+async fn respond_visible(
+    principal: Principal,
+    mut outcome: Outcome,
+    meta: Option<ReadMeta>,
+) -> Reply {
+    let sizes = outcome
+        .iter()
+        .flatten()
+        .map(|pair| pair.value.len() + limits::PAIR_COST);
+    let is_small = sizes.sum::<usize>() <= INLINE_BYTES_MAX;
+    let mut build = move || {
+        if let Ok(pairs) = &mut outcome {
+            pairs.retain(|pair| principal.sees(Kind::Key, &pair.key));
+        }
+        respond(&outcome, meta)
+    };
+    if is_small {
+        build()
+    } else {
+        Worker::acquire().await.run(build).await
     }
-    outcome
 }
 
 fn parse(body: &[u8]) -> Result<Vec<KeyRequest>, ApiError> {

@@ -225,4 +225,16 @@ mod tests {
             }
         }
     }
+
+    proptest::proptest! {
+        #[test]
+        fn any_items_behind_a_valid_checksum_are_read_or_rejected(
+            kind in 0..16_u8,
+            values in proptest::collection::vec(proptest::prop_oneof![0..4_u8, 0x90..0xa4_u8, 0xc0..0xe0_u8], 0..15),
+        ) {
+            let item = [&[0x91 + values.len() as u8, kind][..], &values].concat();
+            let size = item.len();
+            assert!(read_record(&finish_record(item)).map_or(0, |items| items.len()) <= size);
+        }
+    }
 }
