@@ -225,9 +225,8 @@ pub struct Intake {
 
 impl Intake {
     /// Changes how long the request may wait.
-    #[must_use]
-    pub fn waiting_up_to(self, wait_max: Duration) -> Self {
-        Self { wait_max, ..self }
+    pub fn wait_up_to(&mut self, wait_max: Duration) {
+        self.wait_max = wait_max;
     }
 
     /// Runs `read` once there is space for more than the `received` bytes. Not cancel-safe.
@@ -329,6 +328,19 @@ impl Intake {
             biased;
             result = work => Some(result),
             () = held.awaited() => None,
+        }
+    }
+}
+
+impl Drop for Intake {
+    fn drop(&mut self) {
+        // On a slow link, the queue to the voters gets long before the lane is full.
+        if self.lane == Lane::Voters
+            && self
+                .fast_since
+                .is_some_and(|since| since.elapsed() > WAIT_MAX)
+        {
+            self.admission.report(&self.client);
         }
     }
 }

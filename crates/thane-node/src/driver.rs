@@ -72,7 +72,7 @@ const READERS_TURN: Duration = Duration::from_millis(10);
 const READERS_CHECK: Duration = Duration::from_millis(1);
 /// Maximum number of idle gossip rounds measured after one sleep.
 const ROUNDS_MEASURED_MAX: u64 = 1000;
-/// Maximum time for which the driver starts to handle further inputs without yielding.
+/// The time in the core after which the driver yields.
 const TURN: Duration = Duration::from_millis(10);
 /// Maximum sleep time: long enough to cost nothing, and short enough for every timer
 /// implementation.
@@ -215,8 +215,6 @@ struct Driver {
     accept_pause: Pause,
     accept_notices: NoticeLimit,
     must_stop: Option<Stopped>,
-    /// When the driver next yields to the other tasks of its thread, such as Raft.
-    turn_ends: Instant,
 }
 
 /// The result of resolving the seeds.
@@ -329,24 +327,36 @@ impl Driver {
                 tokio::task::yield_now().await;
             }
             self.receive_disk_results();
-            let busy =
-                self.receive_packets() | self.receive_stream_events() | self.receive_commands();
+            self.end_long_turn().await;
+            let mut busy = self.receive_packets() | self.receive_stream_events();
+            self.end_long_turn().await;
+            busy |= self.receive_commands();
+            self.end_long_turn().await;
             let now = self.now();
             if self.core.poll_timeout() <= now {
                 self.timeout(now);
             }
-            if busy || self.is_turn_over() {
+            self.end_long_turn().await;
+            if busy {
                 // A socket that always has more packets would let this task monopolize the
                 // runtime's thread. Yield to the stream and application tasks.
                 tokio::task::yield_now().await;
                 self.let_others_read().await;
-                self.turn_ends = Instant::now() + TURN;
             }
         }
     }
 
     fn is_turn_over(&self) -> bool {
-        Instant::now() > self.turn_ends
+        self.core.busy > TURN
+    }
+
+    /// After a long run of work, answers pings and lets the thread's other tasks run, such as Raft.
+    async fn end_long_turn(&mut self) {
+        if self.is_turn_over() {
+            self.core.busy = Duration::ZERO;
+            tokio::task::yield_now().await;
+            self.receive_packets();
+        }
     }
 
     fn check_addresses(&mut self) {

@@ -52,6 +52,9 @@ pub use crate::loading::LOADING_WAIT_MAX;
 use crate::node::Node;
 use crate::{Error, Freshness};
 
+/// The number of edits in each write of a larger job, which keeps its steps short.
+#[doc(hidden)]
+pub const EDITS_PER_STEP: usize = 1024;
 /// Maximum time that a write waits for the disk.
 const DISK_MAX: Duration = Duration::from_secs(10);
 

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use thane_core::{
     Answer, Config, Entropy, Input, Measurements, Node as Core, Output, Seed, StreamId, Time,
@@ -23,6 +24,8 @@ pub(crate) struct RecordedNode {
     /// The number of inputs.
     revision: Arc<AtomicU64>,
     pub(crate) host: Host,
+    /// The time that inputs have taken since the driver last reset this.
+    pub(crate) busy: Duration,
 }
 
 impl RecordedNode {
@@ -42,6 +45,7 @@ impl RecordedNode {
             core: Box::new(core),
             recorder,
             revision: Arc::default(),
+            busy: Duration::ZERO,
             host,
         })
     }
@@ -76,7 +80,9 @@ impl RecordedNode {
             Input::Packet { .. } | Input::StreamData { .. } => "data from another member",
             _ => "another input of the core",
         });
+        let began = tokio::time::Instant::now();
         let answer = self.core.handle(now, input);
+        self.busy += began.elapsed();
         // Increment before any output is visible, so that a caller reacting to an output sees a new
         // revision.
         self.revision.fetch_add(1, Ordering::Release);

@@ -41,7 +41,7 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | `sequencer` | the replicated state machine: numbers messages, and detects retries |
-//! | `group_state`, `leases` | the consistent keys, which are replicated alongside it, and session expiry |
+//! | `group_state`, `leases`, `extensions` | the consistent keys, which are replicated alongside it, and session expiry |
 //! | `state_machine`, `log`, `disk` | Raft's storage: snapshots, the log, and one writer for all groups |
 //! | `network`, `member` | Raft's requests, as calls between members |
 //! | `raft_group` | one group: elections with pre-vote, proposals, membership changes, log compaction |
@@ -52,6 +52,7 @@
 mod disaster_recovery;
 mod disk;
 mod disk_error;
+mod extensions;
 mod forms;
 #[cfg(test)]
 mod golden;

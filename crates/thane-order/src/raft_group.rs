@@ -50,6 +50,7 @@ use self::requests::Loading;
 use self::reverted::VotingFloor;
 use self::versions::Admission;
 use crate::disk::{Content, Disk};
+use crate::extensions::Extensions;
 use crate::group_state::GroupState;
 use crate::last_contact::LastContact;
 use crate::log::Log;
@@ -116,6 +117,7 @@ pub(crate) struct RaftGroup<M: Member> {
     has_shared_keys: AtomicBool,
     callers: Callers,
     keys: KeysState,
+    extensions: Mutex<Extensions>,
     confirmations: Confirmations,
     snapshots: Snapshots,
     admission: Admission,
@@ -229,6 +231,7 @@ impl<M: Member> RaftGroup<M> {
             has_shared_keys: AtomicBool::new(false),
             callers: Callers::default(),
             keys: KeysState::default(),
+            extensions: Mutex::default(),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
             admission: Admission::default(),

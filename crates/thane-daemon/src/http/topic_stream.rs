@@ -195,12 +195,12 @@ impl Stream {
         let client = self.principal.describe();
         loop {
             let lane = Lane::Topic(self.topic.clone());
-            let intake = self
+            let mut intake = self
                 .context
                 .backend
                 .admission()
                 .begin(lane, client.clone(), None);
-            let mut intake = intake.waiting_up_to(BUSY_MAX);
+            intake.wait_up_to(BUSY_MAX);
             let (size, batch) = loop {
                 let size = input.len();
                 match frames::take_batch(&mut input)? {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thane::Error;
 use thane::access::{FLAGS_PREFIX, Kind, Level, Need};
 use thane::cells::DIRECTORY_PREFIX;
-use thane::kv::{Action, Edit, Kv, Status, limits};
+use thane::kv::{Action, Edit, Kv, Status};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::StoreNumbers;
 use thane_wire::rpc::{
@@ -252,7 +252,7 @@ async fn delete_tree(kv: &Kv, prefix: &str) -> Result<(), Error> {
         })
         .peekable();
     while deletions.peek().is_some() {
-        let edits = deletions.by_ref().take(limits::EDITS_MAX).collect();
+        let edits = deletions.by_ref().take(thane::kv::EDITS_PER_STEP).collect();
         kv.write(edits).await.map_err(doubtful_if_stopped)?;
     }
     Ok(())

@@ -551,7 +551,7 @@ async fn delete(
     for prefix in [flags::companion(&key), key] {
         let mut after = None;
         loop {
-            let found = store.list_after(&prefix, after.as_deref(), limits::EDITS_MAX);
+            let found = store.list_after(&prefix, after.as_deref(), thane::kv::EDITS_PER_STEP);
             let Some(last) = found.last() else { break };
             after = Some(Arc::clone(&last.key));
             let edits = found

@@ -129,7 +129,6 @@ pub(crate) fn prepare(
         accept_pause: Pause::NONE,
         accept_notices: NoticeLimit::default(),
         must_stop: None,
-        turn_ends: tokio::time::Instant::now(),
     });
     Ok((
         inner,

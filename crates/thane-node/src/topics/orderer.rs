@@ -38,8 +38,8 @@ const WAITING_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 /// A larger request uses a separate connection, so that renewals and reads do not wait behind it.
 const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
-/// The slowest supported link to the voters, in bytes per second.
-const BANDWIDTH_MIN: u32 = 125_000;
+/// The lowest expected share of a busy link to the voters, in bytes per second.
+const BANDWIDTH_MIN: u32 = 40_000;
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

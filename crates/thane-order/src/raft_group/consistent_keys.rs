@@ -67,7 +67,7 @@ impl<M: Member> RaftGroup<M> {
             .max(self.shared.replica.revision())
     }
 
-    fn has_epoch(&self, term: u64) -> bool {
+    pub(super) fn has_epoch(&self, term: u64) -> bool {
         self.keys.term.load(Ordering::Relaxed) == term
             && self.keys.reported.load(Ordering::Relaxed) <= self.shared.replica.revision()
     }

@@ -64,7 +64,7 @@ impl<M: Member> RaftGroup<M> {
 
     /// Queues a proposal. A retry joins the original attempt if that is still in progress, because
     /// a second copy would waste bandwidth.
-    fn accept(&self, proposal: Proposal, back: Respond) {
+    fn accept(self: &Arc<Self>, proposal: Proposal, back: Respond) {
         let renewed = proposal.renewed_sessions();
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
             return back(self.response(outcome, renewed));
@@ -82,6 +82,13 @@ impl<M: Member> RaftGroup<M> {
             &self.proposals
         };
         let key = (proposal.sender.clone(), proposal.number);
+        if let Some(sessions) = renewed.filter(|it| !it.is_empty()) {
+            tokio::spawn(Box::pin(Self::extend_if_slow(
+                Arc::downgrade(self),
+                key.clone(),
+                sessions,
+            )));
+        }
         let mut waiting_callers = self.waiting_callers();
         match waiting_callers.entry(key) {
             Entry::Occupied(it) if it.get().len() >= RETRIES_MAX => back(Answer::Busy.encode()),

@@ -1,10 +1,14 @@
 //! The leader's supervision of sessions and lock delays.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use thane::CollectExt;
 use thane::consistent::{Command, ConsistentStore, Session, SessionId};
+use thane::sync::lock;
+use thane::topics::Sender;
+use thane::topics::authority::Answer;
+use thane_wire::wire;
 use tokio::time::Instant;
 
 use super::RaftGroup;
@@ -15,6 +19,9 @@ use crate::member::{Member, PlantedBug};
 const LOOK: Duration = Duration::from_millis(100);
 /// How often the leader checks for failed members that have sessions, in multiples of [`LOOK`].
 const LOOKS_FOR_MEMBERS: u64 = 5;
+/// How long a renewal waits for the log, and then for a round of heartbeats.
+const RENEWAL_WAIT: Duration = Duration::from_millis(300);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The session check that represents the health of the session's member, as in Consul.
 const MEMBER_CHECK: &str = "serfHealth";
 
@@ -55,11 +62,45 @@ impl<M: Member> RaftGroup<M> {
                         .map(Command::End),
                 );
             }
+            self.shared
+                .replica
+                .read(|store| lock(&self.extensions).filter(store, &mut due, Instant::now()));
             if !due.is_empty() {
                 // If this fails, the next round retries.
                 _ = self.decide(due, 0).await;
             }
         }
+    }
+
+    /// Responds to renewals that are stuck behind large entries. Earlier releases read the response
+    /// as busy, and retry.
+    pub(super) async fn extend_if_slow(
+        group: Weak<Self>,
+        key: (Sender, u64),
+        sessions: Vec<SessionId>,
+    ) -> Option<()> {
+        tokio::time::sleep(RENEWAL_WAIT).await;
+        let group = group
+            .upgrade()
+            .filter(|it| it.waiting_callers().contains_key(&key))?;
+        let is_extended = group.is_up_to_date(QUORUM_TIMEOUT).await
+            && group.has_epoch(group.term())
+            && group.shared.replica.read(|store| {
+                let mut extensions = lock(&group.extensions);
+                sessions
+                    .iter()
+                    .all(|id| extensions.extend(store, *id, Instant::now()))
+            });
+        let callers = std::mem::take(
+            group
+                .waiting_callers()
+                .get_mut(&key)
+                .filter(|_| is_extended)?,
+        );
+        for respond in callers {
+            respond(wire::encode(&(Answer::Busy, true)).into());
+        }
+        Some(())
     }
 
     async fn sessions_of_lost_members(&self, leases: &mut Leases) -> Vec<SessionId> {

@@ -160,7 +160,7 @@ fn a_snapshot_of_the_first_version_is_read() {
 fn a_snapshot_decodes_in_parts_of_any_size_but_not_without_its_end() {
     let whole = bytes(SNAPSHOT);
     let decode = |bytes: &[u8], size| {
-        let mut decoder = super::SnapshotDecoder::default();
+        let mut decoder = SnapshotDecoder::default();
         bytes.chunks(size).for_each(|part| decoder.push(part));
         decoder.finish()
     };

@@ -34,6 +34,15 @@ struct Summary {
 struct Node {
     pairs: Vec<Pair>,
     children: Vec<Pairs>,
+    /// For each [bound](Node::bound), the bytes after the `common` ones that all share. A search
+    /// compares these, because each key is a cache miss. They are rebuilt if their number is wrong.
+    heads: Vec<u64>,
+    common: usize,
+}
+
+fn head(key: &[u8], common: usize) -> u64 {
+    let rest = key.iter().skip(common).chain(&[0; 8]).take(8);
+    rest.fold(0, |head, byte| head << 8 | u64::from(*byte))
 }
 
 impl Node {
@@ -41,14 +50,54 @@ impl Node {
         self.pairs.len() + self.children.len()
     }
 
+    /// The key of a pair, or the highest key of a subtree.
+    fn bound(&self, at: usize) -> &[u8] {
+        match self.children.get(at) {
+            Some(child) => child.last.as_deref().unwrap_or_default().as_bytes(),
+            None => self.pairs[at].key.as_bytes(),
+        }
+    }
+
+    fn index(&mut self) {
+        // The last subtree takes all higher keys, so it needs no bound.
+        let count = self.pairs.len() + self.children.len().saturating_sub(1);
+        if self.heads.len() == count {
+            return;
+        }
+        if count > 0 {
+            let ends = self.bound(0).iter().zip(self.bound(count - 1));
+            self.common = ends.take_while(|(first, last)| first == last).count();
+        }
+        self.heads = (0..count)
+            .map(|at| head(self.bound(at), self.common))
+            .collect();
+    }
+
+    /// Like a binary search among the bounds.
     fn find(&self, key: &str) -> Result<usize, usize> {
-        self.pairs.binary_search_by(|pair| (*pair.key).cmp(key))
+        if self.heads.is_empty() {
+            return Err(0);
+        }
+        let key = key.as_bytes();
+        let wanted = head(key, self.common);
+        let mut at = self.heads.iter().filter(|head| **head < wanted).count();
+        let common = &self.bound(at.min(self.heads.len() - 1))[..self.common];
+        if !key.starts_with(common) {
+            return Err(if key < common { 0 } else { self.heads.len() });
+        }
+        while self.heads.get(at) == Some(&wanted) {
+            match self.bound(at).cmp(key) {
+                Ordering::Less => at += 1,
+                Ordering::Equal => return Ok(at),
+                Ordering::Greater => break,
+            }
+        }
+        Err(at)
     }
 
     /// The index of the subtree in which a key belongs, or `None` in a leaf.
     fn child_for(&self, key: &str) -> Option<usize> {
-        let (_, others) = self.children.split_last()?;
-        Some(others.partition_point(|child| child.last.as_deref() < Some(key)))
+        (!self.children.is_empty()).then(|| self.find(key).unwrap_or_else(|at| at))
     }
 
     /// Removes empty subtrees, and merges small neighbors.
@@ -180,7 +229,7 @@ impl Pairs {
             .filter(|pair| keeps(place(&pair.key, prefix)));
         let mut node = Node {
             pairs: pairs.cloned().collect(),
-            children: Vec::new(),
+            ..Node::default()
         };
         for child in &self.node.children {
             let end = place(child.last.as_deref().unwrap_or_default(), prefix);
@@ -222,6 +271,7 @@ impl Pairs {
     fn update<T>(&mut self, change: impl FnOnce(&mut Node) -> T) -> T {
         let node = Arc::make_mut(&mut self.node);
         let result = change(node);
+        node.index();
         let pairs = node.pairs.iter().map(|pair| Summary {
             len: 1,
             bytes: pair.bytes(),
@@ -252,19 +302,42 @@ impl Pairs {
 
     /// Returns the new neighbor if this subtree was split.
     fn insert_below(&mut self, pair: Pair, former: &mut Option<Pair>) -> Option<Self> {
+        let modified = pair.modified;
+        let bytes = pair.bytes();
+        let node = Arc::make_mut(&mut self.node);
+        let found = node.find(&pair.key);
+        let is_at_end = found == Err(node.heads.len());
         let mut upper = Node::default();
-        self.update(
-            |node| match (node.child_for(&pair.key), node.find(&pair.key)) {
-                (Some(at), _) => {
-                    if let Some(neighbor) = node.children[at].insert_below(pair, former) {
-                        upper.children = insert_or_split(&mut node.children, at + 1, neighbor);
-                    }
+        match found {
+            Ok(at) | Err(at) if !node.children.is_empty() => {
+                if let Some(neighbor) = node.children[at].insert_below(pair, former) {
+                    upper.children = insert_or_split(&mut node.children, at + 1, neighbor);
                 }
-                (None, Ok(at)) => *former = Some(mem::replace(&mut node.pairs[at], pair)),
-                (None, Err(at)) => upper.pairs = insert_or_split(&mut node.pairs, at, pair),
-            },
-        );
-        (upper.width() > 0).then(|| Self::of(upper))
+            }
+            Ok(at) => *former = Some(mem::replace(&mut node.pairs[at], pair)),
+            Err(at) => {
+                if at > 0 && !is_at_end {
+                    node.heads
+                        .insert(at, head(pair.key.as_bytes(), node.common));
+                }
+                upper.pairs = insert_or_split(&mut node.pairs, at, pair);
+            }
+        }
+        node.index();
+
+        let is_split = upper.width() > 0;
+        if is_split
+            || is_at_end && former.is_none()
+            || former.as_ref().is_some_and(|it| it.modified > modified)
+        {
+            self.update(|_| ());
+        } else {
+            self.summary.len += usize::from(former.is_none());
+            self.summary.bytes += bytes;
+            self.summary.bytes -= former.as_ref().map_or(0, Pair::bytes);
+            self.summary.modified = self.summary.modified.max(modified);
+        }
+        is_split.then(|| Self::of(upper))
     }
 
     pub(super) fn remove(&mut self, key: &str) -> Option<Pair> {
@@ -276,8 +349,13 @@ impl Pairs {
     fn remove_below(&mut self, key: &str) -> Option<Pair> {
         self.update(|node| {
             let Some(at) = node.child_for(key) else {
-                return Some(node.pairs.remove(node.find(key).ok()?));
+                let at = node.find(key).ok()?;
+                node.heads.remove(at);
+                return Some(node.pairs.remove(at));
             };
+            if node.bound(at) == key.as_bytes() {
+                node.heads.clear();
+            }
             let removed = node.children[at].remove_below(key);
             if node.children[at].node.width() < WIDTH_MAX / 2 {
                 node.compact();
@@ -385,7 +463,11 @@ mod tests {
 
     fn pair(key: usize, modified: u64) -> Pair {
         Pair {
-            key: key.to_string().into(),
+            key: key
+                .to_string()
+                .replace('5', "/a/long/name/")
+                .replace('7', "\0")
+                .into(),
             value: bytes::Bytes::new(),
             flags: 0,
             created: 0,
@@ -428,6 +510,7 @@ mod tests {
                 }
                 prop_assert!(pairs.iter().eq(model.values()));
                 prop_assert_eq!(pairs.len(), model.len());
+                prop_assert_eq!(pairs.bytes(), model.values().map(Pair::bytes).sum::<usize>());
                 prop_assert!(nodes(&pairs) <= model.len() + 8);
 
                 for (old, new) in pairs.clone().compared_with(before) {

@@ -23,6 +23,8 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Minimum time between two warnings about evictions.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The excess that a voter tolerates while confirmations are on their way.
+const UNCONFIRMED_BYTES: u64 = 6 << 20;
 /// The number of random peers that are asked to confirm messages in each attempt.
 const CONFIRMERS: usize = 2;
 
@@ -150,8 +152,9 @@ impl Topics {
         self.budget.retry_above = if is_full { self.budget.used + step } else { 0 };
         self.budget.full_since = is_full.then(|| self.budget.full_since.unwrap_or(cx.now()));
         let excess = self.budget.used.saturating_sub(self.budget.bytes);
+        let tolerated = (self.budget.bytes / 2).min(UNCONFIRMED_BYTES).max(step);
         self.view
-            .set_overfull(excess > self.budget.bytes / 2 || self.budget.is_full(cx).is_err());
+            .set_overfull(excess > tolerated || self.budget.is_full(cx).is_err());
         // Ordered messages arrive through Raft, so a voter learns who has them only by asking.
         if is_full || is_exceeded && pins.voters.is_some() {
             self.request_confirmations(cx, &pins);

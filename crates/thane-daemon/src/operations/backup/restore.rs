@@ -467,6 +467,7 @@ impl Plan {
             let progress = |percent| show(format!("Restoring consistent keys: {percent}%"));
             report.revision = Some(kv.restore(&keys, self.above, progress).await?);
             report.consistent_keys = Some(keys.pairs.len() as u64);
+            in_background(|| drop(keys)).await?;
         }
         self.execute_gradual_sections(&mut report, show)
             .await
@@ -531,8 +532,9 @@ impl Plan {
         if let Some((node, saved)) = &self.topics {
             topics::restore(node, saved, report, show).await?;
         }
-        if let Some(section) = &self.store {
+        if let Some(section) = self.store {
             store::mark_complete(&section.kv).await?;
+            in_background(|| drop(section)).await?;
         }
         let notes: Vec<_> = deletions.summary().into_iter().chain(warning).collect();
         if !notes.is_empty() {

@@ -114,12 +114,14 @@ pub(super) async fn restore(
     let (running, expired): (Vec<_>, Vec<_>) = overdue
         .into_iter()
         .partition(|key| kv.get(&key.key).is_some_and(|entry| entry.ends.is_some()));
-    let wanted = keys
-        .iter()
-        .chain(&running)
-        .map(|key| &*key.key)
-        .chain([RESTORE_MARKER])
-        .collect_set();
+    let mut wanted = [RESTORE_MARKER].into_iter().collect_set();
+    for some in keys
+        .chunks(KEYS_PER_TURN)
+        .chain(running.chunks(KEYS_PER_TURN))
+    {
+        wanted.extend(some.iter().map(|key| &*key.key));
+        yield_now().await;
+    }
     let mut batch = Batch {
         kv,
         edits: Vec::new(),

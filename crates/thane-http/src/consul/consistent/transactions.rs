@@ -138,7 +138,7 @@ async fn respond_visible(
         .flatten()
         .map(|pair| pair.value.len() + limits::PAIR_COST);
     let is_small = sizes.sum::<usize>() <= INLINE_BYTES_MAX;
-    let mut build = move || {
+    let build = move || {
         if let Ok(pairs) = &mut outcome {
             pairs.retain(|pair| principal.sees(Kind::Key, &pair.key));
         }

@@ -142,6 +142,16 @@ impl<T> Proposer<T> {
         }
     }
 
+    /// Like [`Proposer::new`], but for a random identity whose requests are safe to repeat. It needs
+    /// no registration, which would wait for the log.
+    pub(super) fn fresh(sender: Sender) -> Self {
+        Self {
+            is_registered: true,
+            forgets_doubt: true,
+            ..Self::new(sender)
+        }
+    }
+
     /// Plants a bug for the simulation: only the last attempt decides whether a write is in doubt.
     pub fn forget_doubt(&mut self) {
         self.forgets_doubt = true;
@@ -171,6 +181,12 @@ impl<T> Proposer<T> {
     /// available.
     pub fn set_marks(&mut self, marks: Marks) {
         self.route.set_marks(marks);
+    }
+
+    /// Stops retrying the batch, which may still be committed.
+    pub(super) fn abandon(&mut self) -> Vec<Proposal<T>> {
+        self.actions.clear();
+        mem::take(&mut self.batch)
     }
 
     pub(super) fn sender(&self) -> Sender {

@@ -23,9 +23,10 @@ use crate::topics::authority::{Answer, Item, KEYS_TOPIC};
 
 pub(super) type Reply = oneshot::Sender<Result<Renewed, CommandError>>;
 
-/// A committed renewal.
+/// The result of a renewal.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Renewed {
+    /// 0 if the leader has extended the lease without waiting for its log.
     pub(crate) revision: u64,
     /// Whether the leader has reported that the session exists. Otherwise, only a replica can tell.
     pub(crate) is_confirmed: bool,
@@ -81,7 +82,7 @@ async fn renew_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Proposal<Reply
         let batch = std::mem::take(&mut batch);
         match node.authority().await {
             Ok(Some(card)) => {
-                let proposer = proposer.get_or_insert_with(|| Proposer::new(new_sender(&node)));
+                let proposer = proposer.get_or_insert_with(|| Proposer::fresh(new_sender(&node)));
                 proposer.propose(proposer.sender(), card.voters.clone(), batch);
                 commit(&node, proposer, &card.voters).await;
             }
@@ -100,10 +101,16 @@ async fn commit(node: &Node, proposer: &mut Proposer<Reply>, voters: &[String]) 
                 let response = node
                     .call_voter(&voter, voters, 0, request, CALL_TIMEOUT)
                     .await;
-                is_confirmed = matches!(
-                    response.as_ref().map(wire::decode::<(Answer, bool)>),
-                    Ok(Ok((_, true)))
-                );
+                let flagged = response.as_ref().map(wire::decode::<(Answer, bool)>);
+                is_confirmed = matches!(flagged, Ok(Ok((_, true))));
+                if matches!(flagged, Ok(Ok((Answer::Busy, true)))) {
+                    for proposal in proposer.abandon() {
+                        _ = proposal.caller.send(Ok(Renewed {
+                            revision: 0,
+                            is_confirmed,
+                        }));
+                    }
+                }
                 proposer.receive(Instant::now(), voter, response);
             }
             Some(Action::ReplaceSender(_)) => {
