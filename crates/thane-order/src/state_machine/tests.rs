@@ -139,15 +139,6 @@ async fn large_and_small_snapshots_replace_each_other() {
             .save(SnapshotMeta::default(), Arc::new(state(bytes)), [])
             .await
             .unwrap();
-        if bytes == 4000 && std::env::var("GEN").is_ok() {
-            for e in ["redb", "journal"] {
-                fs::copy(
-                    directory.path().join(FILE).with_extension(e),
-                    format!("/work/main/crates/thane-order/tests/data/separate-keys.{e}"),
-                )
-                .unwrap();
-            }
-        }
         assert!(
             keys_in(&directory.path().join(FILE)).await == state(bytes).keys,
             "{bytes}"
