@@ -338,7 +338,7 @@ impl Drop for Intake {
         if self.lane == Lane::Voters
             && self
                 .fast_since
-                .is_some_and(|since| since.elapsed() > WAIT_MAX)
+                .is_some_and(|since| since.elapsed() > WAIT_MAX / 3)
         {
             self.admission.report(&self.client);
         }

@@ -3,6 +3,7 @@
 
 mod assemble;
 mod restore;
+mod topic_budget;
 
 use std::fmt;
 use std::path::PathBuf;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::Freshness;
 use thane_core::consistent::{
     Command, ConsistentStore, Outcome, Pair, Pairs, Refusal, Session, SessionId, Step, Why,
 };
+use thane_core::{CommandError, Freshness};
 
 use super::follow::Replicas;
 use super::unchanged::Reduced;
@@ -18,6 +18,8 @@ use crate::topics::orderer::Patience;
 /// How long a renewal that the leader has confirmed waits for this member's replica, which may be
 /// far behind on a slow link.
 const RENEWAL_WAIT: Duration = Duration::from_millis(200);
+/// How often a session is renewed while its release waits behind earlier writes.
+const RELEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A handle to the strongly consistent keys. Clones are cheap.
 ///
@@ -275,7 +277,9 @@ impl ConsistentKv {
             return None;
         }
         let command = Command::Transact(steps.to_vec());
-        let patience = self.patience(&command, Patience::Pipelined);
+        let patience = self
+            .releasing_session(&command)
+            .map_or(Patience::Pipelined, |_| Patience::Release);
         let revision = self.node.try_decide(self.encode(&command), patience)?;
         let kv = self.clone();
         Some(async move { kv.outcome(revision.await?).await })
@@ -288,7 +292,7 @@ impl ConsistentKv {
     /// See [`ConsistentKv::put`].
     pub async fn open_session(&self, session: Session) -> Result<SessionId, ConsistentError> {
         let id = self.node().host().random::<16>();
-        let mut id = id.map_err(|error| thane_core::CommandError::Layer(error.to_string()))?;
+        let mut id = id.map_err(|error| CommandError::Layer(error.to_string()))?;
         // Set the version and variant bits of a random UUID.
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
@@ -332,29 +336,67 @@ impl ConsistentKv {
     }
 
     pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        let patience = self.patience(command, Patience::Deadline);
-        let revision = self
-            .node
-            .decide(self.encode(command), Duration::ZERO, patience);
-        self.outcome(revision.await?).await
+        let commands = self.encode(command);
+        let revision = match self.releasing_session(command) {
+            Some(session) => self.release(session, commands).await,
+            None => {
+                self.node
+                    .decide(commands, Duration::ZERO, Patience::Deadline)
+                    .await
+            }
+        };
+        self.outcome(revision?).await
     }
 
-    /// Returns [`Patience::Release`] for a command that may free a lock.
-    fn patience(&self, command: &Command, otherwise: Patience) -> Patience {
-        let releases = |step: &Step| match step {
-            Step::Release { .. } => true,
-            Step::Delete { key, .. } => self.get(key).is_some_and(|pair| pair.holder.is_some()),
-            Step::DeleteTree(prefix) => self.read(|store| {
-                let mut held = store.sessions().flat_map(|(id, _)| store.locks_of(id));
-                held.any(|key| key.starts_with(&**prefix))
-            }),
-            _ => false,
-        };
-        match command {
-            Command::End(_) => Patience::Release,
-            Command::Transact(steps) if steps.iter().any(releases) => Patience::Release,
-            _ => otherwise,
+    /// Submits a release, and renews its session meanwhile. Otherwise the lease could expire, and
+    /// free the lock ahead of the writes that it protects.
+    async fn release(&self, session: SessionId, commands: Vec<Bytes>) -> Result<u64, CommandError> {
+        let node = self.node.clone();
+        let mut decided = Box::pin(async move {
+            node.decide(commands, Duration::ZERO, Patience::Release)
+                .await
+        });
+        if let Some(revision) = self
+            .node
+            .within(RELEASE_RENEWAL_INTERVAL, &mut decided)
+            .await
+        {
+            return revision;
         }
+        let node = self.node.clone();
+        let renewing = async move {
+            loop {
+                _ = node.renew(session).await;
+                tokio::time::sleep(RELEASE_RENEWAL_INTERVAL).await;
+            }
+        };
+        // The task outlives a caller that gives up.
+        let task = self.node.inner.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                revision = decided => revision,
+                never = renewing => never,
+            }
+        });
+        task.await.unwrap_or(Err(CommandError::Stopped))
+    }
+
+    /// Returns a session whose lock this command may free.
+    fn releasing_session(&self, command: &Command) -> Option<SessionId> {
+        let steps = match command {
+            Command::End(session) => return Some(*session),
+            Command::Transact(steps) => steps,
+            _ => return None,
+        };
+        steps.iter().find_map(|step| match step {
+            Step::Release { session, .. } => Some(*session),
+            Step::Delete { key, .. } => Some(self.get(key)?.holder?.session),
+            Step::DeleteTree(prefix) => self.read(|store| {
+                let mut sessions = store.sessions().map(|(id, _)| id);
+                sessions.find(|id| store.locks_of(*id).any(|key| key.starts_with(&**prefix)))
+            }),
+            _ => None,
+        })
     }
 
     pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {

@@ -69,7 +69,6 @@ async fn abandoned_writes_are_dropped_but_a_release_follows_held_writes() {
     let (_voter, member, kv) = distant_member(&net).await;
     member.drop_abandoned_writes();
     let lock = Lock::acquire(&member, "job").await.unwrap();
-    let session = kv.get("locks/job").unwrap().holder.unwrap().session;
     let server = member.clone();
     let held = tokio::spawn(async move { server.hold_write() })
         .await
@@ -77,15 +76,20 @@ async fn abandoned_writes_are_dropped_but_a_release_follows_held_writes() {
     timeout(Duration::from_secs(1), flood(&kv).join_all())
         .await
         .unwrap_err();
-    timeout(Duration::from_secs(5), kv.end_session(session))
+    timeout(Duration::from_secs(5), lock.release())
         .await
         .unwrap_err();
+    sleep(Duration::from_secs(30)).await;
 
     kv.put("protected", "").await.unwrap();
     assert!(kv.list("bulk/").len() < 5);
     assert!(kv.get("locks/job").is_some());
     drop(held);
-    timeout(Duration::from_secs(2), lock.lost()).await.unwrap();
+    let mut changes = kv.changes(Scope::Key("locks/job".into()));
+    timeout(Duration::from_secs(2), changes.next())
+        .await
+        .unwrap();
+    assert!(kv.get("locks/job").is_none());
 }
 
 #[tokio::test(start_paused = true)]

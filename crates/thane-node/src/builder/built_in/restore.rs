@@ -11,6 +11,7 @@ use thane_core::{
     Capabilities, Config, ConfigError, ExtendedInput, Seed, Startup, StartupError, Time,
 };
 
+use super::topic_budget;
 use crate::access::Access;
 use crate::driver::Admission;
 use crate::error::StartError;
@@ -21,10 +22,7 @@ use crate::storage::{Changes, Storage};
 use crate::{Builder, identity, memory};
 
 /// Approximate maximum size of the rows in one restore command.
-const COMMAND_BYTES: usize = 256 << 10;
-/// The approximate memory of a member without data, and of a restored row beyond its bytes.
-const BASE_MEMORY_BYTES: u64 = 32 << 20;
-const ROW_MEMORY_BYTES: u64 = 384;
+pub(super) const COMMAND_BYTES: usize = 256 << 10;
 
 /// A core with its persisted state, and the views of its built-in layers.
 pub(in crate::builder) struct Restored {
@@ -84,10 +82,8 @@ impl Builder {
             && settings.topic_memory.is_none()
             && let Some(limit) = memory::limit(Path::new("/"))
         {
-            // A default must not destroy messages that were stored without a budget.
-            let room = (limit / 4 * 3).saturating_sub(BASE_MEMORY_BYTES);
             if let Some(storage) = &mut settings.storage
-                && stored_topic_bytes(&mut **storage).map_err(unreadable)? <= room
+                && topic_budget::can_load_all(&mut **storage, limit).map_err(unreadable)?
             {
                 budget_after_restore = Some(limit / 4);
             } else {
@@ -123,9 +119,10 @@ impl Builder {
             },
             error => unreadable(error.to_string()),
         })?;
-        if let Some(budget) = budget_after_restore {
+        if let Some((budget, storage)) = budget_after_restore.zip(storage.as_mut()) {
             let stored = core.topic_pressure(Time::ZERO).unwrap_or_default();
-            let bytes = budget.max(stored.memory_bytes);
+            let bytes = topic_budget::raised(&mut **storage, budget, stored.memory_bytes)
+                .map_err(unreadable)?;
             core.handle(Time::ZERO, ExtendedInput::LimitTopicMemory { bytes }.into());
         }
         Ok(Restored {
@@ -136,23 +133,6 @@ impl Builder {
             storage,
             identity,
         })
-    }
-}
-
-/// Estimates the memory that the stored topics need.
-fn stored_topic_bytes(storage: &mut dyn Storage) -> Result<u64, String> {
-    let mut from = Vec::new();
-    let mut bytes = 0;
-    loop {
-        let rows = storage.rows_from(thane_core::topics::NUMBER, &from, COMMAND_BYTES)?;
-        let Some((last, _)) = rows.last() else {
-            return Ok(bytes);
-        };
-        from = [&last[..], &[0]].concat();
-        bytes += rows
-            .iter()
-            .map(|(_, value)| value.len() as u64 + ROW_MEMORY_BYTES)
-            .sum::<u64>();
     }
 }
 
