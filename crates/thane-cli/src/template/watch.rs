@@ -24,8 +24,6 @@ const RETRY: Duration = Duration::from_secs(5);
 const RETRY_WHILE_LOADING: Duration = Duration::from_millis(250);
 /// The interval at which templates are checked for edits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of keys and prefixes that are watched individually.
-const SELECTED_MAX: usize = 1024;
 /// The event filter for membership changes.
 const MEMBER_EVENTS: &str = "member-join,member-leave,member-failed,member-update,member-reap";
 
@@ -166,7 +164,7 @@ fn follow_keys(
     request.keys.extend(selected.keys.iter().cloned());
     request.prefixes.extend(selected.prefixes.iter().cloned());
     let prefix = request.common_prefix().to_owned();
-    if request.keys.len() + request.prefixes.len() > SELECTED_MAX {
+    if request.keys.len() + request.prefixes.len() > SelectKeys::SELECTED_MAX {
         request.keys.clear();
         request.prefixes = vec![prefix.clone()];
     }

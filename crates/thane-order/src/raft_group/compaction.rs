@@ -17,7 +17,7 @@ use crate::types::{DiskId, VoterRequest};
 const LOG_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 4096 };
 const LOG_BYTES_MAX: usize = 16 << 20;
 /// The log's limits scale with the size of the consistent keys: each time the keys grow by this
-/// many bytes, the limits grow by their base value.
+/// many bytes, the limit on entries grows by its base value, and the limit on bytes by half.
 const STATE_BYTES: usize = 16 << 20;
 /// The entries and bytes retained after compaction, so that slightly lagging followers do not need
 /// a snapshot.
@@ -55,7 +55,7 @@ impl<M: Member> RaftGroup<M> {
     /// snapshots are written less often.
     fn log_limits(&self) -> (usize, usize) {
         let scale = 1 + self.shared.replica.read(ConsistentStore::bytes) / STATE_BYTES;
-        (scale * LOG_ENTRIES_MAX, scale * LOG_BYTES_MAX)
+        (scale * LOG_ENTRIES_MAX, (scale + 1) * LOG_BYTES_MAX / 2)
     }
 
     fn is_log_too_long(&self) -> bool {

@@ -196,7 +196,7 @@ pub struct FindKeys {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct SelectKeys {
-    /// `store`, `shared` or `consistent`.
+    /// `store` (the default), `shared` or `consistent`.
     pub space: String,
     /// Single keys.
     pub keys: Vec<String>,
@@ -205,6 +205,9 @@ pub struct SelectKeys {
 }
 
 impl SelectKeys {
+    /// Maximum number of keys and prefixes.
+    pub const SELECTED_MAX: usize = 1024;
+
     /// The longest prefix of all selected keys.
     pub fn common_prefix(&self) -> &str {
         let all = self.keys.iter().chain(&self.prefixes).map(String::as_str);

@@ -29,6 +29,7 @@ const FILTERED_COMMANDS: &[&str] = &[
     "shared-watch",
     "consistent-read",
     "consistent-watch",
+    "select-keys",
     "kv-find",
     "list-services",
     "list-tagged",

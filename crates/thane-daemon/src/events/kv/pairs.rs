@@ -76,6 +76,12 @@ impl PairWatch {
         }
     }
 
+    /// Omits the rest of the first listing, or of the changes that were found together.
+    pub(crate) fn skip_pending(&mut self) {
+        self.pending = Comparison::default();
+        self.is_complete = true;
+    }
+
     /// Waits for the next update. Cancel-safe.
     ///
     /// # Errors

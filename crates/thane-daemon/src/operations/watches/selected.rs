@@ -5,15 +5,15 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use thane::access::{Kind, Need};
-use thane::consistent::{Changes, Scope};
+use thane::access::{Kind, Need, Principal};
+use thane::consistent::Scope;
 use thane::kv::{Entry, KvEvent, Watch};
 use thane::{CollectExt as _, CommandError, Error};
 use thane_wire::rpc::{KeyUpdate, KeyUpdates, SelectKeys};
 use tokio::task::coop::consume_budget;
 
 use super::Updates;
-use crate::events::kv::Store;
+use crate::events::kv::{PairWatch, Store};
 use crate::operations::{Agent, Consistency, Context, Operation, View};
 
 #[derive(Debug)]
@@ -23,8 +23,9 @@ pub(in crate::operations) enum Selected {
         watch: Watch,
         keys: BTreeSet<String>,
         prefixes: Vec<String>,
+        principal: Principal,
     },
-    Consistent(Vec<Changes>),
+    Consistent(Vec<PairWatch>),
 }
 
 impl Selected {
@@ -35,20 +36,20 @@ impl Selected {
                 watch,
                 keys,
                 prefixes,
+                principal,
             } => {
                 while let KvEvent::Put(Entry { key, .. }) | KvEvent::Deleted(key) =
                     watch.next_event().await.ok_or(CommandError::Stopped)?
                     && !keys.contains(&*key)
-                    && !prefixes.iter().any(|prefix| key.starts_with(prefix))
+                    && !prefixes
+                        .iter()
+                        .any(|prefix| key.starts_with(prefix) && principal.sees(Kind::Key, &key))
                 {
                     consume_budget().await;
                 }
             }
-            Self::Consistent(scopes) => {
-                let mut all: Vec<_> = scopes
-                    .iter_mut()
-                    .map(|it| Box::pin(tokio::task::unconstrained(it.next())))
-                    .collect();
+            Self::Consistent(watches) => {
+                let mut all: Vec<_> = watches.iter_mut().map(|it| Box::pin(it.next())).collect();
                 poll_fn(|context| {
                     let changed = all
                         .iter_mut()
@@ -61,6 +62,8 @@ impl Selected {
                     }
                 })
                 .await;
+                drop(all);
+                watches.iter_mut().for_each(PairWatch::skip_pending);
             }
         }
         Ok(KeyUpdate::Complete)
@@ -77,8 +80,18 @@ impl Operation for SelectKeys {
     }
 
     async fn run(mut self, cx: Context<'_>) -> Result<KeyUpdates, Error> {
+        if self.keys.len() + self.prefixes.len() > Self::SELECTED_MAX {
+            return Err(Error::invalid(format!(
+                "a watch can select at most {} keys and prefixes",
+                Self::SELECTED_MAX
+            )));
+        }
         self.keys.retain(|key| cx.principal.sees(Kind::Key, key));
-        let store = Store::named(&self.space)?;
+        let store = Store::named(if self.space.is_empty() {
+            "store"
+        } else {
+            &self.space
+        })?;
         cx.backend
             .require(
                 store.map_or(View::ConsistentKeys, View::Store),
@@ -92,13 +105,19 @@ impl Operation for SelectKeys {
                 watch,
                 keys: self.keys.into_iter().collect_set(),
                 prefixes: self.prefixes,
+                principal: cx.principal.clone(),
             }
         } else {
             cx.principal.require_locks_role()?;
             let kv = cx.node().consistent_kv().await?;
             let prefixes = self.prefixes.into_iter().map(Scope::Prefix);
             let scopes = self.keys.into_iter().map(Scope::Key).chain(prefixes);
-            Selected::Consistent(scopes.map(|scope| kv.changes(scope)).collect())
+            let watch = |scope| {
+                PairWatch::new(kv.clone(), scope, cx.principal.clone()).accepting_stale(true)
+            };
+            let mut watches: Vec<_> = scopes.map(watch).collect();
+            watches.iter_mut().for_each(PairWatch::skip_pending);
+            Selected::Consistent(watches)
         };
         let watch = cx
             .watches
