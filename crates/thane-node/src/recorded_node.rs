@@ -73,8 +73,11 @@ impl RecordedNode {
             recorder.input(now, &input);
         }
         let _step = crate::steps::begin(match input {
+            #[cfg(feature = "layers")]
             Input::Kv(_) => "a write to the store",
+            #[cfg(feature = "layers")]
             Input::Topics(_) => "a request for topics",
+            #[cfg(feature = "layers")]
             Input::Services(_) => "a change of services",
             Input::Timeout => "the core's timers, such as expiring keys",
             Input::Packet { .. } | Input::StreamData { .. } => "data from another member",
