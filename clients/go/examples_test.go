@@ -109,6 +109,6 @@ func TestPeersKeepWorkingWhileAgentsAreKilled(t *testing.T) {
 		check(peer.Wait())
 	}
 	for _, agent := range agents {
-		equal(t, strings.Contains(must(agent.run("checks")), "peer:"), false)
+		waitFor("the deregistrations to arrive", func() bool { return !strings.Contains(must(agent.run("checks")), "peer:") })
 	}
 }
