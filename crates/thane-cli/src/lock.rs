@@ -163,7 +163,9 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     if lock.claim.is_lost(lease_time()) {
         lock.end_session(WITHDRAW_MAX);
     } else if !lock.end_session(RELEASE_MAX) {
-        report("The lock could not be released, so it stays held until its lease expires.\n");
+        report(
+            "The lock could not be released in time, so it may stay held until its lease expires.\n",
+        );
     }
     process::exit(code);
 }

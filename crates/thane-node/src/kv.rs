@@ -395,18 +395,36 @@ impl Kv {
             // The store stays writable even if loading takes too long.
             _ = self.loaded().await;
         }
-        if edits.iter().all(|edit| edit.expects.is_none()) {
-            for Edit { key, action, .. } in &edits {
-                if matches!(action, Action::Delete | Action::Put(_))
-                    && self.view().parts(key) > limits::PARTS_MAX
-                {
-                    Box::pin(backup::shrink_counter(self, key)).await;
-                }
-            }
-        }
-        let (number, sums) = self.write_to_memory(edits).await?;
+        let (number, sums) = if edits.iter().any(|edit| self.deletes_huge_counter(edit)) {
+            // Only the last step removes what the others have added, so it must outlive the caller.
+            let steps = self
+                .node
+                .inner
+                .runtime
+                .spawn(self.clone().write_in_steps(edits));
+            steps.await.map_err(|_stopped| CommandError::Stopped)??
+        } else {
+            self.write_to_memory(edits).await?
+        };
         self.persisted(number).await?;
         Ok(sums)
+    }
+
+    fn deletes_huge_counter(&self, edit: &Edit) -> bool {
+        matches!(edit.action, Action::Delete | Action::Put(_))
+            && self.view().parts(&edit.key) > limits::PARTS_MAX
+    }
+
+    async fn write_in_steps(self, mut edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
+        for edit in edits
+            .iter_mut()
+            .filter(|edit| self.deletes_huge_counter(edit))
+        {
+            backup::shrink_counter(&self, edit)
+                .await
+                .map_err(|error| self.node.layer_error(error))?;
+        }
+        self.write_to_memory(edits).await
     }
 
     /// Like [`Kv::write`], but does not wait for the disk. Also returns the number to pass to

@@ -7,6 +7,7 @@ mod external;
 mod file_limit;
 mod freshness;
 mod locks;
+mod overload;
 mod servers;
 mod streams;
 mod topic_stream;

@@ -7,7 +7,7 @@ pub use thane_core::kv::backup::{SavedKey, SavedPart, check_history, parts, vers
 use thane_core::kv::{NUMBER, SHARED_NUMBER, SYSTEM_NUMBER};
 use thane_wire::wire;
 
-use super::{Kv, Value, Which};
+use super::{Edit, Kv, Value, Which};
 use crate::Error;
 
 /// Maximum number of keys in one command, and their approximate maximum size.
@@ -80,17 +80,19 @@ async fn execute(kv: &Kv, command: &BackupCommand) -> Result<Bytes, Error> {
     Ok(history)
 }
 
-/// Reduces a huge counter to a few parts, in short steps, so that one more step can delete it.
-pub(super) async fn shrink_counter(kv: &Kv, key: &str) {
-    let steps = kv.view().parts(key) / thane_core::kv::backup::ABSORBED_MAX;
-    let command = BackupCommand::Absorb {
-        key: key.to_owned(),
-    };
-    for _ in 0..steps {
-        if kv.node.ensure_admitted().is_err() {
-            return;
-        }
-        // The deletion reports a failing disk or a stopped node.
-        _ = execute(kv, &command).await;
+/// Reduces a huge counter to a few parts, in short steps, so that one more step can delete it. The
+/// edit's condition follows the versions that these steps produce.
+pub(super) async fn shrink_counter(kv: &Kv, edit: &mut Edit) -> Result<(), Error> {
+    for _ in 0..kv.view().parts(&edit.key) / thane_core::kv::backup::ABSORBED_MAX {
+        kv.node.ensure_admitted()?;
+        let command = BackupCommand::Absorb {
+            key: edit.key.clone(),
+            expects: edit.expects,
+        };
+        let Ok(version) = wire::decode(&execute(kv, &command).await?) else {
+            break;
+        };
+        edit.expects = edit.expects.and(Some(version));
     }
+    Ok(())
 }

@@ -91,7 +91,7 @@ impl Client {
 
     /// Submits a command to the leader, and waits for its outcome on the client's member. Returns
     /// `None` if the command was rejected, or its outcome is unknown.
-    async fn decide(&mut self, command: &Command) -> Option<Outcome> {
+    pub(super) async fn decide(&mut self, command: &Command) -> Option<Outcome> {
         let verdict = self
             .writes
             .submit(KEYS_TOPIC, command.encode(), Authority::Required)
@@ -100,6 +100,10 @@ impl Client {
         let Verdict::Committed(revision) = verdict else {
             return None;
         };
+        if revision == 0 {
+            // The leader has extended a lease without its log.
+            return Some(Outcome::Done(Vec::new()));
+        }
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;
         timeout(TIMEOUT, view.reaches(revision)).await.ok()?;

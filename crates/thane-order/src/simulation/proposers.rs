@@ -148,6 +148,9 @@ impl Driver {
                 None => return,
                 Some(Action::Call(voter, request)) => {
                     let response = self.call(&voter, request).await;
+                    for proposal in self.proposer.take_extended(&response) {
+                        end(proposal, Verdict::Committed(0));
+                    }
                     self.proposer.receive(Instant::now(), voter, response);
                 }
                 Some(Action::ReplaceSender(_)) => {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use thane::consistent::{Command, Outcome, Session, SessionId};
 use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
+use super::keys::Client;
 use super::publishers::Publisher;
 use super::{VOTERS, assert_leader, in_virtual_time, lead, leader, three_voters};
 
@@ -65,5 +67,32 @@ fn the_leadership_stays_when_all_disks_are_slow_and_moves_when_the_leader_fails(
         world.crash("a");
         sleep(60 * SECOND).await;
         assert!(leader(&world).await.is_some());
+    });
+}
+
+#[test]
+fn a_lease_that_is_shorter_than_a_sync_lasts_only_while_it_is_renewed() {
+    in_virtual_time(async {
+        let (world, _) = three_voters(Bug::None).await;
+        let mut client = Client::new(&world, "b", "holder");
+        let id = SessionId::default();
+        let session = Session {
+            lease_ms: 1000,
+            ..Session::default()
+        };
+        client.decide(&Command::Open { id, session }).await.unwrap();
+        for name in VOTERS {
+            world.disk(name).slow(SECOND * 3 / 2);
+        }
+        for _ in 0..20 {
+            let renewal = tokio::time::timeout(SECOND, client.decide(&Command::Renew(id))).await;
+            assert!(matches!(renewal, Ok(Some(Outcome::Done(_)))), "{renewal:?}");
+        }
+
+        sleep(20 * SECOND).await;
+        assert!(!matches!(
+            client.decide(&Command::Renew(id)).await,
+            Some(Outcome::Done(_))
+        ));
     });
 }

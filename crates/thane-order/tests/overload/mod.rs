@@ -159,3 +159,24 @@ async fn any_full_voter_stops_ordered_messages_but_not_locks() {
         lock.release().await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_behind_pipelined_messages_is_refused_at_its_deadline() {
+    let net = Network::new(7);
+    let (_voter, member, kv) = distant_member(&net).await;
+    member
+        .create_topic("t", [("order", "total")])
+        .await
+        .unwrap();
+    let topic = member.topic("t");
+    topic.publish("first").await.unwrap();
+    let _outcomes: Vec<_> = (0..100)
+        .map(|_| topic.enqueue(None, &[vec![0; 300_000].into()]).unwrap())
+        .collect();
+
+    let refusal = timeout(Duration::from_secs(16), kv.put("small", ""))
+        .await
+        .unwrap()
+        .unwrap_err();
+    assert_eq!(Error::from(refusal).kind(), ErrorKind::Overloaded);
+}

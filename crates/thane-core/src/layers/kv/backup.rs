@@ -56,13 +56,15 @@ pub enum BackupCommand {
     Absorb {
         /// The counter's key.
         key: String,
+        /// The version that the counter must have. Otherwise, nothing changes.
+        expects: Option<u64>,
     },
 }
 
 /// The result of a [`BackupCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BackupAnswer {
-    /// The result of `Save`.
+    /// The result of `Save`, or the encoded version of the counter after `Absorb`.
     pub history: Bytes,
     /// The command is durable once [`OnDisk::number`](super::command::OnDisk::number) has reached
     /// this number.
@@ -119,7 +121,7 @@ impl DotRange {
 }
 
 wire! {
-    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key } }
+    enum BackupCommand { 96 Save { now, prefix }, 97 Begin { history }, 98 Merge { now, keys: Unbounded }, 99 Finish, 100 Absorb { key, expects } }
     struct BackupAnswer { history, number }
     struct SavedKey[3] { key, value, writes }
     struct SavedWrites { writes: Unbounded }
@@ -228,6 +230,7 @@ impl Command for BackupCommand {
 
     fn execute(self, kv: &mut Kv, cx: &mut LayerContext<'_>) -> Result<BackupAnswer, Error> {
         kv.with(cx, |replica, cx, contents| {
+            let mut history = Bytes::new();
             match self {
                 Self::Save { now, prefix } => {
                     // The clock may have been set since the last write, and expiry times are saved
@@ -243,17 +246,19 @@ impl Command for BackupCommand {
                         .try_for_each(|key| replica.merge_saved(cx, contents, key))?;
                 }
                 Self::Finish => replica.finish_restore(cx),
-                Self::Absorb { key } => replica.absorb_parts(cx, contents, &key),
+                Self::Absorb { key, expects } => {
+                    if expects.is_none_or(|it| it == contents.find(&key).map_or(0, Key::version)) {
+                        replica.absorb_parts(cx, contents, &key);
+                        history = wire::encode(&contents.find(&key).map_or(0, Key::version)).into();
+                    }
+                }
             }
             let has_changed = replica.persistence.journal.backlog() > 0;
             let number = replica
                 .persistence
                 .journal
                 .commit_and_report(cx, has_changed);
-            Ok(BackupAnswer {
-                history: Bytes::new(),
-                number,
-            })
+            Ok(BackupAnswer { history, number })
         })
     }
 }

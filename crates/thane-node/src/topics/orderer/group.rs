@@ -1,7 +1,7 @@
 //! Drives a [`Proposer`] for one Raft group, and checks that this member will deliver the messages
 //! that it committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::batching::Batching;
 use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
-use super::{BATCH_BYTES_MAX, Orderer, POLL_INTERVAL, Patience, Waiting};
+use super::{BATCH_BYTES_MAX, Orderer, POLL_INTERVAL, Patience, WAITING_MAX, Waiting};
 use crate::node::{Inner, Node};
 use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name};
 use crate::topics::{Published, Sender};
@@ -25,6 +25,8 @@ use crate::topics::{Published, Sender};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time that a call waits in the queue. It leaves a client time to get the refusal.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the queue is searched for obsolete calls while a batch is on its way.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A proposal, with the publisher identity and the voters at the time of its submission.
 pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
@@ -35,13 +37,13 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
     let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
     let mut client = None;
-    let mut next = None;
+    let mut backlog = VecDeque::new();
     let mut batching = Batching::default();
     loop {
-        if next.is_none() {
-            next = waiting.recv().await;
+        if backlog.is_empty() {
+            backlog.extend(waiting.recv().await);
         }
-        let Some((sender, card, first)) = next.take() else {
+        let Some((sender, card, first)) = backlog.pop_front() else {
             return;
         };
         let mut bytes = size(&first);
@@ -50,9 +52,10 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let mut due = send_by(&first);
         let mut batch = Vec::with_capacity(BATCH_MESSAGES_MAX.min(1 + waiting.len()));
         batch.push(first);
-        while let Some((sender, card, proposal)) =
-            batching.next(&mut waiting, batch.len(), Some(due)).await
-        {
+        while let Some((sender, card, proposal)) = match backlog.pop_front() {
+            None => batching.next(&mut waiting, batch.len(), Some(due)).await,
+            next => next,
+        } {
             due = due.min(send_by(&proposal));
             bytes += size(&proposal);
             messages += proposal.item.payloads.len();
@@ -60,7 +63,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             // them.
             let differs = is_command(&proposal) != is_command(&batch[0]);
             if bytes > BATCH_BYTES_MAX || messages > BATCH_MESSAGES_MAX || differs {
-                next = Some((sender, card, proposal));
+                backlog.push_front((sender, card, proposal));
                 break;
             }
             batch.push(proposal);
@@ -68,7 +71,10 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         let Some(node) = Node::upgrade(&node) else {
             return;
         };
-        drop_obsolete(&node, &mut batch);
+        let batch: Vec<_> = batch
+            .into_iter()
+            .filter_map(unless_obsolete(&node))
+            .collect();
         if batch.is_empty() {
             continue;
         }
@@ -79,39 +85,58 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
             .filter(|proposal| proposal.caller.slack.is_zero())
             .count();
         batching.sent(batch.len());
-        client.order(&node, sender, &card, batch).await;
-        batching.responded(
-            callers,
-            waiting.len() + usize::from(next.is_some()),
-            Instant::now(),
-        );
+        tokio::select! {
+            biased;
+            () = client.order(&node, sender, &card, batch) => {}
+            () = sweep(&node, &mut waiting, &mut backlog) => {}
+        }
+        batching.responded(callers, waiting.len() + backlog.len(), Instant::now());
     }
 }
 
-/// Refuses the calls of a new batch that have waited too long, or whose caller has gone.
-fn drop_obsolete(node: &Node, batch: &mut Vec<Proposal<Waiting>>) {
+/// Keeps refusing the obsolete calls in the queue, which frees their callers and their memory.
+async fn sweep(node: &Node, waiting: &mut mpsc::Receiver<Routed>, backlog: &mut VecDeque<Routed>) {
+    loop {
+        node.pause(SWEEP_INTERVAL).await;
+        let room = (4 * WAITING_MAX).saturating_sub(backlog.len());
+        let arrived = std::iter::from_fn(|| waiting.try_recv().ok()).take(room);
+        let keep = unless_obsolete(node);
+        *backlog = backlog
+            .drain(..)
+            .chain(arrived)
+            .filter_map(|(sender, card, it)| Some((sender, card, keep(it)?)))
+            .collect();
+        // The pause returns immediately once the node has stopped.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Returns a filter that refuses the calls that have waited too long, or whose caller has gone.
+fn unless_obsolete(node: &Node) -> impl Fn(Proposal<Waiting>) -> Option<Proposal<Waiting>> {
     let orderer = node.feature::<Orderer>();
     let drops_abandoned = orderer.drops_abandoned.load(Ordering::Relaxed);
     let now = Instant::now();
-    let obsolete = batch.extract_if(.., |it| {
+    move |it| {
         let is_abandoned = drops_abandoned && it.caller.reply.is_closed();
         let is_late = now - it.since > QUEUE_TIMEOUT && it.authority != Authority::Preferred;
-        match it.caller.patience {
+        let is_obsolete = match it.caller.patience {
             // Optimistic subscribers already have these messages.
             _ if it.item.ahead > 0 => false,
             Patience::Deadline => is_abandoned || is_late,
             Patience::Pipelined => is_abandoned,
             Patience::Release => false,
+        };
+        if !is_obsolete {
+            return Some(it);
         }
-    });
-    for proposal in obsolete {
+
         orderer.dropped.fetch_add(1, Ordering::Relaxed);
-        proposal
-            .caller
-            .end(Err(node.layer_error(Error::overloaded(format!(
+        let error = Error::overloaded(format!(
             "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
              reach the voters; it was not sent, so it is safe to retry"
-        )))));
+        ));
+        it.caller.end(Err(node.layer_error(error)));
+        None
     }
 }
 

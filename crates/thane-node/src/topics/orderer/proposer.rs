@@ -108,7 +108,8 @@ pub struct Proposer<T> {
     batch: Vec<Proposal<T>>,
     attempts: Attempts,
     actions: VecDeque<Action<T>>,
-    forgets_doubt: bool,
+    /// Whether a request may be committed twice, so that earlier attempts leave no doubt.
+    is_repeatable: bool,
 }
 
 /// The history of the current batch.
@@ -138,7 +139,7 @@ impl<T> Proposer<T> {
             batch: Vec::new(),
             attempts: Attempts::default(),
             actions: VecDeque::new(),
-            forgets_doubt: false,
+            is_repeatable: false,
         }
     }
 
@@ -147,14 +148,14 @@ impl<T> Proposer<T> {
     pub(super) fn fresh(sender: Sender) -> Self {
         Self {
             is_registered: true,
-            forgets_doubt: true,
+            is_repeatable: true,
             ..Self::new(sender)
         }
     }
 
-    /// Plants a bug for the simulation: only the last attempt decides whether a write is in doubt.
+    /// Plants a bug for the simulation: ordinary writes count as safe to repeat.
     pub fn forget_doubt(&mut self) {
-        self.forgets_doubt = true;
+        self.is_repeatable = true;
     }
 
     /// Starts a batch. `voters` must not be empty.
@@ -183,10 +184,13 @@ impl<T> Proposer<T> {
         self.route.set_marks(marks);
     }
 
-    /// Stops retrying the batch, which may still be committed.
-    pub(super) fn abandon(&mut self) -> Vec<Proposal<T>> {
-        self.actions.clear();
-        mem::take(&mut self.batch)
+    /// Ends a batch of renewals if this response says that the leader has extended their leases
+    /// without its log. Call it before [`Proposer::receive`].
+    pub fn take_extended(&mut self, response: &Result<Bytes, CallError>) -> Vec<Proposal<T>> {
+        match response.as_ref().map(thane_wire::wire::decode) {
+            Ok(Ok((Answer::Busy, true))) => mem::take(&mut self.batch),
+            _ => Vec::new(),
+        }
     }
 
     pub(super) fn sender(&self) -> Sender {
@@ -265,7 +269,7 @@ impl<T> Proposer<T> {
         let Some(result) = self.route.receive(now, &self.voters, voter, response) else {
             return;
         };
-        self.attempts.is_in_doubt &= !self.forgets_doubt;
+        self.attempts.is_in_doubt &= !self.is_repeatable;
         match result {
             Ok(Answer::Published { .. }) if !self.is_registered => {
                 self.is_registered = true;

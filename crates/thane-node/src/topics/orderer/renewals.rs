@@ -103,13 +103,11 @@ async fn commit(node: &Node, proposer: &mut Proposer<Reply>, voters: &[String]) 
                     .await;
                 let flagged = response.as_ref().map(wire::decode::<(Answer, bool)>);
                 is_confirmed = matches!(flagged, Ok(Ok((_, true))));
-                if matches!(flagged, Ok(Ok((Answer::Busy, true)))) {
-                    for proposal in proposer.abandon() {
-                        _ = proposal.caller.send(Ok(Renewed {
-                            revision: 0,
-                            is_confirmed,
-                        }));
-                    }
+                for proposal in proposer.take_extended(&response) {
+                    _ = proposal.caller.send(Ok(Renewed {
+                        revision: 0,
+                        is_confirmed,
+                    }));
                 }
                 proposer.receive(Instant::now(), voter, response);
             }

@@ -222,6 +222,7 @@ fn absorbing_parts_keeps_the_value_until_the_counter_is_deleted() {
     start_all(&mut cluster);
     let absorb = thane_wire::wire::encode(&BackupCommand::Absorb {
         key: COUNTER.into(),
+        expects: None,
     });
     cluster
         .world
