@@ -4,7 +4,7 @@ mod aliases;
 mod counters;
 mod draft;
 mod entry;
-mod expiry;
+pub(crate) mod expiry;
 mod external;
 mod failures;
 mod maintenance;
@@ -207,7 +207,9 @@ fn is_registered(write: &Write) -> bool {
 impl Registry {
     /// Starts a node's registry and restores the registrations of the previous run. Each check
     /// resumes with its last status, and runs within a second. A TTL continues to run while the
-    /// process is down. Call [`Registry::load`] afterward, even if there are no definition files,
+    /// process is down, but gets a grace of up to 5 s after less than 30 s.
+    ///
+    /// Call [`Registry::load`] afterward, even if there are no definition files,
     /// to remove services whose files are gone.
     ///
     /// # Errors
@@ -222,11 +224,14 @@ impl Registry {
             applied: watch::Sender::new(0),
         });
         let mut restored = BTreeMap::new();
-        for write in node.services().own().into_iter().filter(is_registered) {
+        let own = node.services().own();
+        let was_briefly_down = own.iter().any(stored::is_recent);
+        for write in own.into_iter().filter(is_registered) {
             let id = write.id.clone();
             if let Some(mut entry) = Entry::restore(write)? {
+                let has_grace = was_briefly_down && entry.grant_grace(SystemTime::now());
                 // Earlier releases did not save expiries.
-                if entry.start_ttls(SystemTime::now()) {
+                if entry.start_ttls(SystemTime::now()) || has_grace {
                     shared.state().renewed.insert(id.clone());
                 }
                 // An earlier release may have accepted an invalid address. Refusing to start would
@@ -659,6 +664,12 @@ impl Shared {
 }
 
 impl State {
+    /// Saves one entry again if the next process may have to know how long the agent was down.
+    pub(crate) fn record_uptime(&mut self) {
+        let entry = self.own_entries().find(|(_, entry)| entry.may_need_grace());
+        self.renewed.extend(entry.map(|(id, _)| id.clone()));
+    }
+
     /// The node itself and its services.
     fn own_entries(&self) -> impl Iterator<Item = (&RecordId, &Arc<Entry>)> {
         self.entries.iter().take_while(|(id, _)| id.node.is_empty())

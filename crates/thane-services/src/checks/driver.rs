@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::probe::{Outcome, Probes};
 use super::schedule::Turn;
 use super::slots::Pace;
+use crate::registry::expiry::UPTIME_INTERVAL;
 use crate::registry::{RegistryError, Shared};
 
 /// The interval between attempts to save services whose latest state is not on disk.
@@ -40,6 +41,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut running = JoinSet::new();
     let mut caught_up = None;
     let mut save_at = Time::ZERO;
+    let mut uptime_at = Time::ZERO;
     loop {
         let now = shared.now();
         let Turn {
@@ -68,9 +70,14 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 .change_soon(|draft| draft.remove_service(&service))
                 .await);
         }
+        if uptime_at <= now {
+            uptime_at = now + UPTIME_INTERVAL;
+            shared.state().record_uptime();
+        }
         let has_renewed = || !shared.state().renewed.is_empty();
         if save_at <= now && has_renewed() {
             let began = shared.now();
+            uptime_at = began + UPTIME_INTERVAL;
             shared.save_expiries().await;
             let ended = shared.now();
             save_at = ended + (ended.since(began) * SAVE_PAUSE_FACTOR).max(SAVE_PAUSE_MIN);

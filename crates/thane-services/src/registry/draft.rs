@@ -253,6 +253,9 @@ impl<'a> Draft<'a> {
             .is_some_and(|(before, _)| *before.spec == spec);
         let before =
             before.filter(|(before, check)| is_same || check.kind == kind && before.has_result);
+        let has_had_grace = before
+            .as_ref()
+            .is_some_and(|(before, _)| before.has_had_grace);
         let expiry = before
             .as_ref()
             .filter(|_| is_same)
@@ -280,6 +283,7 @@ impl<'a> Draft<'a> {
             has_result,
             announced,
             expiry,
+            has_had_grace,
         };
         if !is_same && health != Health::Critical {
             defined.renew(SystemTime::now());

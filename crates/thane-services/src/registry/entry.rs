@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use thane::services::{Check, Health, NodeRecord, Record, Service};
 
 use super::Source;
-use super::expiry::Expiry;
+use super::expiry::{DOWNTIME_MAX, Expiry, GRACE};
 use crate::definition::{CheckSpec, Probe};
 
 /// A service with its checks, or a node with its node checks.
@@ -45,6 +45,8 @@ pub(crate) struct Defined {
     /// The TTL expiry to persist. It is set once a TTL check has been healthy or has received a
     /// report.
     pub(super) expiry: Option<Expiry>,
+    /// Whether a restart has extended the expiry since the last report.
+    pub(super) has_had_grace: bool,
 }
 
 impl Entry {
@@ -165,6 +167,37 @@ impl Entry {
         has_changed
     }
 
+    /// The healthy TTL checks that expire within `span`, and have not had their grace.
+    fn expiring(&self, span: Duration) -> impl Iterator<Item = &String> {
+        self.checks()
+            .iter()
+            .filter(move |check| {
+                let defined = self.defined.get(&check.id).filter(|it| !it.has_had_grace);
+                check.health != Health::Critical
+                    && defined
+                        .and_then(Defined::remaining_ttl)
+                        .is_some_and(|left| left < span)
+            })
+            .map(|check| &check.id)
+    }
+
+    /// Whether a check would need its grace if the agent crashed now.
+    pub(super) fn may_need_grace(&self) -> bool {
+        self.expiring(DOWNTIME_MAX + GRACE).next().is_some()
+    }
+
+    /// Gives applications time to report after a restart. Returns whether any expiry has changed.
+    pub(super) fn grant_grace(&mut self, now: SystemTime) -> bool {
+        let ids: Vec<_> = self.expiring(GRACE).cloned().collect();
+        for (_, defined) in self.defined.iter_mut().filter(|(id, _)| ids.contains(id)) {
+            if let Probe::Ttl(ttl) = defined.spec.definition.probe {
+                defined.expiry = Some(Expiry::after(ttl.min(GRACE), now));
+                defined.has_had_grace = true;
+            }
+        }
+        !ids.is_empty()
+    }
+
     /// Returns the record as announced to other members.
     pub(super) fn record(&self) -> Record {
         let mut record = match &self.about {
@@ -224,7 +257,9 @@ impl Defined {
         let Probe::Ttl(ttl) = self.spec.definition.probe else {
             return false;
         };
-        if self.expiry.is_some_and(|expiry| expiry.covers(ttl, now)) {
+        if !std::mem::take(&mut self.has_had_grace)
+            && self.expiry.is_some_and(|expiry| expiry.covers(ttl, now))
+        {
             return false;
         }
         self.expiry = Some(Expiry::new(ttl, now));
@@ -252,6 +287,7 @@ impl Defined {
             has_result: false,
             announced: None,
             expiry: None,
+            has_had_grace: false,
         }
     }
 }

@@ -14,6 +14,13 @@ const MARGIN_MIN: Duration = Duration::from_secs(1);
 /// Maximum time by which a saved expiry is rounded up.
 const MARGIN_MAX: Duration = Duration::from_secs(60);
 
+/// Maximum time that an application gets to report again after a short downtime of its agent.
+pub(super) const GRACE: Duration = Duration::from_secs(5);
+/// How often an agent records that it is running, while a TTL could expire in a short downtime.
+pub(crate) const UPTIME_INTERVAL: Duration = Duration::from_secs(5);
+/// How long after that record a restart earns the grace. This covers 30 s of downtime.
+pub(super) const DOWNTIME_MAX: Duration = Duration::from_secs(35);
+
 /// The Unix time in milliseconds by which a TTL will have expired, unless another report arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Expiry(u64);
@@ -27,7 +34,7 @@ impl Expiry {
         )
     }
 
-    fn after(span: Duration, now: SystemTime) -> Self {
+    pub(super) fn after(span: Duration, now: SystemTime) -> Self {
         let unix = now
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()

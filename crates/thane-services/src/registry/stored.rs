@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use thane::SortExt;
 use thane::services::{Record, RecordId, Write};
 
 use super::entry::{About, Defined, Entry};
-use super::expiry::Expiry;
+use super::expiry::{DOWNTIME_MAX, Expiry};
 use super::{RegistryError, Source};
 use crate::checks::prefix;
 use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
@@ -32,6 +33,9 @@ struct Stored {
     #[serde(skip_serializing_if = "Option::is_none")]
     registered_tags: Option<Vec<String>>,
     checks: Vec<StoredCheck>,
+    /// A restart before this time follows a short downtime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    grace_until: Option<Expiry>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,6 +52,8 @@ struct StoredCheck {
     output: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expiry: Option<Expiry>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_had_grace: bool,
 }
 
 fn source(is_from_file: bool) -> Source {
@@ -88,6 +94,7 @@ impl Entry {
             is_from_file: defined.source == Source::File,
             has_result: defined.has_result,
             expiry: defined.expiry,
+            has_had_grace: defined.has_had_grace,
             output: defined.announced.as_ref().and_then(|_older| {
                 Some(prefix(&self.check(id)?.output, output_bytes_max?).to_owned())
             }),
@@ -96,6 +103,11 @@ impl Entry {
             is_from_file: self.source == Source::File,
             registered_tags: self.registered_tags.clone(),
             checks: checks.collect(),
+            grace_until: self
+                .defined
+                .values()
+                .find_map(|it| it.expiry)
+                .map(|_| Expiry::after(DOWNTIME_MAX, SystemTime::now())),
         };
         let mut bytes = vec![VERSION];
         let written = serde_json::to_writer(&mut bytes, &stored);
@@ -130,6 +142,7 @@ impl Entry {
             has_result,
             output,
             expiry,
+            has_had_grace,
         } in stored.checks
         {
             let Some(id) = definition.id.clone() else {
@@ -152,12 +165,23 @@ impl Entry {
                     has_result,
                     announced,
                     expiry,
+                    has_had_grace,
                 },
             );
         }
         entry.defined = defined;
         Ok(Some(entry))
     }
+}
+
+/// Whether this record shows that the agent was running a short time ago.
+pub(super) fn is_recent(write: &Write) -> bool {
+    let until = read(&write.id, &write.private)
+        .ok()
+        .and_then(|stored| stored.grace_until);
+    until
+        .map(|it| it.remaining(SystemTime::now()))
+        .is_some_and(|left| !left.is_zero() && left <= DOWNTIME_MAX)
 }
 
 fn read(id: &RecordId, private: &[u8]) -> Result<Stored, RegistryError> {

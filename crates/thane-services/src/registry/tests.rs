@@ -1277,7 +1277,7 @@ async fn replace_expiry(node: &thane::Node, expiry: serde_json::Value) -> serde_
 }
 
 #[tokio::test]
-async fn a_restart_does_not_renew_a_ttl() {
+async fn restarts_give_a_ttl_only_one_grace() {
     let (node, registry) = registry().await;
     register(&registry, web("web", 80, vec![ttl(None)])).await;
     registry
@@ -1291,6 +1291,15 @@ async fn a_restart_does_not_renew_a_ttl() {
     );
 
     assert!(replace_expiry(&node, 1000.into()).await.is_u64());
+    let registry = Registry::start(&node).await.unwrap();
+    assert_eq!(health(&registry, "service:web"), Health::Passing);
+    until(&registry, |_| {
+        String::from_utf8_lossy(&node.services().own()[0].private).contains("has_had_grace")
+    })
+    .await;
+    drop(registry);
+
+    replace_expiry(&node, 1000.into()).await;
     let registry = Registry::start(&node).await.unwrap();
     assert_eq!(
         states(&registry),
