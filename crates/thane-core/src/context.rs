@@ -20,6 +20,8 @@ pub(crate) mod observers;
 pub(crate) mod packets;
 pub(crate) mod queues;
 pub(crate) mod recent_intents;
+pub(crate) mod ring;
+pub(crate) mod roll_call;
 pub(crate) mod search;
 pub(crate) mod send_rate;
 pub(crate) mod spread;
@@ -97,6 +99,9 @@ pub(crate) struct Context {
     pub(crate) recent_intents: RecentIntents,
     /// The live members that are marked unreachable.
     pub(crate) marks: BTreeMap<MemberId, Mark>,
+    pub(crate) roll_call: roll_call::RollCall,
+    /// The addresses of voters that all members may rejoin together, so no join intent follows.
+    pub(crate) quiet_rejoins: BTreeSet<std::net::SocketAddr>,
     /// Leaving members that will be erased once they have left.
     pub(crate) awaiting_prune: BTreeSet<Arc<str>>,
     /// Whether this node has exchanged state with another member, in this run or a previous run.
@@ -144,6 +149,7 @@ pub(crate) struct Context {
     /// priority to Serf messages.
     pub(crate) mixed_packets: u32,
     pub(crate) spread: Spread,
+    pub(crate) ring: ring::Ring,
     pub(crate) send_rate: SendRate,
 
     // Coordinates.
@@ -210,6 +216,9 @@ impl Context {
             own,
             held: None,
             spread: Spread::default(),
+            ring: ring::Ring::default(),
+            roll_call: roll_call::RollCall::default(),
+            quiet_rejoins: BTreeSet::new(),
             send_rate: SendRate::default(),
             next_seq,
             last_packet: now,

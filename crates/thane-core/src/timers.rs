@@ -25,6 +25,8 @@ pub(crate) enum Timer {
     HeartbeatLate { member: MemberId },
     /// The current stage of this member's verification has ended.
     Verification { member: MemberId },
+    /// Send the next pings of the roll call.
+    RollCall,
     /// Send the next ping of a trial, or finish the trial.
     TrialStep { number: u32 },
     /// Update the state of unsteady members.

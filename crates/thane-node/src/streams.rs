@@ -42,6 +42,8 @@ const WRITE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 16;
 /// Maximum number of tasks, including those still flushing after the core has closed their stream.
 /// The core's own limit on open streams is lower.
 const TASKS_MAX: usize = 1024;
+/// Maximum time that a shutdown waits for queued writes.
+const LAST_WRITES_MAX: Duration = Duration::from_millis(50);
 /// How long a closed stream waits for the peer to close too, so that a reset does not overtake the
 /// last bytes.
 const LINGER: Duration = Duration::from_secs(1);
@@ -282,6 +284,13 @@ impl Streams {
 
     /// Aborts all tasks and waits for them to exit.
     pub(crate) async fn shutdown(&mut self) {
+        // The observers' shutdown notices are still queued.
+        let written = async {
+            for handle in self.open.values() {
+                _ = handle.room.acquire_many(QUEUED_BYTES_MAX as u32).await;
+            }
+        };
+        _ = tokio::time::timeout(LAST_WRITES_MAX, written).await;
         self.open.clear();
         self.tasks.shutdown().await;
     }

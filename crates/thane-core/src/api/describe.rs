@@ -177,6 +177,7 @@ impl Cause {
                 observers.join(", "),
                 told.heard(*via)
             ),
+            Self::Stopping => "it announced its shutdown, and no longer responds".to_owned(),
             Self::MarkExpired => {
                 "its unreachable mark expired, because no member suspects it".to_owned()
             }

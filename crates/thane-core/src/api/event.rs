@@ -203,6 +203,8 @@ pub enum Cause {
     },
     /// The member did not refute its unreachable mark, but no member suspects it.
     MarkExpired,
+    /// The member announced that it was shutting down without a leave, as it does for a restart.
+    Stopping,
 }
 
 impl Cause {

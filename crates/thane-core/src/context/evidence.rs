@@ -60,6 +60,7 @@ impl Context {
             };
             let answered = Answered::new(self.now, rtt, way, self.table[id].answered());
             self.table.aside(id).set_answered(answered);
+            self.note_reached(id);
         }
     }
 

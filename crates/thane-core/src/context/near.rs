@@ -200,7 +200,7 @@ impl Context {
     }
 
     /// Whether some members are much nearer than others.
-    fn prefers_near(&self) -> bool {
+    pub(super) fn prefers_near(&self) -> bool {
         self.config.near_first && self.near.has_regions()
     }
 

@@ -60,6 +60,13 @@ impl Context {
                 .is_some_and(|id| self.marks.contains_key(&id))
     }
 
+    /// Whether a member is marked because it has announced its shutdown.
+    pub(crate) fn is_stopping(&self, id: MemberId) -> bool {
+        self.marks
+            .get(&id)
+            .is_some_and(|mark| mark.by == self.table[id].name)
+    }
+
     /// Removes a member's mark without an event. Returns whether the member had one.
     pub(crate) fn unmark(&mut self, id: MemberId) -> bool {
         let was_marked = self.marks.remove(&id).is_some();
@@ -86,8 +93,8 @@ impl Context {
         self.send_to_member(to, self.table[to].reached_at(), &[message]);
     }
 
-    /// Sends this node's verdict directly to some members. Gossip alone can miss a member of a
-    /// small cluster until the next round, because it sends each message only four times there.
+    /// Sends this node's verdict directly to some members. In a small cluster, that saves the hops
+    /// along the ring.
     pub(crate) fn announce_verdict(&mut self, subject: MemberId, verdict: &Message<'_>) {
         let message = encoded(|out| verdict.encode(out));
         for id in self.choose_observers(NOTIFIED_MAX, |id| id != subject) {

@@ -245,3 +245,11 @@ pub(crate) enum Queue {
 pub(crate) fn parts(messages: &[Arc<Message>]) -> Vec<&[u8]> {
     messages.iter().map(|message| &***message).collect()
 }
+
+/// The number of bytes that these messages occupy in a packet.
+pub(crate) fn bytes_of(messages: &[Arc<Message>]) -> usize {
+    messages
+        .iter()
+        .map(|message| PART_BYTES + message.len())
+        .sum()
+}

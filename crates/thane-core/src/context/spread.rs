@@ -39,6 +39,7 @@ impl Context {
             self.spread.knew_before = self.spread.is_wanted.then_some(knew);
         }
         self.spread.is_wanted = true;
+        self.reserve_for_ring();
     }
 
     /// Like [`Self::spread_at_once`], but with less time between the waves.

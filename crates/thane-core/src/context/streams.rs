@@ -184,6 +184,22 @@ impl Context {
         id
     }
 
+    /// Rejoins a member. Its name is checked first, because the address may belong to a different
+    /// cluster by now.
+    pub(crate) fn rejoin(&mut self, id: MemberId, connect_timeout: Duration) {
+        let purpose = Purpose::Ask {
+            seq: self.next_seq(),
+            target: self.table[id].name.clone(),
+            op: None,
+        };
+        self.dial_within(
+            self.table[id].reached_at(),
+            Receiver::Member(id),
+            purpose,
+            connect_timeout,
+        );
+    }
+
     /// Closes an outgoing stream if it has not connected yet. A connected stream stays open.
     pub(crate) fn give_up_dialing(&mut self, id: StreamId) {
         if self

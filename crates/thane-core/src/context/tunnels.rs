@@ -78,7 +78,7 @@ pub(crate) fn is_probe(message: &[u8]) -> bool {
 
 impl Context {
     /// Whether the latest probes suggest that UDP reaches no member from here.
-    fn doubts_udp(&self) -> bool {
+    pub(super) fn doubts_udp(&self) -> bool {
         self.tunnels.tcp_only_probes >= TCP_ONLY_PROBES
     }
 

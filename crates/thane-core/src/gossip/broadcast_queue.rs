@@ -71,6 +71,8 @@ pub(crate) struct BroadcastQueue {
     /// Maps names to the slots of statements, which stand in for member IDs.
     by_name: NameIndex,
     next_number: u64,
+    /// The slot of the newest message, until copies of it are reserved.
+    latest: Option<u32>,
     /// Commands waiting for a message, by message number. Usually small.
     ops: BTreeMap<u64, OpId>,
     /// Escorts, by message number. An escort is sent before and after its message in the same
@@ -139,6 +141,7 @@ impl BroadcastQueue {
             order: BTreeMap::new(),
             by_name: NameIndex::new(seed),
             next_number: 0,
+            latest: None,
             ops: BTreeMap::new(),
             escorts: BTreeMap::new(),
             ours: BTreeSet::new(),
@@ -213,6 +216,27 @@ impl BroadcastQueue {
         self.enter_order(slot.0, number, rank);
     }
 
+    /// Returns the parts of the newest message if it is unsent, and counts `copies` transmissions.
+    pub(crate) fn reserve_latest(&mut self, copies: u32) -> Option<Vec<Arc<Message>>> {
+        let slot = self.latest.take()?;
+        self.entries
+            .get(slot as usize)?
+            .as_ref()
+            .filter(|entry| entry.transmits == 0)?;
+        self.leave_order(slot);
+        self.entries[slot as usize].as_mut()?.transmits = copies;
+        let entry = self.entry(slot);
+        let escort = self.escorts.get(&entry.number);
+        let parts = escort
+            .into_iter()
+            .chain([&entry.message])
+            .chain(escort)
+            .cloned()
+            .collect();
+        self.enter_order(slot, entry.number, entry.rank());
+        Some(parts)
+    }
+
     fn entry(&self, slot: u32) -> &Entry {
         self.entries[slot as usize]
             .as_ref()
@@ -252,6 +276,7 @@ impl BroadcastQueue {
             (self.entries.len() - 1) as u32
         });
         self.entries[slot as usize] = Some(entry);
+        self.latest = Some(slot);
         self.enter_order(slot, number, rank);
         slot
     }

@@ -297,7 +297,9 @@ impl LayerContext<'_> {
             .cx
             .streams
             .values()
-            .filter(|stream| stream.is_conversation_of(self.number))
+            .filter(|stream| {
+                stream.is_conversation_of(self.number) && stream.purpose != Purpose::Inbound
+            })
             .count();
         if talks >= TALKS_MAX {
             return Err(Refused::TooMany {

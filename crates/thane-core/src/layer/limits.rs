@@ -17,6 +17,5 @@ pub const KEEPING_MAX: usize = 1024;
 pub const SECTION_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 /// Maximum number of messages from each side in one state exchange.
 pub const TURNS_MAX: u32 = 32;
-/// Maximum number of open streams per layer, including incoming streams. Five voters with eight
-/// groups use 128.
+/// Maximum number of streams that a layer may open. Five voters with eight groups use 64.
 pub const TALKS_MAX: usize = 256;

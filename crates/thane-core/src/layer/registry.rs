@@ -211,7 +211,8 @@ impl Layers {
             }
         }
         let progress = cx.search_progress();
-        if std::mem::replace(&mut cx.search.reported, progress) != progress {
+        let has_roll_call = std::mem::take(&mut cx.roll_call.has_result);
+        if std::mem::replace(&mut cx.search.reported, progress) != progress || has_roll_call {
             for number in self.numbers() {
                 self.call(cx, number, Layer::search_changed);
             }

@@ -43,7 +43,7 @@ const PING_SERVICE: u8 = 0;
 const PING_ID: u64 = u64::MAX;
 /// Maximum number of streams that peers may keep open to this node. Any further stream is closed
 /// after one response.
-const INBOUND_STREAMS_MAX: usize = 64;
+const INBOUND_STREAMS_MAX: usize = 256;
 /// The built-in services, which require a caller that can sign to prove its identity.
 const OWN_SERVICES: RangeInclusive<u8> = 1..=31;
 
@@ -294,6 +294,13 @@ impl Calls {
     }
 }
 
+/// The member at the other end of an outgoing stream.
+fn callee(lines: &BTreeMap<(String, u8), StreamId>, stream: StreamId) -> Option<&str> {
+    lines
+        .iter()
+        .find_map(|((name, _), open)| (*open == stream).then_some(name.as_str()))
+}
+
 /// Encodes a keep-alive call, which every member immediately rejects as an unknown service.
 fn ping(by: &str) -> Vec<u8> {
     let [body, proof] = [Bytes::new(), Bytes::new()];
@@ -332,7 +339,9 @@ impl command::Command for Command {
                 let stream = StreamId(stream);
                 // A caller that has closed the stream retries its request.
                 _ = cx.answer(stream, &wire::encode(&Message::Answer { id, status, body }));
-                if calls.inbound.range(..stream).count() >= INBOUND_STREAMS_MAX {
+                if calls.inbound.len() > INBOUND_STREAMS_MAX
+                    && calls.inbound.range(..stream).count() >= INBOUND_STREAMS_MAX
+                {
                     cx.close(stream);
                     calls.inbound.remove(&stream);
                 }
@@ -360,6 +369,7 @@ impl Layer for Calls {
 
     fn timer(&mut self, cx: &mut LayerContext<'_>, _timer: u64) {
         self.looks = false;
+        self.reconnects.retain_rejections(|name| cx.is_live(name));
         let is_in_use =
             |stream: &StreamId| self.waiting.get(stream).is_some_and(|ids| !ids.is_empty());
         let unused: Vec<_> = self
@@ -441,6 +451,15 @@ impl Layer for Calls {
             }
             Some(Message::Answer { id, status, body }) => {
                 self.silent.remove(&stream);
+                if status == Status::Answered {
+                    self.reconnects
+                        .retain_rejections(|name| callee(&self.lines, stream) != Some(name));
+                } else if status == Status::NoService
+                    && !body.is_empty()
+                    && let Some(name) = callee(&self.lines, stream)
+                {
+                    self.reconnects.rejected_by(name);
+                }
                 if self
                     .waiting
                     .get_mut(&stream)

@@ -32,6 +32,7 @@ mod outage;
 mod owner;
 mod pacing;
 mod persistence;
+mod port_test;
 mod replica;
 mod view;
 
@@ -44,12 +45,13 @@ use thane_wire::Error;
 use self::command::ServicesCommand;
 use self::contents::Contents;
 pub(crate) use self::persistence::remove_external_records;
+pub use self::port_test::PortTestResult;
 use self::replica::Replica;
 pub use self::view::{Change, Doubts, View};
 use crate::api::event::Event;
 use crate::api::output::StreamId;
 use crate::layer::{Heard, Layer, LayerContext, Talk};
-use crate::layers::command::execute_encoded;
+use crate::layers::command::execute_any;
 use crate::layers::replication::{Judged, Verdict};
 use crate::util::time::Time;
 
@@ -191,11 +193,24 @@ impl Replica {
             _ = cx.set_timer(timer::OUTAGE, cx.config().probe_interval);
         }
         for name in contents.member_names() {
-            contents.set_silent(&name, self.outage.is_silent(cx, &name));
+            contents.set_standing(
+                &name,
+                self.outage.standing(cx, &name, &contents.doubts.silent),
+            );
+        }
+        let requested = self.outage.port_tests.as_ref().map(|tests| tests.requested);
+        if std::mem::replace(&mut contents.doubts.port_test, requested) != requested {
+            contents.notify_reader();
         }
     }
 
     fn track_silence(&mut self, cx: &mut LayerContext<'_>, contents: &mut Contents, event: &Event) {
+        if let Event::Failed(change) = event
+            && change.cause.is_proof()
+        {
+            self.outage.agent_crashed(cx, &change.member.name);
+            self.review_outage(cx, contents);
+        }
         if self
             .outage
             .member_changed(cx.now(), cx.config().probe_interval, event)
@@ -210,7 +225,10 @@ impl Replica {
         | Event::Reachable(change) = event
         {
             let name = &change.member.name;
-            contents.set_silent(name, self.outage.is_silent(cx, name));
+            contents.set_standing(
+                name,
+                self.outage.standing(cx, name, &contents.doubts.silent),
+            );
         }
     }
 }
@@ -258,7 +276,8 @@ impl Layer for Services {
     }
 
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
-        execute_encoded::<ServicesCommand>(self, cx, command).map_err(|error| error.to_string())
+        execute_any::<ServicesCommand, PortTestResult>(self, cx, command)
+            .map_err(|error| error.to_string())
     }
 
     fn on_persisted(
@@ -306,6 +325,9 @@ impl Layer for Services {
 
     fn search_changed(&mut self, cx: &mut LayerContext<'_>) {
         self.replica.judge.review(cx, CATALOG);
+        if self.replica.is_alive() {
+            self.replica.review_outage(cx, &mut self.view.change());
+        }
         self.replica
             .publish_freshness(cx, &mut self.view.change(), &self.view);
     }

@@ -59,6 +59,8 @@ impl Capabilities {
     pub const NO_UDP: Self = Self(1 << 12);
     /// Sends and receives busy topics over lasting connections, if it has topics at all.
     pub const FEEDS: Self = Self(1 << 13);
+    /// Forwards updates along the observers' ring. The same release introduced both.
+    pub const RING_GOSSIP: Self = Self::FEEDS;
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0

@@ -65,6 +65,13 @@ impl Node {
             self.detector
                 .reach
                 .packet_arrived(&self.cx, from, &messages);
+            if messages
+                .iter()
+                .flatten()
+                .any(|message| names_target(message).is_some())
+            {
+                self.detector.remind_failed_sender(&mut self.cx, from);
+            }
         }
         for message in messages {
             if !is_for_another || message.as_ref().is_ok_and(|message| !is_gossip(message)) {
@@ -218,7 +225,7 @@ impl Node {
     }
 
     pub(super) fn ack_arrived(&mut self, ack: &Ack<'_>) {
-        if self.detector.relay_acked(&mut self.cx, ack.seq) {
+        if self.detector.relay_acked(&mut self.cx, ack.seq) || self.cx.roll_call_acked(ack.seq) {
             return;
         }
         if self.detector.holder_acked(&mut self.cx, ack.seq) {

@@ -20,6 +20,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::{PROGRESS_BYTES, Purpose, Stream};
+use crate::node::detector::verification::Ending;
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
@@ -143,7 +144,10 @@ impl Node {
             .get(&id)
             .is_some_and(|stream| stream.purpose == Purpose::Idle)
         {
-            return self.abort_stream(id, ExchangeError::Unexpected);
+            self.cx.drop_stream(id);
+            return self
+                .detector
+                .idle_stream_ended(&mut self.cx, id, Ending::Announced);
         }
         if let Some(stream) = self.cx.streams.get_mut(&id)
             && stream.bytes_received % PROGRESS_BYTES + bytes.len() >= PROGRESS_BYTES
@@ -506,7 +510,7 @@ impl Node {
             } else {
                 self.detector.check_acked(&mut self.cx, seq, AnswerWay::Tcp);
             }
-        } else {
+        } else if !self.cx.roll_call_acked(seq) {
             self.detector.tcp_ping_acked(&mut self.cx, seq);
         }
     }
@@ -553,6 +557,10 @@ impl Node {
                     )
                 },
             );
+        }
+        if is_remembered {
+            self.detector
+                .rejoin_without_udp(&mut self.cx, ping.source_node);
         }
         self.detector.reach.is_reached = true;
         let mut message = Vec::new();

@@ -296,5 +296,6 @@ variants! {
         19 Crashed { by, incarnation, via },
         20 Silent { observers, via },
         21 MarkExpired,
+        22 Stopping,
     }
 }

@@ -129,6 +129,7 @@ pub(super) struct Tuning {
     pub(super) disable_name_resolution: bool,
     pub(super) disable_coordinates: bool,
     pub(super) disable_near_first: bool,
+    pub(super) disable_port_tests: bool,
     pub(super) disable_topics: bool,
     pub(super) disable_kv: bool,
 }
@@ -632,6 +633,7 @@ fn tuning(config: &Layer) -> anyhow::Result<Tuning> {
         disable_name_resolution: config.bool(keys::DISABLE_NAME_RESOLUTION),
         disable_coordinates: config.bool(keys::DISABLE_COORDINATES),
         disable_near_first: config.bool(keys::DISABLE_NEAR_FIRST),
+        disable_port_tests: config.bool(keys::DISABLE_PORT_TESTS),
         disable_topics: config.bool(keys::DISABLE_TOPICS),
         disable_kv: config.bool(keys::DISABLE_KV),
     })

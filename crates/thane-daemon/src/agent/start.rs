@@ -406,6 +406,7 @@ async fn start_node(
         .identity
         .ensure_not_a_voters_name(&super::validation::node_name(settings), settings)?;
     builder = settings.identity.apply(builder)?;
+    builder = builder.service_port_tests(!settings.tuning.disable_port_tests);
     if let Some(bytes) = settings.topic_memory {
         builder = builder.topic_memory(bytes);
     }

@@ -230,6 +230,7 @@ fn kind(cause: &Cause, before: Option<State>) -> &'static str {
         Cause::Rerouted { .. } => "rerouted",
         Cause::DeclaredDead { .. } | Cause::Crashed { .. } => "declared-dead",
         Cause::Silent { .. } => "silent",
+        Cause::Stopping => "stopping",
         Cause::MarkExpired => "mark-expired",
         Cause::SaidGoodbye { .. } => "said-goodbye",
         Cause::LeaveIntent { .. } => "leave-intent",

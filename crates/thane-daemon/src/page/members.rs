@@ -197,6 +197,7 @@ fn reason(kind: Kind, cause: &Cause) -> &'static str {
         }
         Cause::SuspicionExpired { .. } => "no response to probes from any member",
         Cause::Silent { .. } => "its observers get no response from its host",
+        Cause::Stopping => "it announced its shutdown",
         Cause::MarkExpired => "no member has confirmed the silence",
         Cause::Unsteady { .. } => "most pings to it are lost",
         Cause::DeclaredDead { .. } => "reported by other members",

@@ -30,6 +30,7 @@ pub(super) struct BuiltIn {
     locks: bool,
     kv: bool,
     services: bool,
+    skips_port_tests: bool,
     cell: Option<String>,
     fleet: String,
     cell_gateway: bool,
@@ -74,6 +75,13 @@ impl Builder {
     /// own services. Default: disabled, with no overhead.
     pub fn services(mut self, on: bool) -> Self {
         self.built_in.services = on;
+        self
+    }
+
+    /// Whether a node that is cut off connects to a few of the lost instances, and keeps returning all
+    /// of them if they accept. This is on by default.
+    pub fn service_port_tests(mut self, on: bool) -> Self {
+        self.built_in.skips_port_tests = !on;
         self
     }
 

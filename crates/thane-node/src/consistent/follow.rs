@@ -130,6 +130,7 @@ impl Node {
                            Builder::locks";
             return Err(CommandError::Typed(Error::disabled(message)).into());
         }
+        self.view().hurry();
         self.within(limit.min(UPGRADE_NOTICED), self.view().loaded())
             .await;
         self.within(

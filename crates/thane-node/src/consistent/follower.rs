@@ -71,6 +71,9 @@ const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// while reads are waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
+/// After this many rounds, a member without requests sends only confirmations, and no more often
+/// than it would poll a healthy voter.
+const OUTAGE_ROUNDS: u32 = 8;
 /// Minimum time between two attempts to return to the local voter. If that voter cannot reach the
 /// leader, each attempt stalls this member's writes.
 const LOCAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(600));
@@ -330,7 +333,10 @@ impl Follower {
                 true
             }
             Some(_) => false,
-            None => !self.mirrors_source() && self.next_poll.take().is_some(),
+            None => {
+                self.paused_since.take().is_some()
+                    || !self.mirrors_source() && self.next_poll.take().is_some()
+            }
         }
     }
 
@@ -409,7 +415,7 @@ impl Follower {
         let voter = self.source.take().unwrap_or_else(|| self.next_voter());
         self.source = Some(voter.clone());
         self.next_poll.take_if(|due| *due <= now);
-        if self.poll.is_none() && self.next_poll.is_none() {
+        if self.poll.is_none() && self.next_poll.is_none() && !self.is_resting() {
             return Action::Call {
                 lane: Lane::Poll,
                 voter,
@@ -658,7 +664,8 @@ impl Follower {
             .poll
             .is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
         let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
-        self.can_confirm() && (self.waiting_since.is_some() || is_old || is_poll_late)
+        self.can_confirm()
+            && (self.waiting_since.is_some() || is_old || is_poll_late || self.is_resting())
     }
 
     fn start_confirmation(&mut self, now: Instant) -> Bytes {
@@ -737,7 +744,22 @@ impl Follower {
         })
     }
 
+    fn is_resting(&self) -> bool {
+        self.failures.rounds >= OUTAGE_ROUNDS
+            && self.waiting_since.is_none()
+            && self.stuck_since.is_none()
+            && self.download.is_none()
+    }
+
+    /// Ends the long pauses of an outage, because a request is waiting for the replica to load.
+    pub(super) fn hurry(&mut self) {
+        self.failures.rounds = self.failures.rounds.min(1);
+    }
+
     fn paused_until(&self) -> Option<Instant> {
+        if self.is_resting() {
+            return self.paused_since.map(|since| since + POLL_WAIT);
+        }
         let doublings_max = if self.waiting_since.is_some() {
             PAUSE_DOUBLINGS_MAX[0]
         } else {

@@ -137,6 +137,11 @@ impl View {
         *self.0.phase.borrow() == Phase::Stopped
     }
 
+    pub(super) fn hurry(&self) {
+        self.follower().hurry();
+        self.0.wake.notify_one();
+    }
+
     /// Waits until the view has finished loading, or the member has stopped.
     pub async fn loaded(&self) {
         _ = self

@@ -5,6 +5,7 @@
 
 mod feed;
 mod index;
+mod port_test;
 mod slots;
 
 use std::collections::BTreeMap;
@@ -71,6 +72,8 @@ struct Shared {
     /// The time of the last change of each watched subject.
     waited_for: Mutex<BTreeMap<Subject, watch::Sender<u64>>>,
     is_compared: watch::Sender<bool>,
+    /// The latest request for a test of service ports.
+    port_test: watch::Sender<Option<Time>>,
     /// Created on the first subscription.
     events: OnceLock<broadcast::Sender<InstanceEvent>>,
 }
@@ -196,6 +199,7 @@ impl Catalog {
         let is_compared = self.0.view.is_compared();
         let loads = self.0.view.loads();
         let (changes, doubts) = self.0.view.take_changes_and_doubts();
+        let port_test = doubts.port_test;
         let (updates, system_loads) = self.0.system.take();
         let has_changes = !(changes.is_empty() && updates.is_empty());
         let records_of = |owner: &str| self.0.view.of(owner);
@@ -207,6 +211,9 @@ impl Catalog {
         });
         self.0.loads_applied.store(loads, Ordering::Release);
         self.0.system.applied(system_loads);
+        self.0
+            .port_test
+            .send_if_modified(|last| std::mem::replace(last, port_test) != port_test);
         let Some(Applied {
             subjects,
             events,

@@ -241,7 +241,7 @@ pub(super) fn in_words(cause: &Cause) -> String {
                 timeout.as_secs_f64()
             )
         }
-        Cause::Silent { .. } => cause.to_string(),
+        Cause::Silent { .. } | Cause::Stopping => cause.to_string(),
         Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => {
             format!("{by} declares it dead")
         }

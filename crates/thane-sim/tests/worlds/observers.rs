@@ -1,6 +1,8 @@
 //! Observers: how soon a crash and a silent host become known, and which faults must raise no
 //! alarm.
 
+mod ring;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -38,6 +40,14 @@ struct Log {
     packets: u64,
     packet_bytes: u64,
     dials: u64,
+    /// The number of members that have received each user event or query.
+    deliveries: BTreeMap<String, usize>,
+}
+
+impl Log {
+    fn delivered(&mut self, name: &str) {
+        *self.deliveries.entry(name.to_owned()).or_default() += 1;
+    }
 }
 
 impl Observer for Log {
@@ -47,6 +57,8 @@ impl Observer for Log {
             Output::Event(Event::Unreachable(change)) => (Sign::Unreachable, change),
             Output::Event(Event::Reachable(change)) => (Sign::Reachable, change),
             Output::Event(Event::Failed(change)) => (Sign::Failed, change),
+            Output::Event(Event::User(event)) => return self.delivered(&event.name),
+            Output::Event(Event::Query(query)) => return self.delivered(&query.name),
             Output::Dial { .. } | Output::DialSecure { .. } => return self.dials += 1,
             Output::Notice(notice)
                 if notice.kind == "message_dropped" || notice.level == Level::Error =>
@@ -206,6 +218,10 @@ fn observer_counts(world: &Cluster) -> Vec<usize> {
         .collect()
 }
 
+fn set_loss(world: &mut Cluster, share: f64) {
+    world.network_mut().quality.loss = Loss::Uniform(share);
+}
+
 fn blackout(world: &mut Cluster, hosts: &[HostId], span: Duration) {
     world.partition(hosts);
     world.run_for(span);
@@ -312,18 +328,25 @@ fn a_large_process_is_proven_dead_as_soon_as_its_sockets_close() {
 }
 
 #[test]
-fn a_restart_after_a_shutdown_notice_goes_unnoticed() {
+fn a_restart_after_a_shutdown_notice_fails_no_member_even_with_loss() {
     for seed in 0..SEEDS {
-        let mut world = cluster(seed, 8);
-        world.terminate(host(VICTIM));
-        world.run_for(ms(100));
-        start(&mut world, VICTIM);
-        world.run_for(ms(8_000));
-        assert_no_alarm(&world, "a restart");
+        for loss in [0.0, 0.1] {
+            let mut world = cluster(seed, 8);
+            set_loss(&mut world, loss);
+            world.terminate(host(VICTIM));
+            world.run_for(ms(3_000));
+            set_loss(&mut world, 0.0);
+            start(&mut world, VICTIM);
+            world.run_for(ms(8_000));
+            assert!(
+                count(&world, Sign::Failed) == 0 && has_no_marks(&world),
+                "seed {seed}, loss {loss}"
+            );
 
-        // The notice applied only to the previous process.
-        world.crash(host(VICTIM), Crash::Process);
-        assert!(time_until_all_show(&mut world, Sign::Failed) < ms(50));
+            // The notice applied only to the previous process.
+            world.crash(host(VICTIM), Crash::Process);
+            assert!(time_until_all_show(&mut world, Sign::Failed) < ms(50));
+        }
     }
 }
 
@@ -412,18 +435,51 @@ fn a_firewall_that_rejects_traffic_proves_no_crash() {
 }
 
 #[test]
-fn a_process_that_stays_down_after_a_shutdown_notice_fails_by_its_refusals() {
+fn a_process_that_stays_down_after_a_shutdown_notice_is_marked_and_fails_on_serfs_schedule() {
     for seed in 0..SEEDS {
-        let mut world = cluster(seed, 30);
-        world.terminate(host(VICTIM));
-        time_until_all_show(&mut world, Sign::Failed);
-        let first = world
-            .observer()
-            .seen
-            .iter()
-            .find(|seen| seen.sign == Sign::Failed)
-            .unwrap();
-        assert!(first.cause.is_proof(), "seed {seed}: {first:?}");
+        for detector in [Detector::default(), Detector::eager()] {
+            let mut world = cluster_with(seed, 12, |_, config| config.detector = detector);
+            world.terminate(host(VICTIM));
+            assert!(time_until_all_show(&mut world, Sign::Unreachable) < ms(50));
+            assert!(time_until_all_show(&mut world, Sign::Failed) > ms(4_000));
+            assert!(
+                !world
+                    .observer()
+                    .seen
+                    .iter()
+                    .any(|seen| seen.cause.is_proof())
+            );
+        }
+    }
+}
+
+#[test]
+fn a_live_member_that_missed_its_death_notice_refutes_it_with_its_next_probe() {
+    for seed in 0..SEEDS {
+        let mut world = cluster(seed, 8);
+        let dead = thane_wire::gossip::Dead {
+            incarnation: 1,
+            node: "n1",
+            from: "n2",
+        };
+        let mut packet = Vec::new();
+        dead.encode(&mut packet);
+        let from = world.addr(host(2));
+        world.partition(&[host(VICTIM)]);
+        world.command(host(0), |node, now| {
+            node.handle_packet(now, from, packet.into())
+        });
+        world.run_for(ms(700));
+        assert_eq!(count(&world, Sign::Failed), 7);
+
+        world.network_mut().heal();
+        world.run_for(ms(1_100));
+        assert!(
+            world
+                .hosts()
+                .all(|host| world.node(host).unwrap().stats().failed == 0),
+            "seed {seed}"
+        );
     }
 }
 

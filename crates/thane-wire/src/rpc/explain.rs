@@ -65,7 +65,7 @@ impl Explanation {
                     && record.incarnation == self.incarnation
                     && record.kind != "mark-expired"
             })
-            .find(|record| record.kind == "silent");
+            .find(|record| matches!(record.kind.as_str(), "silent" | "stopping"));
         mark.map(|record| record.at_ns)
     }
 }

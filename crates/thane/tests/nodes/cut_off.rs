@@ -337,3 +337,76 @@ async fn a_cluster_that_has_shrunk_is_not_cut_off() {
     .await;
     assert!(restarted.elapsed() < Duration::from_secs(60));
 }
+
+/// Cuts off two balancers from the members with `api`, whose instances are at separate addresses.
+/// Returns each number of instances that the first balancer has seen.
+async fn backends_while_cut_off(tests_ports: bool, is_zone_dead: bool) -> Vec<usize> {
+    let net = Network::new(1);
+    let nodes = cluster(&net, 10, |net, name| {
+        builder(net, name).service_port_tests(tests_ports)
+    })
+    .await;
+    let mut backends = Vec::new();
+    for node in &nodes[1..] {
+        let backend = builder(&net, &format!("api-{}", node.name()))
+            .start()
+            .await
+            .unwrap();
+        let addr = backend.advertise_addr();
+        let service = Service {
+            id: "api".into(),
+            name: "api".into(),
+            address: addr.ip().to_string(),
+            port: addr.port().into(),
+            ..Service::default()
+        };
+        node.services().register(service, &[]).await.unwrap();
+        backends.push(backend);
+    }
+    until("the backends are known", async || {
+        passing(&nodes[0], "api").len() == 9
+    })
+    .await;
+
+    net.partition(names(&nodes[..2]), names(&nodes[2..]));
+    if is_zone_dead {
+        net.partition(names(&nodes[..2]), names(&backends[1..]));
+    }
+    let mut counts = Vec::new();
+    for step in 0..5000 {
+        counts.push(passing(&nodes[0], "api").len());
+        if step == 500 {
+            assert_ne!(
+                nodes[0].services().catalog().freshness(),
+                Freshness::Current
+            );
+            assert_eq!(passing(&nodes[2], "api").len(), 8);
+        }
+        sleep(STEP).await;
+    }
+    counts.dedup();
+    counts
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_side_that_is_cut_off_keeps_running_instances_or_drops_them_in_one_step() {
+    assert_eq!(backends_while_cut_off(true, false).await, [9]);
+    assert_eq!(backends_while_cut_off(true, true).await, [9, 1]);
+    assert_eq!(backends_while_cut_off(false, false).await, [9, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_instance_outlasts_its_agent_only_for_serfs_schedule() {
+    for size in [2, 5] {
+        let net = Network::new(1);
+        let nodes = cluster(&net, size, builder).await;
+        net.crash("n1").await;
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(status(&nodes[0], "n1").await, Some(Status::Failed));
+        assert_eq!(passing(&nodes[0], "n1"), ["n1"]);
+        assert_eq!(web(&nodes[0]).contains(&"n1".to_owned()), size == 2);
+
+        sleep(Duration::from_secs(5)).await;
+        assert!(passing(&nodes[0], "n1").is_empty());
+    }
+}

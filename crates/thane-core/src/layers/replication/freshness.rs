@@ -438,7 +438,9 @@ impl Judge {
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {
         let lost = lost_together(&cx.peer_failures());
         if cx.peers().next().is_some() {
-            let is_minority = lost > 0 && !has_majority(cx, lost, &BTreeSet::new());
+            let unreached = cx.cx.roll_call.unreached.clone();
+            let is_minority =
+                (lost > 0 || !unreached.is_empty()) && !has_majority(cx, lost, &unreached);
             return if is_minority {
                 Reach::Minority
             } else {

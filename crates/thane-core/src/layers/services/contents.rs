@@ -9,6 +9,7 @@ use std::task::Waker;
 use bytes::Bytes;
 use thane_wire::{CollectExt, gossip};
 
+use super::outage::Standing;
 use super::owner::{Change, Dot, Owner, Summary};
 use super::view;
 use crate::api::member::Member;
@@ -261,15 +262,19 @@ impl Contents {
         self.members.keys().cloned().collect()
     }
 
-    pub(super) fn set_silent(&mut self, name: &Arc<str>, is_silent: bool) {
-        if self.doubts.silent.contains(name) == is_silent {
-            return;
+    pub(super) fn set_standing(&mut self, name: &Arc<str>, standing: Standing) {
+        for (set, kind) in [
+            (&mut self.doubts.silent, Standing::Silent),
+            (&mut self.doubts.presumed, Standing::Presumed),
+        ] {
+            if set.contains(name) != (standing == kind) {
+                let set = Arc::make_mut(set);
+                if !set.remove(name) {
+                    set.insert(Arc::clone(name));
+                }
+                self.news.member_changed(name);
+            }
         }
-        let silent = Arc::make_mut(&mut self.doubts.silent);
-        if !silent.remove(name) {
-            silent.insert(Arc::clone(name));
-        }
-        self.news.member_changed(name);
     }
 
     pub(super) fn forget_records(&mut self, name: &Arc<str>) {

@@ -1,20 +1,21 @@
 //! Decides whether a member that failed by silence is really gone, or this node is the one that is
 //! cut off.
 //!
-//! The member list reveals a partition only slowly, because members fail one at a time. A silent
-//! failure therefore counts only once this node has evidence that it still reaches the majority.
-//! Until then, the member is *lost*, and lookups may fall back on its last known services.
+//! A silent failure counts only once this node has evidence that it still reaches the majority.
+//! Until then, the member is *lost*, and lookups may fall back on its last known services. While
+//! the [roll call](crate::context::roll_call) or the first [port test](super::port_test) is
+//! running, lookups stay as they are, so that they change in one step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::port_test::{PortTestResult, PortTests};
 use crate::api::event::{Cause, Event};
 use crate::api::member::State;
-use crate::context::packets::Receiver;
-use crate::context::streams::Purpose;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Quorum, has_majority};
+use crate::util::formulas::suspicion_timeout;
 use crate::util::time::Time;
 
 /// Probe intervals that lost members get to return after a sign that the partition is healing.
@@ -23,8 +24,21 @@ const HEALING_INTERVALS: u32 = 10;
 /// first members of a partition before there is any other sign of it.
 const SIMULTANEOUS_INTERVALS: u32 = 2;
 
+/// Probe intervals that Serf needs, on average, before it suspects a crashed member.
+const DETECTION_INTERVALS: u32 = 2;
 /// Maximum number of missing members that an error message names.
 const NAMED_MEMBERS_MAX: usize = 10;
+
+/// How lookups treat a member's instances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// According to the member's status.
+    Certain,
+    /// They are returned only if there are no others.
+    Silent,
+    /// They are returned although the member does not respond.
+    Presumed,
+}
 
 /// This node's contact with the rest of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,7 +64,10 @@ impl Contact {
             .iter()
             .filter(|(id, entry)| *id != cx.cx.own && entry.is_live())
         {
-            if entry.state == State::Suspect || cx.is_unreachable(&entry.name) {
+            if entry.state == State::Suspect
+                || cx.is_unreachable(&entry.name)
+                || cx.cx.roll_call.unreached.contains(&entry.name)
+            {
                 silent.insert(Arc::clone(&entry.name));
             } else if entry.answered().is_some_and(|answer| answer.at > since) {
                 responsive.insert(Arc::clone(&entry.name));
@@ -78,6 +95,12 @@ impl Contact {
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     lost: BTreeSet<Arc<str>>,
+    /// The members whose agents have crashed, and when their instances go.
+    crashed: BTreeMap<Arc<str>, Time>,
+    /// The live members that have announced their shutdown. Their failure is no sign of a partition.
+    stopping: BTreeSet<Arc<str>>,
+    /// Present while this node is cut off, and while the partition heals.
+    pub(super) port_tests: Option<PortTests>,
     /// The members that were given up most recently, and when.
     dropped: Vec<(Arc<str>, Time)>,
     /// The earliest time at which the lost members may be given up.
@@ -89,11 +112,45 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Whether a member does not respond, although its services may still be running.
-    pub(super) fn is_silent(&self, cx: &LayerContext<'_>, name: &str) -> bool {
+    /// `silent` has the members whose current standing is [`Standing::Silent`].
+    pub(super) fn standing(
+        &self,
+        cx: &LayerContext<'_>,
+        name: &str,
+        silent: &BTreeSet<Arc<str>>,
+    ) -> Standing {
+        if self.crashed.contains_key(name) || self.stopping.contains(name) {
+            return Standing::Silent;
+        }
+        let roll_call = &cx.cx.roll_call;
         let is_out_of_reach =
             self.contact == Contact::Isolated && cx.is_live(name) && *name != *cx.own_name();
-        is_out_of_reach || self.lost.contains(name) || cx.is_unreachable(name)
+        if !(is_out_of_reach
+            || self.lost.contains(name)
+            || cx.is_unreachable(name)
+            || roll_call.unreached.contains(name))
+        {
+            return Standing::Certain;
+        }
+        let result = self.port_tests.as_ref().map(|tests| tests.result);
+        let is_undecided = roll_call.is_running() || result == Some(None);
+        if result == Some(Some(PortTestResult::Open)) || is_undecided && !silent.contains(name) {
+            Standing::Presumed
+        } else {
+            Standing::Silent
+        }
+    }
+
+    /// Keeps the instances of a crashed agent for as long as Serf would have, because they are
+    /// probably still running.
+    pub(super) fn agent_crashed(&mut self, cx: &LayerContext<'_>, name: &Arc<str>) {
+        let interval = cx.config().probe_interval;
+        let suspicion =
+            suspicion_timeout(cx.config().suspicion_mult, cx.cx.table.known(), interval);
+        self.crashed.insert(
+            Arc::clone(name),
+            cx.now() + DETECTION_INTERVALS * interval + suspicion,
+        );
     }
 
     /// Whether there are failed members, but none that may merely be out of reach.
@@ -117,7 +174,13 @@ impl Outage {
         self.dropped
             .retain(|(_, at)| now.since(*at) <= SIMULTANEOUS_INTERVALS * interval);
         match event {
-            Event::Failed(change) if is_silence(&change.cause) => {
+            Event::Unreachable(change) if change.cause == Cause::Stopping => {
+                self.stopping.insert(Arc::clone(&change.member.name));
+                false
+            }
+            Event::Failed(change)
+                if !self.stopping.remove(&change.member.name) && is_silence(&change.cause) =>
+            {
                 self.lost.insert(Arc::clone(&change.member.name));
                 self.due = self.due.max(now);
                 // Otherwise, a review is already scheduled.
@@ -139,11 +202,19 @@ impl Outage {
     /// Returns whether the member was lost.
     fn forget(&mut self, name: &str) -> bool {
         self.dropped.retain(|(other, _)| **other != *name);
+        self.crashed.remove(name);
+        self.stopping.remove(name);
         self.lost.remove(name)
     }
 
-    /// Gives up the lost members if this node reaches the majority. Returns whether any are left.
+    /// Gives up the lost members if this node reaches the majority. Returns whether another review
+    /// is needed.
     pub(super) fn review(&mut self, cx: &mut LayerContext<'_>) -> bool {
+        self.crashed.retain(|_, until| cx.now() < *until);
+        if cx.cx.roll_call.is_running() {
+            return true;
+        }
+
         // No suspicion is shorter, so a response within this time was sent after the latest failure
         // began.
         let window = cx.config().suspicion_mult * cx.config().probe_interval;
@@ -155,7 +226,27 @@ impl Outage {
             Contact::since(cx, since, failed)
         };
         self.decide(cx.now(), contact);
-        !self.lost.is_empty()
+        self.review_port_tests(cx);
+        !self.lost.is_empty() || !self.crashed.is_empty() || self.port_tests.is_some()
+    }
+
+    fn review_port_tests(&mut self, cx: &mut LayerContext<'_>) {
+        let now = cx.now();
+        let unreached = cx.cx.roll_call.unreached.clone();
+        let misses_members = !self.lost.is_empty() || !unreached.is_empty();
+        if misses_members && !has_majority(cx, self.lost.len(), &unreached) {
+            let tests = self.port_tests.get_or_insert(PortTests::new(now));
+            tests.renew(now, cx.live().saturating_sub(unreached.len()));
+            return;
+        }
+        // Members return one at a time, and the first must not get all the traffic.
+        let is_healing = misses_members || !cx.cx.marks.is_empty();
+        let healing_time = HEALING_INTERVALS * cx.config().probe_interval;
+        self.port_tests.take_if(|tests| {
+            !is_healing
+                || tests.result != Some(PortTestResult::Open)
+                || now.since(tests.last_needed) > healing_time
+        });
     }
 
     fn decide(&mut self, now: Time, contact: Contact) {
@@ -180,15 +271,9 @@ impl Outage {
         }
         let cx = &mut *cx.cx;
         let chosen = self.lost.iter().nth(cx.rng.below(self.lost.len()));
-        let Some(id) = chosen.and_then(|name| cx.table.find(name)) else {
-            return;
-        };
-        let purpose = Purpose::Ask {
-            seq: cx.next_seq(),
-            target: cx.table[id].name.clone(),
-            op: None,
-        };
-        cx.dial(cx.table[id].reached_at(), Receiver::Member(id), purpose);
+        if let Some(id) = chosen.and_then(|name| cx.table.find(name)) {
+            cx.rejoin(id, cx.config.tcp_timeout);
+        }
     }
 }
 

@@ -51,9 +51,14 @@ pub enum Change {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Doubts {
-    /// The members that are unreachable, or that have failed while this node may be cut off. A
-    /// member that enters or leaves this set is reported with [`Change::Member`].
+    /// The members that are unreachable, have just crashed, or have failed while this node may be
+    /// cut off. A member that enters or leaves this set is reported with [`Change::Member`].
     pub silent: Arc<BTreeSet<Arc<str>>>,
+    /// The members that do not respond, but whose instances count as reachable.
+    pub presumed: Arc<BTreeSet<Arc<str>>>,
+    /// When this node last requested a [test](super::PortTestResult) of the service ports on both
+    /// kinds of members. `None` unless it is cut off.
+    pub port_test: Option<Time>,
     /// Empty, unless this node has restarted and misses most of its former members, along with
     /// their records. It then names up to ten of them.
     pub missing: Vec<Arc<str>>,

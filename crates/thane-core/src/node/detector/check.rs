@@ -192,6 +192,7 @@ impl FailureDetector {
     /// Starts a check because a probe's connection was refused while its ping was outstanding.
     pub(in crate::node) fn probe_was_refused(&mut self, cx: &mut Context, id: MemberId) {
         if cx.config.detector.refusals
+            && !cx.is_stopping(id)
             && let Some(seq) = self.begin_check(cx, id, Stage::Refused, Self::check_delay(cx, id))
         {
             self.send_indirect_pings(cx, seq, id);

@@ -26,7 +26,7 @@ use crate::util::member_id::MemberId;
 const MARK_INTERVALS_MAX: u32 = 30;
 
 impl FailureDetector {
-    /// Acts on a verification that found only silence.
+    /// Acts on a verification that found only silence, or a closed port after a shutdown notice.
     pub(super) fn conclude_silence(
         &mut self,
         cx: &mut Context,
@@ -35,6 +35,16 @@ impl FailureDetector {
     ) {
         let name = cx.table[id].name.clone();
         let incarnation = cx.table[id].incarnation;
+        if self.observation.is_stopping(id) {
+            // As in a leave message, the member itself is the author.
+            let report = Report {
+                finding: Finding::Unreachable,
+                incarnation,
+                node: &name,
+                from: &name,
+            };
+            return self.mark(cx, id, &report, Cause::Stopping);
+        }
         let own = cx.own_name();
         let is_eager = cx.config.detector.silent_witnesses;
         cx.notice(
@@ -89,9 +99,13 @@ impl FailureDetector {
             return self.refute_mark(cx, from, report);
         }
         if cx.is_observer(id) && report.incarnation >= cx.table[id].incarnation {
-            let cause = Cause::Silent {
-                observers: vec![cx.table.intern(report.from)],
-                via: Path::Packet(from),
+            let cause = if report.from == report.node {
+                Cause::Stopping
+            } else {
+                Cause::Silent {
+                    observers: vec![cx.table.intern(report.from)],
+                    via: Path::Packet(from),
+                }
             };
             self.mark(cx, id, report, cause);
         }
@@ -109,6 +123,9 @@ impl FailureDetector {
         let message = cx.shared(Some(&cx.table[id].name), &encoded(|out| report.encode(out)));
         cx.mark_queue.queue(message, None, None);
         cx.spread_urgently();
+        if cause != Cause::Stopping {
+            cx.start_roll_call(id);
+        }
         let mark = Mark {
             incarnation: report.incarnation,
             by: cx.table.intern(report.from),

@@ -154,6 +154,7 @@ impl FailureDetector {
                     abilities,
                 },
             );
+            cx.enter_gossip_ring(id);
         }
     }
 
@@ -320,6 +321,8 @@ impl FailureDetector {
             }
             cx.emit(id, Event::Reachable, cause.clone());
         }
+        cx.enter_gossip_ring(id);
+        cx.note_reached(id);
         match before {
             State::Dead | State::Forgotten if self.stays_failed_on_return(cx, id) => {
                 cx.record(id, &cause);
@@ -487,6 +490,9 @@ impl FailureDetector {
             return;
         }
         Self::clear_suspicion(cx, id);
+        if cx.config.detector.silent_witnesses && !cause.is_proof() && dead.node != dead.from {
+            cx.start_roll_call(id);
+        }
         let is_crash = cause.is_proof() && cx.observes();
         Self::gossip_dead(
             cx,
@@ -582,6 +588,7 @@ impl FailureDetector {
         self.end_verification(cx, id);
         self.observation.forget(cx, id);
         cx.unmark(id);
+        cx.roll_call.unreached.remove(&name);
     }
 }
 

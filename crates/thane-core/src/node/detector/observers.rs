@@ -14,11 +14,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane_wire::gossip::{Finding, Heartbeat, digest, fingerprint};
+use thane_wire::gossip::{Ack, Heartbeat, fingerprint};
 use thane_wire::packet::Checksum;
+use thane_wire::stream::Role;
 
 use crate::api::output::StreamId;
 use crate::context::packets::Receiver;
+use crate::context::ring::{SUCCESSORS, nearest, position};
 use crate::context::streams::Purpose;
 use crate::context::{Context, LifeState};
 use crate::node::Node;
@@ -30,7 +32,7 @@ use crate::util::member_id::MemberId;
 use crate::util::time::Time;
 
 /// Number of observers of each member.
-pub(in crate::node) const OBSERVERS: usize = 3;
+pub(in crate::node) const OBSERVERS: usize = SUCCESSORS;
 /// Maximum number of observers that a member accepts. There are more than three while members
 /// disagree on the ring.
 pub(in crate::node) const OBSERVERS_MAX: usize = 8;
@@ -82,23 +84,6 @@ struct ExpectedHeartbeat {
     timer: TimerKey,
     period: Duration,
     last: Time,
-}
-
-/// A member's position on the ring. Similar names have similar digests, so the bits are mixed once
-/// more.
-fn position(name: &str) -> u64 {
-    let hash = digest(name.as_bytes());
-    (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
-
-/// Returns the members with the smallest distances, nearest first.
-fn nearest(mut distances: Vec<(u64, MemberId)>) -> Vec<MemberId> {
-    if distances.len() > OBSERVERS {
-        distances.select_nth_unstable(OBSERVERS);
-        distances.truncate(OBSERVERS);
-    }
-    distances.sort_unstable();
-    distances.iter().map(|(_, id)| *id).collect()
 }
 
 /// Returns the members that observe a subject according to this node's ring, which may include this
@@ -172,6 +157,9 @@ impl Observation {
     /// A firewall can refuse new connections, but a crash also closes the idle ones. If a member
     /// has observers, only they can tell the difference.
     pub(super) fn trusts_refusals(&self, cx: &Context, id: MemberId) -> bool {
+        if cx.is_stopping(id) {
+            return false;
+        }
         if let Some(has_exited) = self
             .subjects
             .get(&id)
@@ -318,7 +306,14 @@ impl Observation {
     pub(super) fn note_stopping(&mut self, id: MemberId) {
         if let Some(subject) = self.subjects.get_mut(&id) {
             subject.is_stopping = true;
+            subject.has_exited = Some(false);
         }
+    }
+
+    pub(super) fn is_stopping(&self, id: MemberId) -> bool {
+        self.subjects
+            .get(&id)
+            .is_some_and(|subject| subject.is_stopping)
     }
 }
 
@@ -425,11 +420,14 @@ impl FailureDetector {
         if cx.marks.contains_key(&id) {
             return;
         }
-        let is_closed = ending == Ending::Closed;
-        subject.has_exited = Some(is_closed || subject.is_stopping);
-        if !subject.is_stopping {
-            self.verify(cx, id, is_closed.then_some(ending));
-        }
+        subject.is_stopping |= ending == Ending::Announced;
+        let ending = if subject.is_stopping {
+            Ending::Announced
+        } else {
+            ending
+        };
+        subject.has_exited = Some(ending == Ending::Closed);
+        self.verify(cx, id, (ending != Ending::Broken).then_some(ending));
     }
 }
 
@@ -439,9 +437,18 @@ impl Node {
     /// restart.
     pub fn handle_stopping(&mut self, now: Time) {
         self.input(now, |node| {
-            let own = node.cx.own;
-            for (observer, _) in &node.detector.observation.observers {
-                node.cx.report(*observer, own, Finding::Stopping);
+            // Any data is a notice. Unlike a packet, it cannot be lost or arrive after the close.
+            let notice = encoded(|out| {
+                Ack {
+                    seq: 0,
+                    payload: None,
+                }
+                .encode(out);
+            });
+            for (_, stream) in &node.detector.observation.observers {
+                if node.cx.streams.contains_key(stream) {
+                    node.cx.write(*stream, Role::Acceptor, &notice);
+                }
             }
         });
     }

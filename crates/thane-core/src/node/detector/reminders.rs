@@ -7,6 +7,7 @@ use thane_wire::gossip::{Dead, Suspect};
 
 use crate::api::member::{State, Status};
 use crate::context::Context;
+use crate::membership::capabilities::Capabilities;
 use crate::node::detector::FailureDetector;
 use crate::util::member_id::MemberId;
 
@@ -50,6 +51,32 @@ impl FailureDetector {
             Self::gossip_suspect(cx, id, &suspect);
         }
         Self::send_accusation(cx, id, to);
+    }
+
+    /// Notifies the failed member at this address, if there is one, because it is evidently alive.
+    pub(in crate::node) fn remind_failed_sender(&mut self, cx: &mut Context, from: SocketAddr) {
+        let sender = cx.table.failed().iter().copied().find(|id| {
+            let entry = &cx.table[*id];
+            entry.reached_at() == from && !entry.is_live() && !cx.is_from_another(&entry.name)
+        });
+        if let Some(id) = sender
+            && cx.observes()
+            && self.may_remind(cx, id)
+        {
+            Self::send_accusation(cx, id, from);
+        }
+    }
+
+    /// Like [`Self::remind_failed_sender`], for a member that no packet would reach.
+    pub(in crate::node) fn rejoin_without_udp(&mut self, cx: &mut Context, name: &str) {
+        if let Some(id) = cx.table.find(name)
+            && cx.table[id].state == State::Dead
+            && cx.table[id].status == Some(Status::Failed)
+            && cx.table[id].abilities.has(Capabilities::NO_UDP)
+            && self.may_remind(cx, id)
+        {
+            cx.rejoin(id, cx.config.tcp_timeout);
+        }
     }
 
     /// Notifies a member that this node considers it suspect, dead or left.

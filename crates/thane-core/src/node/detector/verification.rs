@@ -50,6 +50,8 @@ const REDIALS_MAX: u32 = 4;
 pub(in crate::node) enum Ending {
     /// The peer closed it, as its kernel does when the process dies.
     Closed,
+    /// The peer sent a shutdown notice.
+    Announced,
     /// It was reset or timed out, which a firewall can cause too.
     Broken,
     /// It was never accepted, because the port is closed.
@@ -199,6 +201,9 @@ impl FailureDetector {
     /// Verifies a member whose probe has failed, in case it has no observers yet or they have
     /// failed with it.
     pub(super) fn verify_probed(&mut self, cx: &mut Context, name: &str) {
+        if let Some(id) = cx.table.find(name) {
+            cx.start_roll_call(id);
+        }
         let has_room = cx.observes() && self.verifications.len() < VERIFICATIONS_MAX;
         let target = cx
             .table
@@ -246,6 +251,7 @@ impl FailureDetector {
             return;
         };
         if rounds.started > 0 {
+            cx.start_roll_call(id);
             // The subject's other observers may have failed with it, or be behind the same broken
             // link.
             if rounds.witnesses.len() >= WITNESSES_MAX {
@@ -365,7 +371,7 @@ impl FailureDetector {
         match (report.finding, rounds) {
             (Finding::Missing, _) => self.witness(cx, id, sender),
             (Finding::Stopping, rounds) if sender == id => {
-                // The notice can arrive just after the end of the connection.
+                // Earlier releases send a packet, which can arrive after the end of the connection.
                 if let Some(rounds) = rounds {
                     rounds.ending = None;
                 }
@@ -462,6 +468,9 @@ impl FailureDetector {
                 verification.dial(cx, id);
             }
             return;
+        }
+        if self.observation.is_stopping(id) {
+            return self.conclude_silence(cx, id, Vec::new());
         }
         if std::mem::replace(&mut verification.is_refused, true) {
             return;

@@ -9,8 +9,8 @@ use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
 use crate::context::packets::Receiver;
-use crate::context::queues::parts;
-use crate::gossip::broadcast_queue::{Message, PART_BYTES};
+use crate::context::queues::{bytes_of, parts};
+use crate::gossip::broadcast_queue::Message;
 use crate::layer::registry::Layers;
 use crate::node::detector::FailureDetector;
 use crate::node::dissemination::Dissemination;
@@ -44,14 +44,6 @@ impl GossipClock {
             _ => 0,
         }
     }
-}
-
-/// The number of bytes that these messages occupy in a packet.
-fn bytes_of(messages: &[Arc<Message>]) -> usize {
-    messages
-        .iter()
-        .map(|message| PART_BYTES + message.len())
-        .sum()
 }
 
 /// Returns whether both slices point to the same messages in the same order.

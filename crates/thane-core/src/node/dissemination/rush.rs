@@ -19,7 +19,6 @@
 
 use thane_wire::limits::COMPOUND_PARTS_MAX;
 
-use crate::api::member::State;
 use crate::context::Context;
 use crate::context::queues::{CALM_MAX, Queue, parts};
 use crate::context::send_rate::RUSH_GAP;
@@ -104,9 +103,15 @@ impl Dissemination {
         let mut sends = 0;
         let room = cx.packet_room();
         for _ in 0..PACKETS_MAX {
-            let to = cx.table.choose(&mut cx.rng, members, |id, entry| {
-                id != own && matches!(entry.state, State::Alive | State::Suspect)
-            });
+            let mut to = cx.successors().to_vec();
+            let random = if cx.ring.has_outsiders {
+                members
+            } else {
+                members.saturating_sub(to.len())
+            };
+            to.extend(cx.table.choose(&mut cx.rng, random, |id, entry| {
+                id != own && entry.is_live() && !to.contains(&id)
+            }));
             if to.is_empty() || sends + to.len() > sends_max.max(to.len()) {
                 break;
             }

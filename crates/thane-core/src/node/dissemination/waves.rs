@@ -6,6 +6,8 @@
 //! queues, so no message is sent more often than with rounds alone. Updates that arrive between two
 //! waves share the packets of the next wave.
 //!
+//! The first wave also goes to the successors on the [ring](crate::context::ring).
+//!
 //! Accusations are excluded, since the accused needs time to refute.
 
 use crate::api::member::State;
@@ -31,7 +33,7 @@ impl Dissemination {
         if !cx.spread.is_wanted || cx.spread.is_set {
             return;
         }
-        if !Self::gossip_is_wanted(cx, layers) {
+        if !Self::gossip_is_wanted(cx, layers) && !cx.ring.has_pending() {
             cx.spread.is_wanted = false;
             cx.spread.is_urgent = false;
             return;
@@ -52,7 +54,7 @@ impl Dissemination {
         if !cx.gossip_must_wait() {
             Self::wave(cx, layers);
         }
-        cx.spread.is_wanted = Self::is_behind(cx, layers);
+        cx.spread.is_wanted = Self::is_behind(cx, layers) || cx.ring.has_pending();
         // Urgency ends when no member is left to send to, as with a mark among members that do not
         // understand it.
         cx.spread.is_urgent &= cx.spread.is_wanted && cx.spread.knowing.len() + 1 < cx.table.live();
@@ -69,6 +71,9 @@ impl Dissemination {
 
     fn wave(cx: &mut Context, layers: &mut Layers) {
         cx.counters.extra_gossip_rounds += 1;
+        if cx.send_along_ring() && !Self::is_behind(cx, layers) {
+            return;
+        }
         let own = cx.own;
         let knowing = std::mem::take(&mut cx.spread.knowing);
         let mut receivers = cx.choose_near(cx.config.gossip_nodes, |id, entry| {

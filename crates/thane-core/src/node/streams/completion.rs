@@ -195,7 +195,7 @@ impl Node {
         if let Some(op) = op {
             self.advance_join_queue();
             self.join_exchange_finished(op, stream.peer, result);
-        } else if reconnected {
+        } else if reconnected && !self.cx.quiet_rejoins.remove(&stream.peer) {
             // Differs from Serf: it sends no join intent after a reconnect, so peers may keep
             // listing the member as left.
             self.serf.send_join_intent(&mut self.cx);

@@ -374,6 +374,8 @@ keys! {
         "Do not estimate round-trip times.";
     DISABLE_NEAR_FIRST: Bool = "disable_near_first", flag(Gossip, "disable-near-first") =>
         "Gossip with all members equally, instead of preferring nearby members.";
+    DISABLE_PORT_TESTS: Bool = "disable_port_tests" =>
+        "While cut off, do not connect to lost instances to find out whether they are running.";
     DISABLE_TOPICS: Bool = "disable_topics", flag(Storage, "disable-topics") =>
         "Do not participate in topics.";
     TOPIC_MEMORY: PositiveInt = "topic_memory", flag(Storage, "topic-memory") =>

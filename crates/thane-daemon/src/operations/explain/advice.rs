@@ -125,6 +125,9 @@ fn silent(member: &Member, evidence: &[Evidence]) -> Option<String> {
     let current = evidence.iter().rev();
     let mut current = current
         .take_while(|it| it.incarnation == member.incarnation && it.cause != Cause::MarkExpired);
+    if current.clone().any(|piece| piece.cause == Cause::Stopping) {
+        return Some("Its agent was stopped without leaving, as in a restart. If it does not return, check its log.".to_owned());
+    }
     current.any(|piece| matches!(piece.cause, Cause::Silent { .. })).then(|| {
         format!(
             "Its observers got no response from {} over UDP or TCP: the host is down, frozen or \

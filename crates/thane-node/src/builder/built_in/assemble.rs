@@ -25,6 +25,7 @@ pub(in crate::builder) fn start(
         core,
         stores,
         services,
+        tests_ports,
         operator,
         storage,
         identity,
@@ -51,7 +52,7 @@ pub(in crate::builder) fn start(
         // A node without seeds counts as loaded from the start, so put the restored records in the
         // catalog now.
         catalog.refresh();
-        tokio::spawn(catalog.follow());
+        tokio::spawn(catalog.follow_and_test(Arc::downgrade(&node.inner), tests_ports));
     }
     if let Some(access) = node.access() {
         access.serve_fleet();

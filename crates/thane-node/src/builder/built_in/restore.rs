@@ -30,6 +30,7 @@ pub(in crate::builder) struct Restored {
     /// The node's own store, the store that all cells share, and the system store.
     pub(super) stores: [kv::View; 3],
     pub(super) services: services::View,
+    pub(super) tests_ports: bool,
     pub(super) operator: Option<operator::View>,
     pub(super) storage: Option<Box<dyn Storage>>,
     pub(super) identity: Option<(Admission, Tls)>,
@@ -129,6 +130,7 @@ impl Builder {
             core,
             stores,
             services,
+            tests_ports: !settings.skips_port_tests,
             operator,
             storage,
             identity,

@@ -377,6 +377,11 @@ impl Index {
         let is_live = member.status.is_live();
         let (health, output) = if is_live && !self.doubts.silent.contains(&member.name) {
             (Health::Passing, "Agent alive and reachable")
+        } else if self.doubts.presumed.contains(&member.name) {
+            (
+                Health::Passing,
+                "Agent unreachable; kept because this agent is cut off",
+            )
         } else {
             (Health::Critical, "Agent not live or unreachable")
         };

@@ -218,3 +218,33 @@ fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
         assert!(has_healed(&world), "seed {seed}");
     }
 }
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
+fn a_small_side_is_stale_within_ten_seconds_at_any_size() {
+    for (size, side) in [(30, 1), (30, 12), (300, 1), (300, 100)] {
+        let mut world = World::new(1, Quality::good());
+        for number in 0..size {
+            let config = Config::lan(format!("n{number}"), world.next_addr());
+            world.add_host(Config {
+                services: true,
+                compression: false,
+                ..config
+            });
+        }
+        let hosts: Vec<_> = world.hosts().collect();
+        world.start_as_cluster(&hosts);
+        world.run_for(MINUTE);
+        assert!(all_current(&world, &hosts));
+
+        world.partition(&hosts[..side]);
+        world.run_for(Duration::from_secs(10));
+        assert!(
+            hosts[..side]
+                .iter()
+                .all(|host| freshness(&world, *host) != Freshness::Current),
+            "{side} of {size}"
+        );
+        assert!(all_current(&world, &hosts[side..]), "{side} of {size}");
+    }
+}

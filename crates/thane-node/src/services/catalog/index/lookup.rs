@@ -1,8 +1,8 @@
 //! The rule that silence never empties a result. Every entrance selects its instances here.
 //!
-//! A member is *silent* while it is unreachable, or has failed while this member may be the one
-//! that is cut off. Its node check is critical, so lookups prefer other instances. A lookup that
-//! finds no others *keeps* the silent instances, with a passing node check.
+//! A member is *silent* while it is unreachable, has just crashed, or has failed while this member
+//! may be the one that is cut off. Its node check is critical, so lookups prefer other instances. A
+//! lookup that finds no others *keeps* the silent instances, with a passing node check.
 
 use std::borrow::Cow;
 use std::sync::Arc;
