@@ -74,6 +74,9 @@ pub struct Manifest {
     /// Whether the backup was taken without contacting the voters, in which case it may be missing
     /// acknowledged writes.
     pub stale: bool,
+    /// The ID of the cluster's log, followed by those that it has replaced.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<String>,
 }
 
 /// A key of the store.
@@ -130,6 +133,7 @@ impl Manifest {
             cell: node.cells().own().map(|cell| cell.name.clone()),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             stale: false,
+            logs: Vec::new(),
         }
     }
 

@@ -37,6 +37,7 @@ const REVISION_MIN: u64 = 10_u64.pow(13);
 /// The subcommands, sorted by name.
 pub const COMMANDS: &[Command] = &[
     Command::new(add_flags, add),
+    Command::new(adopt_flags, adopt),
     Command::new(recover_flags, recover),
     Command::new(remove_flags, remove),
     Command::new(resize::flags, resize::run),
@@ -217,6 +218,31 @@ pub(super) fn add(parsed: &Parsed, output: &mut Output) -> CommandResult {
     Ok(())
 }
 
+fn adopt_flags() -> FlagSet {
+    with_connection(FlagSet::new(
+        "voters adopt [flags] ID",
+        "Admit the members of another Raft log",
+        "Lets the members of another Raft log join this cluster, once that log has no quorum. \
+         'thane doctor' shows the ID of a refused member's log. They bring their store and topics \
+         along, including deletions, and set their consistent keys aside.\n\
+         \n\
+         This cannot be undone. Never adopt the log of a drill or of a copy.",
+    ))
+    .mixed()
+}
+
+fn adopt(parsed: &Parsed, output: &mut Output) -> CommandResult {
+    if parsed.args().len() != 1 {
+        return Err(Failure::Usage("Expected one log ID."));
+    }
+    change(
+        parsed,
+        output,
+        "adopt",
+        "Adopted log {}. Its members join when they next try their seeds.",
+    )
+}
+
 pub(super) fn remove_flags() -> FlagSet {
     with_key_file(with_connection(FlagSet::new(
         "voters remove [flags] MEMBER",
@@ -273,8 +299,7 @@ pub(super) fn recover_flags() -> FlagSet {
         "Restart from a single voter after the quorum is permanently lost",
         "Makes the voter with this -data-dir the only voter, after a majority of the voters has \
          been permanently lost. Stop its agent first. Entries that only the other voters had are \
-         lost. Before you restart any other former voter, delete 'order.redb' from its -data-dir; \
-         otherwise two voters could commit conflicting entries.\n\
+         lost. The other former voters set their logs aside when they meet this one.\n\
          \n\
          With -look, only shows this voter's last entry. Recover the voter whose last entry is the \
          highest.\n\
@@ -290,7 +315,7 @@ pub(super) fn recover_flags() -> FlagSet {
     )
     .flag(
         FORCE,
-        "Recover a voter even if another cluster seems to have replaced its own.",
+        "Recover a voter even if another cluster seems to have replaced its own, or its log was set aside.",
     )
     .flag(LOOK, "Show the last entry, and change nothing.")
     .flag(

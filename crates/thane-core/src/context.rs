@@ -14,6 +14,7 @@ mod evidence;
 pub(crate) mod fleet;
 pub(crate) mod held;
 pub(crate) mod identities;
+pub(crate) mod log;
 mod members;
 pub(crate) mod near;
 pub(crate) mod observers;
@@ -110,6 +111,7 @@ pub(crate) struct Context {
     pub(crate) has_seeds: bool,
     pub(crate) search: search::Search,
     pub(crate) fleet: Fleet,
+    pub(crate) log: log::LogState,
     /// Members that failed or left during this input, so that queries stop waiting for them.
     pub(crate) gone: Vec<Arc<str>>,
     /// Membership changes that layers receive at the end of the input. `None` without layers.
@@ -209,6 +211,7 @@ impl Context {
             has_seeds: false,
             search: search::Search::default(),
             fleet: Fleet::default(),
+            log: log::LogState::default(),
             counters: Counters::default(),
             measurements: None,
             notice_limit: NoticeLimit::default(),

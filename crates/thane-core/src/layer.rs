@@ -176,6 +176,10 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
         Vec::new()
     }
 
+    /// Called when this node's [log](crate::cluster_log) has changed.
+    #[doc(hidden)]
+    fn log_changed(&mut self, _cx: &mut LayerContext<'_>) {}
+
     /// Returns the cluster's Raft log, if this layer knows it.
     #[doc(hidden)]
     fn raft_log(&self) -> Option<RaftLog> {

@@ -90,6 +90,7 @@
 //! | `replication`, [`stop`] | shared by the replicated layers: rumor mongering, anti-entropy, a journal |
 
 mod api;
+pub mod cluster_log;
 mod compat;
 mod config;
 mod context;

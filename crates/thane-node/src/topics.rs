@@ -26,6 +26,7 @@
 pub mod authority;
 #[doc(hidden)]
 pub mod batches;
+pub mod cluster_log;
 mod combining;
 mod history;
 mod notifications;

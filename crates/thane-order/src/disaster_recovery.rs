@@ -8,14 +8,12 @@ use thane_wire::wire;
 use crate::disk::{Store as _, Write};
 use crate::forms::encode;
 use crate::log::{PURGED, VOTE};
-use crate::recovery::{RECOVERED_TERM_MIN, open_existing, sole_member};
+use crate::recovery::{open_existing, sole_member};
+use crate::replaced::{StoredLog, next_term};
 use crate::sequencer::Sequencer;
 use crate::service::has_members;
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote, leader_id};
-
-/// The first term of the new log. The lost log's last term is unknown, but lower than this.
-const TERM: u64 = RECOVERED_TERM_MIN;
 
 /// Starts a new log after all voters have lost their disks, with this directory's voter as the only
 /// voter. Its member must not be running.
@@ -34,7 +32,9 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
                 .to_owned(),
         );
     }
-    let log_id = LogId::new(leader_id(TERM, own), 0);
+    // This counts as a recovery of the log that the member remembers.
+    let term = next_term(StoredLog::open(folder)?.as_ref());
+    let log_id = LogId::new(leader_id(term, own), 0);
     let members = StoredMembership::new(Some(log_id), sole_member(own, name));
     let meta = SnapshotMeta {
         last_log_id: Some(log_id),
@@ -50,7 +50,7 @@ pub fn begin_anew(folder: &Path, name: &str, reserved: u64) -> Result<(), String
     let rows = [
         (SNAPSHOT, wire::encode(&snapshot).into()),
         (PURGED, encode(&Some(log_id))),
-        (VOTE, encode(&Vote::new(TERM, own))),
+        (VOTE, encode(&Vote::new(term, own))),
     ];
     let of_group = |group| {
         rows.clone()

@@ -65,6 +65,7 @@ mod network;
 mod predecessor;
 mod raft_group;
 mod recovery;
+mod replaced;
 mod restore;
 mod revisions;
 mod roles;
@@ -89,6 +90,7 @@ pub use self::disaster_recovery::begin_anew;
 use self::group_state::GroupState;
 pub use self::raft_group::superseded::has_obsolete_log;
 pub use self::recovery::{Recovered, mark_replaced, recover, seems_replaced, voter_name};
+pub use self::replaced::REPLACED_DIRECTORY;
 use self::types::{Setup, VoterRequest, VoterResponse};
 
 /// Decodes arbitrary bytes as each type that voters exchange, for fuzzing. Anything that decodes

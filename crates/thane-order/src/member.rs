@@ -11,6 +11,7 @@ use thane::calls::{Call, CallError};
 use thane::consistent::Replica;
 use thane::identity::Role;
 use thane::topics::authority::{Answer, Card, Question, Reply, Request, VoterStatus};
+use thane::topics::cluster_log::{ClusterLog, LogCommand};
 use thane::{CommandError, Error, Host, Node, Status};
 use tokio::sync::mpsc;
 
@@ -100,6 +101,20 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// The listed members whose release cannot apply a new capacity of the consistent keys.
     fn members_with_fixed_capacity(&self) -> impl Future<Output = BTreeSet<String>> + Send {
         future::ready(BTreeSet::new())
+    }
+
+    /// The log that the member belongs to.
+    fn cluster_log(&self) -> impl Future<Output = Option<ClusterLog>> + Send {
+        future::ready(None)
+    }
+
+    fn command_log(&self, _command: LogCommand) -> impl Future<Output = ()> + Send {
+        future::ready(())
+    }
+
+    /// The names of the live members.
+    fn peers(&self) -> impl Future<Output = Vec<String>> + Send {
+        future::ready(Vec::new())
     }
 
     /// The number of joins that failed because the peer belongs to another cluster.
@@ -293,6 +308,23 @@ impl Member for Node {
 
     async fn members_with_fixed_capacity(&self) -> BTreeSet<String> {
         Self::members_with_fixed_capacity(self).await
+    }
+
+    async fn cluster_log(&self) -> Option<ClusterLog> {
+        Self::cluster_log(self).await
+    }
+
+    async fn command_log(&self, command: LogCommand) {
+        Self::command_log(self, command).await;
+    }
+
+    async fn peers(&self) -> Vec<String> {
+        self.members()
+            .await
+            .iter()
+            .filter(|it| it.status == Status::Alive)
+            .map(|it| it.name.to_string())
+            .collect()
     }
 
     async fn refused_joins(&self) -> u64 {

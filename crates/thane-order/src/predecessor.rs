@@ -71,18 +71,7 @@ pub(crate) async fn discard_unused_log<M: Member>(
     if superseded.is_empty() {
         return Ok(false);
     }
-    let deadline = Instant::now() + CLOSE_TIMEOUT;
-    let content = loop {
-        let folder = folder.to_owned();
-        match member
-            .offload(move || File::open(&folder).map(|mut file| file.read()))
-            .await
-        {
-            Ok(content) => break content?,
-            Err(problem) if Instant::now() >= deadline => return Err(problem),
-            Err(_in_use) => sleep(CLOSE_CHECK_INTERVAL).await,
-        }
-    };
+    let content = read_when_closed(member, folder).await?;
     if !is_unused(&content) {
         return Ok(false);
     }
@@ -96,6 +85,25 @@ pub(crate) async fn discard_unused_log<M: Member>(
     })?;
     tracing::warn!(target: "thane::order", kind = "order_log_discarded", "discarded this voter's new and unused log, because other members remember an earlier one");
     Ok(true)
+}
+
+/// Reads a stopped voter's disk, once its thread has closed the file.
+pub(crate) async fn read_when_closed<M: Member>(
+    member: &M,
+    folder: &Path,
+) -> Result<Content, DiskError> {
+    let deadline = Instant::now() + CLOSE_TIMEOUT;
+    loop {
+        let folder = folder.to_owned();
+        match member
+            .offload(move || File::open(&folder).map(|mut file| file.read()))
+            .await
+        {
+            Ok(content) => return content,
+            Err(problem) if Instant::now() >= deadline => return Err(problem),
+            Err(_in_use) => sleep(CLOSE_CHECK_INTERVAL).await,
+        }
+    }
 }
 
 /// Whether a disk has a log in which nothing was ever proposed.

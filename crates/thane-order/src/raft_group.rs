@@ -2,6 +2,7 @@
 //! voter leads.
 
 mod access_control;
+mod binding;
 mod callbacks;
 mod client_write;
 mod compaction;
@@ -96,6 +97,8 @@ pub(crate) struct RaftGroup<M: Member> {
     member: M,
     pub(crate) own: DiskId,
     disk: Disk,
+    /// The member's log when it last matched this voter's.
+    bound: Mutex<Option<thane::topics::cluster_log::LogId>>,
     log: Log,
     pub(crate) raft: Raft<TypeConfig, StateMachine<M>>,
     shared: Arc<SharedState>,
@@ -232,6 +235,7 @@ impl<M: Member> RaftGroup<M> {
             callers: Callers::default(),
             keys: KeysState::default(),
             extensions: Mutex::default(),
+            bound: Mutex::new(crate::replaced::binding(content).map(|log| log.id)),
             confirmations: Confirmations::default(),
             snapshots: Snapshots::default(),
             admission: Admission::default(),

@@ -12,14 +12,12 @@ use crate::disk::{Content, File, Store as _, Write};
 use crate::disk_error::DiskError;
 use crate::forms::{decode, encode};
 use crate::log::{COMMITTED, PURGED, VOTE};
+pub(crate) use crate::replaced::RECOVERED_TERM_MIN;
+use crate::replaced::{self, StoredLog};
 use crate::sequencer::Sequencer;
 use crate::service::{SETUP, has_members, identity, identity_row, random_disk_id};
 use crate::state_machine::{SNAPSHOT, StoredSnapshot};
 use crate::types::{DiskId, Entry, LogId, Membership, SnapshotMeta, Vote, leader_id};
-
-/// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any
-/// term that a lost voter may have started.
-pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
 
 /// The row with the ID of a disk that was restored from an older copy.
 pub(crate) const REVERTED: &str = "reverted";
@@ -53,13 +51,28 @@ pub(crate) fn open_existing(folder: &Path) -> Result<(File, Content, (DiskId, u3
 /// Makes the voter in this data directory the only voter of its groups. Its member must not be
 /// running. Entries that it does not have are lost.
 ///
-/// Voters that return with their old data stop as soon as they reach the recovered voter. Until
+/// If the voter has set its log aside and has no other, that log is recovered.
+///
+/// Voters that return with their old data stop as soon as they meet a member of the new log. Until
 /// then, two of them can form a quorum and continue the old log.
 ///
 /// # Errors
 /// If the directory contains no voter data, or the data cannot be modified.
 pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, String> {
+    if let Some(place) = replaced::last_set_aside(folder) {
+        if dry_run {
+            return recover(&place, name, true);
+        }
+        replaced::bring_back(&place, folder)
+            .map_err(|error| format!("cannot move {} back: {error}", place.display()))?;
+    }
+    let former_name = voter_name(folder).unwrap_or_else(|| name.to_owned());
     let (mut file, content, (own, groups)) = open_existing(folder)?;
+    let stored = if dry_run {
+        None
+    } else {
+        StoredLog::open(folder)?
+    };
     if lacks_snapshot(&content, groups).map_err(|error| format!("the data is damaged: {error}"))? {
         return Err(format!(
             "{} is missing some committed entries; recover from a different voter",
@@ -67,17 +80,33 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
         ));
     }
     let mut last = Vec::new();
+    let mut recoveries = None;
     let mut writes = Vec::new();
     for group in 0..groups {
-        let sole_voter = sole_voter(&content, group, own, name);
-        let (end, changes) = sole_voter
+        let sole_voter = sole_voter(
+            &content,
+            group,
+            (own, name),
+            replaced::next_term(stored.as_ref()),
+        );
+        let (id, changes) = sole_voter
             .map_err(|error| format!("the data is damaged: {error}"))?
             .ok_or_else(|| format!("{} contains no committed entries", folder.display()))?;
-        last.push(end);
+        last.push(id.index - 1);
+        recoveries.get_or_insert(id.leader_id.term / RECOVERED_TERM_MIN);
         writes.extend(changes);
     }
     if !dry_run {
         file.commit(&writes)?;
+    }
+    if let Some((stored, recoveries)) = stored.zip(recoveries) {
+        // The agent must not start under the old ID, in case this directory is a copy.
+        let current = &stored.row.log;
+        let log = replaced::binding(&content)
+            .filter(|bound| bound.id != current.id)
+            .unwrap_or_else(|| current.clone());
+        let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
+        stored.replace(log.recovered(former_name, recoveries, tie_break))?;
     }
     Ok(Recovered { last })
 }
@@ -107,7 +136,8 @@ pub fn voter_name(folder: &Path) -> Option<String> {
 /// member, since it last had a quorum. [`recover`] would then probably give locks two holders.
 /// Returns `false` if the log cannot be read; [`recover`] reports why.
 pub fn seems_replaced(folder: &Path) -> bool {
-    open_existing(folder).is_ok_and(|(_, content, _)| is_refused(&content))
+    replaced::last_set_aside(folder).is_some()
+        || open_existing(folder).is_ok_and(|(_, content, _)| is_refused(&content))
 }
 
 /// Records that the stopped voter in this data directory [seems replaced](seems_replaced).
@@ -207,14 +237,14 @@ pub(crate) fn sole_member(own: DiskId, name: &str) -> Membership {
     BTreeMap::from([(own, BasicNode::new(name))]).into()
 }
 
-/// Returns the index of a group's last entry, and the writes that make this disk its only voter.
+/// Returns the ID of the entry that makes this disk a group's only voter, and the writes for it.
 /// Returns `None` if the log is empty.
 fn sole_voter(
     content: &Content,
     group: u32,
-    own: DiskId,
-    name: &str,
-) -> Result<Option<(u64, Vec<Write>)>, DecodeError> {
+    (own, name): (DiskId, &str),
+    term_min: u64,
+) -> Result<Option<(LogId, Vec<Write>)>, DecodeError> {
     let purged = content.log_id(group, PURGED)?;
     let last = content.entries(group).next_back();
     let last = match last {
@@ -228,7 +258,7 @@ fn sole_voter(
         .map(decode::<Vote>)
         .transpose()?
         .map_or(0, |vote| vote.leader_id.term);
-    let term = vote.max(last.leader_id.term) + RECOVERED_TERM_MIN;
+    let term = (vote.max(last.leader_id.term) + RECOVERED_TERM_MIN).max(term_min);
     let index = last.index + 1;
     let entry = Entry {
         log_id: LogId::new(leader_id(term, own), index),
@@ -246,5 +276,5 @@ fn sole_voter(
             value: encode(&Vote::new(term, own)),
         },
     ];
-    Ok(Some((last.index, writes)))
+    Ok(Some((entry.log_id, writes)))
 }

@@ -11,6 +11,7 @@ use openraft::BasicNode;
 use thane::topics::authority::{
     Answer, GROUPS_MAX, LOST_LOG, Question, Reply, Request, VoterStatus,
 };
+use thane::topics::cluster_log::LogCommand;
 use thane::{CollectExt, Host};
 use thane_wire::wire;
 use tokio::task::JoinSet;
@@ -24,6 +25,7 @@ use crate::network::{VoterNetwork, service};
 use crate::predecessor;
 use crate::raft_group::{RaftGroup, is_voter_elsewhere};
 use crate::recovery::reset_incomplete_disk;
+use crate::replaced::{self, REPLACED};
 use crate::state_machine::SNAPSHOT;
 use crate::types::{ANY_DISK, DiskId, LOG_VERSION, Setup, VoterRequest, VoterResponse};
 
@@ -35,6 +37,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How often voters look for each other before they bootstrap the groups.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const RPC_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum number of other members whose settings are checked before a log is started.
+const ASKED_MAX: usize = 64;
 
 /// An open disk and its contents.
 pub(crate) struct OpenDisk {
@@ -136,6 +140,9 @@ pub(crate) async fn run<M: Member>(
     mut disk: Option<OpenDisk>,
     opened: OpenToken,
 ) {
+    member
+        .command_log(LogCommand::ExpectVoters(setup.voters.clone()))
+        .await;
     loop {
         let open_disk = match disk.take() {
             Some(disk) => disk,
@@ -152,11 +159,33 @@ pub(crate) async fn run<M: Member>(
         let problem = run_groups(&member, open_disk).await;
         let problem = match predecessor::discard_unused_log(&member, folder, groups).await {
             Ok(true) => continue,
+            Ok(false) if problem == REPLACED => match set_log_aside(&member, folder).await {
+                Ok(()) => continue,
+                Err(error) => error.to_string(),
+            },
             Ok(false) => problem,
             Err(error) => error.to_string(),
         };
         explain_and_wait(&member, groups, &problem).await;
     }
+}
+
+async fn set_log_aside<M: Member>(member: &M, folder: &Path) -> Result<(), DiskError> {
+    predecessor::read_when_closed(member, folder).await?;
+    let directory = folder.to_owned();
+    let moved = member
+        .offload(move || replaced::set_aside(&directory))
+        .await;
+    let place = moved.map_err(|error| {
+        DiskError::Io(
+            "cannot set the replaced Raft log aside".to_owned(),
+            error.into(),
+        )
+    })?;
+    tracing::warn!(target: "thane::order", kind = "order_log_set_aside",
+        "{REPLACED}, and has set its own aside in {}; to make it a voter again, run \
+         'thane voters add {}'", place.display(), member.name());
+    Ok(())
 }
 
 /// Opens the disk. A member that is not a voter first waits for a voter's invitation. Returns
@@ -249,6 +278,7 @@ pub(crate) async fn run_groups<M: Member>(member: &M, disk: OpenDisk) -> String 
     drop(content);
     let mut failures = JoinSet::new();
     failures.spawn(predecessor::discovered(raft_groups.clone()));
+    failures.spawn(Arc::clone(&raft_groups[0]).replaced());
     for raft_group in &raft_groups {
         let raft_group = Arc::clone(raft_group);
         failures.spawn(async move { raft_group.failed().await });
@@ -280,7 +310,11 @@ enum PastOrder {
 impl PastOrder {
     async fn find<M: Member>(member: &M, groups: &[u32]) -> Self {
         let mut is_certain = true;
-        let mut highest = None;
+        let mut highest = member
+            .cluster_log()
+            .await
+            .filter(|_| groups.contains(&0))
+            .map(|_| 0);
         for group in groups.iter().copied() {
             if let Ok(Reply::Past(past)) = member.tell_topics(Request::Past(group)).await {
                 is_certain &= past.is_certain;
@@ -322,6 +356,41 @@ async fn successors<M: Member>(member: &M, setup: &Setup) -> Option<String> {
         .iter()
         .all(|voter| !setup.voters.contains(voter))
         .then(|| card.voters.join(","))
+}
+
+/// Describes a live member that is configured as one of other voters, which could start a second log.
+async fn other_voters<M: Member>(network: &VoterNetwork<M>, setup: &Setup) -> Option<String> {
+    if network.member.cluster_log().await.is_some()
+        || setup.voters.first() != Some(&network.member.name())
+    {
+        return None;
+    }
+    let mut calls = JoinSet::new();
+    for name in network
+        .member
+        .peers()
+        .await
+        .into_iter()
+        .filter(|name| !setup.voters.contains(name))
+        .take(ASKED_MAX)
+    {
+        let network = network.clone();
+        let hello = setup.hello(false);
+        calls.spawn(Box::pin(async move {
+            let Ok(VoterResponse::Hello { setup, .. }) =
+                network.call(&name, ANY_DISK, &hello, RPC_TIMEOUT).await
+            else {
+                return None;
+            };
+            setup.voters.contains(&name).then(|| {
+                format!(
+                    "{name} has voters={}; use the same list on all agents",
+                    setup.voters.join(",")
+                )
+            })
+        }));
+    }
+    calls.join_all().await.into_iter().flatten().min()
 }
 
 /// Bootstraps the uninitialized groups once all configured voters are reachable and have empty
@@ -387,6 +456,9 @@ async fn bootstrap<M: Member>(
                 }
                 _ => _ = missing.insert(name),
             }
+        }
+        if !has_begun && missing.is_empty() && differing.is_none() {
+            differing = other_voters(&network, &setup).await;
         }
         let mut held = None;
         let mut asks = false;

@@ -6,6 +6,7 @@
 )]
 
 #[allow(dead_code, unreachable_pub, reason = "tests share it")]
+mod logs;
 mod members;
 
 use std::time::Duration;
@@ -87,6 +88,12 @@ impl Member {
         })
         .await;
     }
+}
+
+fn has_set_log_aside(net: &Network, name: &str) -> bool {
+    net.data_dir(name)
+        .join("replaced/log.1/order.redb")
+        .exists()
 }
 
 /// Lets the leaders announce the identities of their logs. Only a join would show that they have,
@@ -412,8 +419,7 @@ async fn one_voter_continues_after_the_others_are_permanently_lost() {
     ];
     for member in &old {
         until("an old voter to notice the recovery", async || {
-            let problem = member.own_status().await.and_then(|status| status.problem);
-            problem.is_some_and(|problem| problem.contains("obsolete"))
+            has_set_log_aside(&net, member.node.name())
         })
         .await;
     }
@@ -767,67 +773,6 @@ async fn a_voter_remembers_another_cluster_only_until_it_has_a_quorum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_recovered_copy_of_a_voter_does_not_merge_while_the_original_has_a_quorum() {
-    let net = Network::new(1);
-    let [a, b, c] = three(&net, &Order::voters(["a", "b", "c"])).await;
-    let keys = c.node.consistent_kv().await.unwrap();
-    keys.put("owner", "production").await.unwrap();
-    drop(keys);
-    c.stop().await;
-    std::fs::rename(net.data_dir("c"), net.data_dir("drill")).unwrap();
-    recover(&net.data_dir("drill"), "drill", false).unwrap();
-    let drill = Member::start(&net, "drill", &Order::voters(["drill"]), None).await;
-    tokio::time::sleep(Duration::from_secs(10)).await;
-
-    let error = drill.node.join(a.node.local_addr()).await.unwrap_err();
-    assert!(
-        error.to_string().contains("each with its own voters"),
-        "{error}"
-    );
-
-    b.stop().await;
-    until("the remaining voter to be admitted", async || {
-        a.node.join(drill.node.local_addr()).await.is_ok()
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_voter_with_a_log_from_before_a_recovery_is_never_added() {
-    let net = Network::new(1);
-    let settings = Order::voters(["a", "b", "c"]);
-    let [a, b, c] = three(&net, &settings).await;
-    let keys = b.node.consistent_kv().await.unwrap();
-    keys.put("kept", "write").await.unwrap();
-    a.takes_part().await;
-    a.stop().await;
-    keys.put("lost", "write").await.unwrap();
-    drop(keys);
-    b.stop().await;
-    c.stop().await;
-    recover(&net.data_dir("a"), "a", false).unwrap();
-    let a = Member::start(&net, "a", &settings, None).await;
-    a.takes_part().await;
-
-    // The old voter alternates between running and waiting for its next attempt.
-    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
-    let add = Question::Change(Change::Add("b".into()));
-    for _ in 0..30 {
-        let outcome = format!("{:?}", a.node.ask_authority(0, &add).await);
-        assert!(outcome.contains("its log is obsolete"), "{outcome}");
-        assert!(thane_order::has_obsolete_log(&b.node).await);
-        assert!(!thane_order::has_obsolete_log(&a.node).await);
-        tokio::time::sleep(Duration::from_millis(700)).await;
-    }
-
-    b.stop().await;
-    std::fs::remove_file(net.data_dir("b").join("order.redb")).unwrap();
-    let b = Member::start(&net, "b", &settings, Some(&a.node)).await;
-    assert!(!thane_order::has_obsolete_log(&b.node).await);
-    assert_eq!(a.node.ask_authority(0, &add).await, Ok(Answer::Done));
-}
-
-#[tokio::test(start_paused = true)]
 async fn sole_voters_stay_apart_from_their_first_write_on() {
     let net = Network::new(1);
     let a = Member::start(&net, "a", &Order::voters(["a"]), None).await;
@@ -881,81 +826,6 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
         other.node.members().await.len(),
     ];
     assert!(matches!(sizes, [4, 1] | [3, 2]), "{sizes:?}");
-}
-
-/// The stranger joins before its log has an identity, as an earlier release would.
-/// Merges two clusters through a member that, like Serf, joins both at once.
-async fn bridge(net: &Network, one: &Member, other: &Member) -> Node {
-    let builder = Node::builder().name("bridge").test_network(net);
-    let node = builder.start().await.unwrap();
-    let addrs = [one.node.local_addr(), other.node.local_addr()];
-    node.join(addrs).await.unwrap();
-    node
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_voter_with_the_log_of_another_cluster_yields_to_the_voters_that_it_joins() {
-    for seed in 0..4 {
-        let net = Network::new(seed);
-        let members = three(&net, &Order::voters(["a", "b", "c"])).await;
-        let stranger = Member::start(&net, "e", &Order::voters(["e"]), None).await;
-        for member in [&members[0], &stranger] {
-            member.takes_part().await;
-            member
-                .node
-                .consistent_kv()
-                .await
-                .unwrap()
-                .put("origin", member.node.name().to_owned())
-                .await
-                .unwrap();
-        }
-        let _bridge = bridge(&net, &members[0], &stranger).await;
-        until(
-            &format!("the stranger to yield with seed {seed}"),
-            async || stranger.node.held_authority().is_some(),
-        )
-        .await;
-        for member in members.iter().cycle().take(12) {
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            assert_eq!(
-                member.node.authority().await.unwrap().unwrap().voters,
-                ["a", "b", "c"]
-            );
-            assert_eq!(member.node.held_authority(), None);
-            let kv = member.node.consistent_kv().await.unwrap();
-            kv.catch_up().await.unwrap();
-            assert_eq!(kv.get("origin").unwrap().value, "a");
-        }
-        for member in members.into_iter().chain([stranger]) {
-            member.stop().await;
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_single_voter_keeps_serving_when_another_with_a_longer_log_joins() {
-    let net = Network::new(1);
-    let voter = Member::start(&net, "a", &Order::voters(["a"]), None).await;
-    let stranger = Member::start(&net, "e", &Order::voters(["e"]), None).await;
-    for (member, writes) in [(&voter, 1), (&stranger, 50)] {
-        member.takes_part().await;
-        for number in 0..writes {
-            member
-                .node
-                .consistent_kv()
-                .await
-                .unwrap()
-                .put("count", number.to_string())
-                .await
-                .unwrap();
-        }
-    }
-    let _bridge = bridge(&net, &voter, &stranger).await;
-    allow_for_side_effects().await;
-    assert_eq!(voter.node.held_authority(), None);
-    stranger.stop().await;
-    voter.stop().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -52,6 +52,8 @@ pub use crate::start::start_node;
 const FILE: &str = "thane.redb";
 /// The database of a voter, which the `thane-order` crate keeps in the same directory.
 pub const VOTER_FILE: &str = "order.redb";
+/// The name of the member's database in a data directory.
+pub const MEMBER_FILE: &str = FILE;
 /// The size of the database's page cache. The node itself holds all rows in memory.
 const CACHE_BYTES: usize = 2 << 20;
 /// The size of each half of the write-ahead log. In tests, about ten changes fill it.

@@ -158,6 +158,8 @@ const TALK_COMPRESSED_MAX: usize = 64 << 10;
 
 /// The layer number of packets that are sent over TCP, because UDP does not reach their receiver.
 pub const TUNNEL_LAYER: u8 = 3;
+/// The layer number of the messages that name their sender's Raft log.
+pub const LOG_LAYER: u8 = 4;
 
 /// The number of the calls layer. Its messages are never compressed, because callers are waiting
 /// for the responses.

@@ -263,22 +263,14 @@ fn a_member_that_is_left_over_from_a_drill_is_refused() {
         drop((spare, drill));
 
         let spare = agent("spare", None, &[&data_dir]);
-        let empty = agent("empty", None, &[]);
-        for (from, to) in [
-            (&spare, &production),
-            (&spare, &empty),
-            (&empty, &spare),
-            (&production, &spare),
-        ] {
+        for (from, to) in [(&spare, &production), (&production, &spare)] {
             let join = format!("join {}", to.address("Bind addr"));
-            fails(from, &join, "move the data directory of spare aside");
+            fails(from, &join, "move its data directory aside");
         }
-        for other in [&production, &empty] {
-            assert!(!run(other, "members").contains("spare"));
-        }
+        assert!(!run(&production, "members").contains("spare"));
         let doctor = output_of(&production, &["doctor", "-format=json"]);
         let findings = String::from_utf8_lossy(&doctor.stdout);
-        assert!(findings.contains("merge-refused"), "{findings}");
+        assert!(findings.contains("thane voters adopt"), "{findings}");
         assert!(run(&production, read).contains("current"));
     }
 }

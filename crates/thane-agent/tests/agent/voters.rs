@@ -545,6 +545,22 @@ fn doctor_reports_a_log_from_before_a_recovery() {
 
     let a = folders.start("a", None);
     let b = folders.start("b", Some(&a));
-    wait_until_said(&b, &["doctor"], "has an obsolete Raft log");
-    wait_until_said(&a, &["doctor"], "b: has an obsolete Raft log");
+    wait_until_said(&b, &["doctor"], "replaced/log.1");
+    thane(&a, &["voters", "add", "b"]);
+}
+
+#[test]
+fn a_copy_of_a_running_member_changes_nothing() {
+    let folders = Folders::new();
+    let a = agent("a", None, &[]);
+    let original = agent("m", Some(&a), &[]);
+    thane(&original, &["kv", "put", "color", "blue"]);
+    let copy = agent("m", None, &[&format!("-data-dir={}", folders.of("copy"))]);
+    thane(&copy, &["kv", "put", "color", "red"]);
+
+    said(&copy, &["join", &a.address("Bind addr")]);
+    assert!(copy.wait().1.contains("already has this name"));
+    for agent in [&a, &original] {
+        assert_eq!(said(agent, &["kv", "get", "color"]).1.trim(), "blue");
+    }
 }

@@ -49,6 +49,7 @@ fn sample() -> Backup {
             cell: Some("eu".to_owned()),
             release: "0.1.0".to_owned(),
             stale: false,
+            logs: Vec::new(),
         },
         consistent: Some(KeysBackup {
             position: Position { epoch: 9, revision },

@@ -306,6 +306,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(services::checks(view));
     findings.extend(restart(view));
     findings.extend(files(view));
+    findings.extend(other_logs(view));
     findings.extend(slow_disk(view));
     findings.extend(handlers(view));
     findings
@@ -326,6 +327,21 @@ pub(super) fn point_to_refused_joins(view: &View, findings: &mut [Finding]) {
             );
         }
     }
+}
+
+fn other_logs(view: &View) -> impl Iterator<Item = Finding> {
+    let refused = view.diagnosis.other_logs.iter().map(|(peer, reason)| {
+        let (what, remedy) = reason.split_once(". ").unwrap_or((reason, ""));
+        Finding::error("other-log", peer, what, format!("{remedy}."))
+    });
+    refused.chain(view.diagnosis.replaced_files.iter().map(|path| {
+let remedy = if path.ends_with("backup") {
+format!("To return the cluster to these keys, run 'thane backup restore -only=consistent {path}'. Otherwise, delete the file.")
+} else {
+"To vote again, the member needs 'thane voters add'. To return to the old log instead, stop its \
+             agent and run 'thane voters recover -force'. Delete the directory once you are sure.".to_owned() };
+Finding::note("log-set-aside", view.name(), format!("has data from its previous Raft log in {path}"), remedy)
+}))
 }
 
 /// Reports an agent that has recently restarted after being declared gone.

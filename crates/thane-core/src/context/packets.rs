@@ -138,6 +138,31 @@ impl Context {
         checksum: Checksum,
         messages: &[impl AsRef<[u8]>],
     ) {
+        if !self.log.affects_packets() {
+            return self.route(to, receiver, checksum, messages);
+        }
+        let mut messages: Vec<_> = messages.iter().map(AsRef::as_ref).collect();
+        if self.log.withholds_data {
+            messages.retain(|message| message.first() != Some(&thane_wire::gossip::kind::LAYER));
+        }
+        let stamp = self.stamp_for(to, receiver, &messages);
+        for part in messages.chunks(thane_wire::limits::COMPOUND_PARTS_MAX - 1) {
+            self.route(
+                to,
+                receiver,
+                checksum,
+                &[part, stamp.as_deref().as_slice()].concat(),
+            );
+        }
+    }
+
+    fn route(
+        &mut self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        checksum: Checksum,
+        messages: &[impl AsRef<[u8]>],
+    ) {
         let Some(id) = self.tunneled_receiver(to, receiver) else {
             return self.send_datagram(to, receiver, checksum, messages);
         };

@@ -63,9 +63,10 @@ impl Context {
         } else {
             0
         };
+        let stamp = self.log.own.as_ref().map_or(0, |_| super::log::STAMP_BYTES);
         self.config
             .udp_buffer_size
-            .saturating_sub(COMPOUND_BYTES + self.codec.packet_overhead().max(secure))
+            .saturating_sub(COMPOUND_BYTES + stamp + self.codec.packet_overhead().max(secure))
     }
 
     /// Whether the queues are empty. Layers may still have messages.

@@ -85,6 +85,8 @@ pub(crate) enum Requirement {
     /// The list has no namesakes, and the peer has a member or its seeds in common with this
     /// cluster.
     CommonSeeds { has_live_seed: bool },
+    /// The peer has this node's name, and is never joined. Its list shows whether it has another log.
+    Rival,
 }
 
 /// An open stream, or one that is being opened.
@@ -94,6 +96,8 @@ pub(crate) struct Stream {
     pub(crate) purpose: Purpose,
     pub(crate) decoder: StreamDecoder,
     pub(crate) connected: bool,
+    /// Whether the first message must name this node's log.
+    names_log: bool,
     pub(crate) deadline: TimerKey,
     /// The timeout of the current stage, for the error message.
     pub(crate) allowed: Duration,
@@ -179,6 +183,10 @@ impl Context {
     ) -> StreamId {
         self.counters.streams_dialed += 1;
         let id = self.add_stream(to, purpose, Role::Dialer, allowed);
+        let checks_logs = self.checks_logs(to, receiver);
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.names_log = checks_logs && stream.talk.is_some();
+        }
         self.choose_transport(id, to, receiver);
         self.connect(id);
         id
@@ -243,6 +251,7 @@ impl Context {
             purpose,
             decoder,
             connected,
+            names_log: false,
             deadline,
             allowed,
             idle_timeout: Duration::ZERO,
@@ -315,16 +324,30 @@ impl Context {
     }
 
     pub(crate) fn write(&mut self, id: StreamId, role: Role, message: &[u8]) {
+        let bytes = self.seal_for(id, role, message);
+        self.write_sealed(id, bytes.into());
+    }
+
+    /// Writes the first message of an outgoing stream.
+    pub(crate) fn write_first(&mut self, id: StreamId, message: &[u8]) {
+        let names_log = self.streams.get(&id).is_some_and(|stream| stream.names_log);
+        let Some(introduction) = self.introduction().filter(|_| names_log) else {
+            return self.write(id, Role::Dialer, message);
+        };
+        let introduction = thane_wire::wire::encode(&super::log::LogMessage::Full(introduction));
+        let framed = encoded(|out| stream::encode_talk(stream::LOG_LAYER, &introduction, out));
+        let mut bytes = self.seal_for(id, Role::Dialer, &framed);
+        bytes.extend(self.seal_for(id, Role::Acceptor, message));
+        self.write_sealed(id, bytes.into());
+    }
+
+    fn seal_for(&mut self, id: StreamId, role: Role, message: &[u8]) -> Vec<u8> {
         if let Some(identities) = self.identities.as_ref().filter(|_| self.is_secure(id)) {
-            return self.write_sealed(
-                id,
-                identities.codec.seal_stream(role, message, [0; 12]).into(),
-            );
+            return identities.codec.seal_stream(role, message, [0; 12]);
         }
         let drawn = self.rng.nonce();
         let nonce = self.nonce(drawn, Sealed::Stream, &[message]);
-        let bytes = self.codec.seal_stream(role, message, nonce);
-        self.write_sealed(id, bytes.into());
+        self.codec.seal_stream(role, message, nonce)
     }
 
     /// Writes member records. Their signatures do not compress, so TLS streams carry them as they

@@ -145,6 +145,7 @@ impl Node {
             ExtendedInput::ExpectJoin { timeout_ms } => {
                 self.expect_join(now, Duration::from_millis(timeout_ms));
             }
+            ExtendedInput::Log(command) => self.input(now, |node| node.command_log(command)),
             ExtendedInput::StreamProgress { stream } => {
                 self.handle_stream_progress(now, StreamId(stream));
             }

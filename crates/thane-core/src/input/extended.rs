@@ -39,11 +39,13 @@ pub enum ExtendedInput {
         /// The limit.
         bytes: u64,
     },
+    /// Changes what the node knows about its [log](crate::cluster_log).
+    Log(crate::cluster_log::LogCommand),
 }
 
 // Recordings contain these numbers, so they must never change.
 wire! {
-    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes } }
+    enum ExtendedInput { 64 ExpectJoin { timeout_ms }, 65 StreamProgress { stream }, 66 LimitTopicMemory { bytes }, 67 Log(command) }
 }
 
 impl ExtendedInput {
@@ -60,6 +62,7 @@ impl ExtendedInput {
         match self {
             Self::ExpectJoin { timeout_ms } => format!("expect a join within {timeout_ms} ms"),
             Self::StreamProgress { stream } => format!("stream {stream} is still sending"),
+            Self::Log(command) => format!("Raft log: {command:?}"),
             Self::LimitTopicMemory { bytes } => format!("limit topics to {bytes} bytes"),
         }
     }

@@ -210,6 +210,11 @@ impl Layers {
                 self.call(cx, number, |layer, cx| layer.member_changed(cx, &event));
             }
         }
+        if std::mem::take(&mut cx.log.has_changed) {
+            for number in self.numbers() {
+                self.call(cx, number, Layer::log_changed);
+            }
+        }
         let progress = cx.search_progress();
         let has_roll_call = std::mem::take(&mut cx.roll_call.has_result);
         if std::mem::replace(&mut cx.search.reported, progress) != progress || has_roll_call {

@@ -38,6 +38,7 @@ mod gossip;
 pub mod keys;
 pub mod limits;
 mod log;
+mod log_id;
 mod messages;
 mod optimistic;
 mod persistence;
@@ -134,6 +135,7 @@ mod timer {
 /// The topics layer of one member.
 #[derive(Debug, Default)]
 pub struct Topics {
+    log_guard: log_id::LogGuard,
     /// Identifies this member's publishing process. Chosen at random with its first message. See
     /// [`Sender::life`].
     life: u32,
@@ -397,6 +399,10 @@ impl Layer for Topics {
             id: self.log_id().unwrap_or(0),
             voters: self.card()?.voters,
         })
+    }
+
+    fn log_changed(&mut self, cx: &mut LayerContext<'_>) {
+        self.store_log(cx);
     }
 
     fn latest_restore(&self) -> Option<u32> {

@@ -61,6 +61,9 @@ impl Capabilities {
     pub const FEEDS: Self = Self(1 << 13);
     /// Forwards updates along the observers' ring. The same release introduced both.
     pub const RING_GOSSIP: Self = Self::FEEDS;
+    /// Checks the [log](crate::cluster_log) of the data that it receives. The same release introduced
+    /// this, for members with topics.
+    pub const CHECKS_LOGS: Self = Self(Self::FEEDS.0 | Self::layer(16).0);
     /// The capabilities of the core itself.
     pub const CORE: Self = Self(
         Self::SHORT_PINGS.0

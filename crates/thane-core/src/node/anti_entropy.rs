@@ -4,7 +4,8 @@
 //! | --- | --- |
 //! | `push_pull` | encoding and merging full state |
 //! | `digests` | exchanges that begin with a digest |
-//! | `raft_log` | refusing a cluster that has another Raft log |
+//! | `log_guard` | refusing members of other logs, and moving to a successor |
+//! | `raft_log` | the same refusal, if either side has no log ID |
 //! | `leftovers` | refusing a member that is left over from a restore elsewhere |
 //! | `newcomers` | unscheduled exchanges while many members are joining |
 //! | `own_member_list` | full state that is encoded and decoded once for all nodes in a process |
@@ -12,6 +13,7 @@
 pub(super) mod digests;
 mod join_queue;
 mod leftovers;
+mod log_guard;
 mod newcomers;
 mod own_member_list;
 mod push_pull;

@@ -57,7 +57,8 @@ impl Node {
                 .table
                 .fetch(messages.iter().flatten().filter_map(accessed_member));
         }
-        self.cx.fleet.withholds_gossip = self.is_quarantined(from, &messages);
+        self.cx.fleet.withholds_gossip =
+            self.is_quarantined(from, &messages) || self.is_from_other_log(from, &messages);
         let is_for_another = self.is_for_another(from, &messages)
             || self.cx.fleet.withholds_gossip
             || self.is_from_lost_member(&messages);
@@ -177,6 +178,8 @@ impl Node {
                 };
                 self.detector.dead(&mut self.cx, &dead, cause, via);
             }
+            Message::Layer(message)
+                if message.layer == thane_wire::stream::LOG_LAYER || !self.cx.accepts_data() => {}
             Message::Layer(LayerMessage {
                 layer: SPOT_CHECK_LAYER,
                 message,
@@ -207,7 +210,7 @@ impl Node {
 
     /// Handles an announcement that a member is alive.
     pub(super) fn announced(&mut self, alive: &Alive<'_>, via: Path) {
-        if self.refuses_for_cell(alive, via) {
+        if self.refuses_for_cell(alive, via) || self.refuses_for_log(alive) {
             return;
         }
         let Some(provenance) = self.verify_announcement(alive, via) else {

@@ -193,7 +193,7 @@ impl Node {
             .resolved_seeds()
             .any(|addr| self.cx.is_own_address(addr));
         let difference = match required {
-            Requirement::NoNamesakes => return None,
+            Requirement::NoNamesakes | Requirement::Rival => return None,
             Requirement::SharedMember if overlap.live == 0 || self.is_named_in(remote) => {
                 return None;
             }

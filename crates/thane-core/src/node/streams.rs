@@ -19,7 +19,7 @@ use crate::api::measure::Measure;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
-use crate::context::streams::{PROGRESS_BYTES, Purpose, Stream};
+use crate::context::streams::{PROGRESS_BYTES, Purpose, Requirement, Stream};
 use crate::node::detector::verification::Ending;
 use crate::util::encoded;
 
@@ -66,6 +66,9 @@ impl Node {
                 self.detector.encode_name_transfer(&self.cx)
             }
             Purpose::Handshake => return self.finish_handshake(id),
+            Purpose::Compare { .. } | Purpose::Talk { .. } if self.cx.log.withholds_data => {
+                return self.withhold(id);
+            }
             Purpose::Compare { target, events } => {
                 self.send_records_first(id);
                 let body = self.digest_request(events.clone());
@@ -85,7 +88,7 @@ impl Node {
             Purpose::Tunnel { target } => return self.cx.tunnel_connected(id, target),
             Purpose::Inbound | Purpose::Idle => return,
         };
-        self.cx.write(id, Role::Dialer, &message);
+        self.cx.write_first(id, &message);
     }
 
     /// Sends the whole state.
@@ -162,6 +165,8 @@ impl Node {
         while let Ok(Some(StreamMessage::Talk { layer, message })) = pushed {
             if layer == RECORDS_LAYER && self.cx.is_secure(id) {
                 self.records_arrived(id, &message);
+            } else if layer == stream::LOG_LAYER {
+                self.stream_named_log(id, &message);
             } else {
                 self.conversation_message(id, layer, &message);
             }
@@ -396,6 +401,13 @@ impl Node {
                 }
             }
             (Purpose::Inbound, _) => self.exchange_failed(stream.peer, &ExchangeError::Unexpected),
+            (
+                Purpose::Inspect {
+                    required: Requirement::Rival,
+                    ..
+                },
+                StreamMessage::PushPull(remote),
+            ) => self.rival_inspected(stream.peer, &remote),
             (Purpose::Inspect { required, op }, StreamMessage::PushPull(remote)) => {
                 self.inspected(stream.peer, &remote, *required, *op);
             }
@@ -442,8 +454,8 @@ impl Node {
 
     /// Responds to a full state exchange that a peer started, and merges the peer's state.
     fn respond_to_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
-        if let Err(veto) = self.admit_exchange(remote, remote.header.join) {
-            if self.is_from_leftover(remote) {
+        if let Err(veto) = self.admit_exchange(remote, remote.header.join, None) {
+            if self.needs_own_verdict(remote) {
                 self.write_state(id, Role::Acceptor, remote.header.join);
             } else {
                 // Differs from Serf: it replies with its state anyway, so the peer believes that
@@ -577,8 +589,11 @@ impl Node {
             return Ok(());
         };
         self.guard_cell(remote, *join)?;
-        self.admit_exchange(remote, *join)?;
+        self.admit_exchange(remote, *join, Some(stream.peer))?;
         self.merge(stream.peer, remote, *op)?;
+        if *join {
+            self.withhold_if_disputed(remote);
+        }
         if self.detector.lists_former_address(&self.cx, remote) {
             self.cx
                 .dial(stream.peer, Receiver::Sender, Purpose::HandOver);

@@ -269,6 +269,12 @@ impl Serving {
             Arc::clone(agent),
             settings.data_dir.clone(),
         ));
+        if let Some(directory) = &settings.data_dir {
+            servers.spawn(doctor::keep_displaced_keys(
+                Arc::clone(agent),
+                directory.clone(),
+            ));
+        }
         servers.spawn(doctor::respond_to_examinations(Arc::clone(backend)));
         if agent.authorizer.is_enforcing() {
             servers.spawn(doctor::follow_clocks(agent.node.clone()));

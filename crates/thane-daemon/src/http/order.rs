@@ -8,7 +8,7 @@ use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
     boolean, integer, list, named, number, object, one_of, string, timestamp,
 };
-use thane_wire::rpc::{Explain, ListSessions, OrderStatus};
+use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus};
 
 use super::openapi::optional_feature;
 use super::response::{Reply, document, done};
@@ -42,6 +42,13 @@ pub(super) fn routes(api: &mut Routes) {
     )
     .rpc("change-order")
     .with(changes_voters);
+    api.put(
+        "/order/adopted/{log}",
+        "Admit the members of another Raft log",
+        adopt,
+    )
+    .rpc("change-order")
+    .with(changes_voters);
     api.schemas(schemas);
 }
 
@@ -72,6 +79,16 @@ async fn status(mut caller: Caller) -> Reply {
 
 async fn add(caller: Caller, Path(member): Path<String>) -> Reply {
     change(caller, Change::Add(member)).await
+}
+
+async fn adopt(mut caller: Caller, Path(log): Path<String>) -> Reply {
+    caller
+        .call(ChangeOrder {
+            change: "adopt".to_owned(),
+            member: log,
+        })
+        .await?;
+    done()
 }
 
 async fn remove(caller: Caller, Path(member): Path<String>) -> Reply {

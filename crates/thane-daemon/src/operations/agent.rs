@@ -100,6 +100,8 @@ pub(crate) struct Agent {
     pub(crate) key_space: Option<KeySpace>,
     /// Whether the key space has changed since an earlier run, which may have left keys behind.
     pub(crate) has_switched_space: AtomicBool,
+    /// Where the data of former Raft logs goes, if there is a data directory.
+    pub(crate) replaced_directory: OnceLock<std::path::PathBuf>,
     pub(crate) roster: Roster,
     pub(crate) host_token: OnceLock<HostToken>,
     /// The settings that decide who can reach this agent. A reload replaces them.
@@ -158,6 +160,7 @@ impl Agent {
             http_kv: OnceLock::new(),
             key_space: None,
             has_switched_space: AtomicBool::new(false),
+            replaced_directory: OnceLock::new(),
             roster: Roster::default(),
             host_token: OnceLock::new(),
             surface: watch::Sender::default(),

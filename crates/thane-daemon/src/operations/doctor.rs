@@ -11,6 +11,7 @@ mod identity;
 mod operator;
 mod refused;
 mod remote;
+mod replaced;
 mod replicas;
 mod survey;
 
@@ -27,6 +28,7 @@ pub(crate) use self::diagnosis::{AskForKeys, add_silences};
 pub(crate) use self::hidden_keys::warn_of_hidden_keys;
 pub(super) use self::history::SAMPLE_INTERVAL;
 pub(crate) use self::remote::respond_to_examinations;
+pub(crate) use self::replaced::keep_displaced_keys;
 pub(crate) use self::survey::{SURVEYED_MAX, absent_elsewhere, respond_to_surveys, some_peers};
 use super::explain::explain;
 use super::{Backend, Context, Operation, View, order};

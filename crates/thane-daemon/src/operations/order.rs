@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use thane::access::{Kind, Level};
 use thane::topics::authority::{Answer, Card, Change, Question};
+use thane::topics::cluster_log::LogId;
 use thane::{CollectExt, Error, ErrorCode, ErrorKind, Node};
 use thane_api::quorum::is_unreached_leader;
 use thane_wire::rpc::{ChangeOrder, OrderStatus, OrderVoter, VoterState};
@@ -102,6 +103,7 @@ impl Operation for ChangeOrder {
             "add" => Change::Add(self.member),
             "remove" => Change::Remove(self.member),
             "lead" => Change::Lead(self.member),
+            "adopt" => return adopt(cx.node(), self.member.parse()?).await,
             "resize" => {
                 let invalid =
                     |_| Error::invalid(format!("{:?} is not a number of bytes", self.member));
@@ -109,12 +111,23 @@ impl Operation for ChangeOrder {
             }
             other => {
                 return Err(Error::invalid(format!(
-                    "unknown voter change {other:?}: expected add, remove, lead or resize"
+                    "unknown voter change {other:?}: expected add, remove, lead, resize or adopt"
                 )));
             }
         };
         ChangeVoters(change).run(cx).await
     }
+}
+
+/// Requires a quorum, so that a command on the wrong side of a refusal changes nothing.
+async fn adopt(node: &Node, id: LogId) -> Result<(), Error> {
+    if node.cluster_log().await.is_some_and(|own| own.id == id) {
+        return Err(Error::invalid(format!(
+            "{id} is this cluster's own log; run the command in the cluster that should remain"
+        )));
+    }
+    node.ask_authority(0, &Question::Ends(Vec::new())).await?;
+    node.adopt_logs(&[id]).await
 }
 
 /// The leader cannot distinguish an unresponsive member from a name that does not exist.

@@ -28,6 +28,7 @@ const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     view: OnceLock<View>,
+    displaced: watch::Sender<Option<super::ConsistentStore>>,
     /// See [`Node::provide_replica`].
     provided: RwLock<Option<Replica>>,
 }
@@ -65,6 +66,18 @@ impl Node {
         self.view().mirror(replica);
     }
 
+    /// Passes `keep` this member's replica whenever a snapshot replaces it that lacks some of its writes,
+    /// as after a recovery or a rebuild. This never returns.
+    pub async fn keep_displaced_keys<F: Future>(&self, keep: impl Fn(super::ConsistentStore) -> F) {
+        let displaced = &self.feature::<Replicas>().displaced;
+        let mut changes = displaced.subscribe();
+        while changes.wait_for(Option::is_some).await.is_ok() {
+            if let Some(keys) = displaced.send_replace(None) {
+                keep(keys).await;
+            }
+        }
+    }
+
     /// The listed members whose release has fixed limits for the consistent keys. Members that have
     /// left are not included.
     #[doc(hidden)]
@@ -97,6 +110,7 @@ impl Node {
     pub(super) fn view(&self) -> &View {
         self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::new(self.name());
+            view.follower().displaced = self.feature::<Replicas>().displaced.clone();
             let replica = view.clone();
             self.track_highest_revision(move || replica.highest_revision());
             let link = NodeLink(Arc::downgrade(&self.inner), self.inner.hub.marks());

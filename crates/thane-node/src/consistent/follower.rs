@@ -150,6 +150,8 @@ pub(super) struct Follower {
     replica: Replica,
     /// The replica of the voter on this member.
     local: WeakReplica,
+    /// Receives the replica before a snapshot of another history replaces it.
+    pub(super) displaced: tokio::sync::watch::Sender<Option<ConsistentStore>>,
     local_backoff: Backoff,
     local_retry_at: Instant,
     voters: Vec<String>,
@@ -204,6 +206,7 @@ impl Follower {
             name: name.to_owned(),
             replica,
             local: WeakReplica::default(),
+            displaced: tokio::sync::watch::Sender::default(),
             local_backoff: LOCAL_BACKOFF,
             local_retry_at: now,
             voters: Vec::new(),
@@ -642,6 +645,9 @@ impl Follower {
         }
         if !store.includes(position) {
             // The voters were restored, so earlier confirmations are about a different history.
+            if !self.replica.read(ConsistentStore::is_empty) {
+                _ = self.displaced.send(Some(self.replica.read(Clone::clone)));
+            }
             self.current_as_of = None;
             self.confirming = None;
             self.confirmed = None;

@@ -88,7 +88,7 @@ impl View {
         }))
     }
 
-    fn follower(&self) -> MutexGuard<'_, Follower> {
+    pub(super) fn follower(&self) -> MutexGuard<'_, Follower> {
         lock(&self.0.follower)
     }
 

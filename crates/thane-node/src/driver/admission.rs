@@ -21,6 +21,8 @@ pub(crate) struct Admission {
     /// `None` while identities are off.
     pub(crate) credential: Option<Arc<Credential>>,
     requires_identities: AtomicBool,
+    /// Whether another running member has this name.
+    pub(crate) is_duplicate: AtomicBool,
     /// When the exclusion began, in microseconds on the node's clock. It is 0 while the node is
     /// admitted.
     since: AtomicU64,

@@ -55,6 +55,10 @@ impl Driver {
     pub(super) fn drain(&mut self) {
         self.admission
             .set_exclusion(self.core.exclusion(), || self.now());
+        self.admission.is_duplicate.store(
+            self.core.is_duplicate(),
+            std::sync::atomic::Ordering::Relaxed,
+        );
         self.do_outputs();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.catch_up(&self.core);

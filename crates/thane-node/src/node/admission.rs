@@ -14,6 +14,17 @@ impl Node {
     /// identity.
     #[doc(hidden)]
     pub fn ensure_admitted(&self) -> Result<(), CommandError> {
+        if self
+            .inner
+            .admission
+            .is_duplicate
+            .load(std::sync::atomic::Ordering::Relaxed)
+        {
+            return Err(CommandError::Typed(Error::unavailable(format!(
+                "another running member has the name {}; stop one of them, or give it another name and an empty data directory",
+                self.name()
+            ))));
+        }
         let Some(Exclusion { reason, by, .. }) = self.inner.admission.exclusion() else {
             return Ok(());
         };

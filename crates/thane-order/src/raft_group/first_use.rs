@@ -43,7 +43,20 @@ impl<M: Member> RaftGroup<M> {
             }
             self.has_shared_keys.store(true, Ordering::Relaxed);
         }
-        self.member.lineage(self.group).await
+        let has_adopted = self
+            .member
+            .cluster_log()
+            .await
+            .is_some_and(|log| !log.replaces.is_empty());
+        match (
+            self.member.lineage(self.group).await,
+            self.is_replaced().await,
+        ) {
+            (Lineage::First, true) => Lineage::Unknown,
+            // The members of a replaced log bring its key along.
+            (Lineage::HasPredecessor, false) if has_adopted && self.group == 0 => Lineage::First,
+            (lineage, _) => lineage,
+        }
     }
 
     /// Returns the response to a member's request if the log must not serve it.

@@ -9,6 +9,7 @@ use openraft::{BasicNode, ChangeMembers};
 use thane::consistent::ConsistentStore;
 use thane::layer::RaftLog;
 use thane::topics::authority::{Card, Change, Request};
+use thane::topics::cluster_log;
 use thane::{CollectExt, Error, ErrorKind};
 use tokio::sync::MutexGuard;
 use tokio::task::JoinSet;
@@ -323,7 +324,12 @@ impl<M: Member> RaftGroup<M> {
         metrics: &Metrics,
         voters: &BTreeSet<DiskId>,
     ) -> Result<(), Error> {
-        if self.group > 0 {
+        if self.group > 0 && !self.is_unused() {
+            self.member
+                .command_log(cluster_log::LogCommand::MarkUsed)
+                .await;
+        }
+        if self.group > 0 || self.is_replaced().await {
             return Ok(());
         }
         let nodes = metrics
@@ -342,7 +348,7 @@ impl<M: Member> RaftGroup<M> {
         // An agent that is its own only voter may still join a cluster while it has nothing to
         // lose.
         if voters.len() > 1 || !self.is_unused() {
-            self.announce_identity().await;
+            self.announce_identity(!self.is_unused()).await;
         }
         Ok(())
     }
@@ -357,12 +363,17 @@ impl<M: Member> RaftGroup<M> {
             .collect_set();
         // If this fails, `maintain` reports why.
         _ = self.announce_voters(&metrics, &voters).await;
-        self.announce_identity().await;
+        self.announce_identity(true).await;
     }
 
     /// Gossips the identity of the log, which keeps its cluster from merging with another.
-    async fn announce_identity(&self) {
-        if let Some(id) = self.log_identity().filter(|_| self.group == 0) {
+    async fn announce_identity(&self, is_used: bool) {
+        if let Some(id) = self.log_identity().filter(|_| self.group == 0)
+            && !self.is_replaced().await
+        {
+            self.member
+                .command_log(cluster_log::LogCommand::Confirm { raft: id, is_used })
+                .await;
             _ = self.member.tell_topics(Request::Identify(id)).await;
         }
     }
@@ -453,7 +464,7 @@ impl<M: Member> RaftGroup<M> {
 
     pub(super) async fn maintain(self: Arc<Self>) {
         let mut logged = String::new();
-        let mut rivals = Vec::new();
+
         loop {
             sleep(Duration::from_millis(
                 if self.shared.sequencer().keys().is_empty() {
@@ -471,9 +482,7 @@ impl<M: Member> RaftGroup<M> {
             self.network
                 .last_contact
                 .retain_followers(|disk| members.get_node(&disk).is_some());
-            if self.group == 0 && self.yields_to_other_voters(&metrics, &mut rivals).await {
-                return;
-            }
+
             if let Err(problem) = self.maintain_as_leader(&metrics).await
                 && problem.message() != logged
             {

@@ -4,7 +4,7 @@
 //! of them would form a quorum, learn the recovered voter's term from its responses, and overwrite
 //! its log. A recovery skips so many terms that both sides can tell its log from the old one.
 //!
-//! A voter may also bring its log from another cluster, for example after it has run on its own.
+//! This matters while members have no log ID. Otherwise, see [`crate::replaced`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use thane::Node;
 use thane::topics::authority::{Answer, VoterStatus};
 use tokio::task::JoinSet;
 
+use super::RaftGroup;
 use super::status::status_of;
-use super::{Metrics, RaftGroup};
 use crate::member::{Member, known_card};
 use crate::recovery::{RECOVERED_TERM_MIN, refused_row};
 
@@ -112,54 +112,5 @@ impl<M: Member> RaftGroup<M> {
             self.give_up(obsolete_log(&self.member.name()));
         }
         is_obsolete
-    }
-
-    /// Stops serving members if the cluster uses unrelated voters that outnumber this group.
-    /// Returns whether it did.
-    ///
-    /// Both leaders would otherwise keep announcing their own voters, and members would split their
-    /// writes between two logs. In a tie, neither side stops, because nothing shows which of them
-    /// is the newcomer. `reported` has the other voters that were last logged.
-    pub(super) async fn yields_to_other_voters(
-        &self,
-        metrics: &Metrics,
-        reported: &mut Vec<String>,
-    ) -> bool {
-        let nodes = || metrics.membership_config.membership().nodes();
-        let is_ours = |name: &String| nodes().any(|(_, node)| node.addr == *name);
-        let card = known_card(&self.member).await;
-        let Some(card) = card.filter(|card| !card.voters.iter().any(is_ours)) else {
-            return false;
-        };
-        let is_rival = |(_, theirs): &(String, Box<VoterStatus>)| {
-            theirs.leader.is_some()
-                && !theirs.voters.iter().any(|voter| is_ours(&voter.name))
-                && !is_superseded(theirs.term, metrics.current_term)
-        };
-        let Some((_, rival)) = statuses(&self.member, self.group, card.voters.iter().cloned())
-            .await
-            .into_iter()
-            .find(is_rival)
-        else {
-            return false;
-        };
-        let theirs = card.voters.join(",");
-        if rival.voters.iter().filter(|voter| voter.has_vote).count() <= nodes().count() {
-            if std::mem::replace(reported, card.voters) != *reported {
-                tracing::error!(target: "thane::order", kind = "order_foreign_log", "members may split their writes between two logs, because the leader of \
-                     {theirs} has the Raft log of another cluster; stop the voters that do not \
-                     belong here, and move their data directories aside");
-            }
-            return false;
-        }
-        let problem = format!(
-            "{} has the Raft log of another cluster, and this cluster's voters are {theirs}; if it \
-             belongs in this cluster, stop the agent, move its data directory aside, and start it \
-             again",
-            self.member.name()
-        );
-        tracing::error!(target: "thane::order", kind = "order_foreign_log", "this voter has stopped ordering writes: {problem}");
-        self.member.suspend_publishing(Some(problem));
-        true
     }
 }

@@ -467,7 +467,7 @@ fn a_live_member_that_missed_its_death_notice_refutes_it_with_its_next_probe() {
         let from = world.addr(host(2));
         world.partition(&[host(VICTIM)]);
         world.command(host(0), |node, now| {
-            node.handle_packet(now, from, packet.into())
+            node.handle_packet(now, from, packet.into());
         });
         world.run_for(ms(700));
         assert_eq!(count(&world, Sign::Failed), 7);

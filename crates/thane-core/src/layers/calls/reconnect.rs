@@ -98,7 +98,7 @@ impl Attempts {
                 // A Serf member may have dropped its capabilities.
                 self.rejected_by(&entry.name);
             }
-            !entry.is_live()
+            !entry.is_live() && !cx.has_just_refused(entry.reached_at())
                 || self
                     .rejections
                     .get(&*entry.name)

@@ -44,6 +44,10 @@ pub const GROUPS_MAX: u32 = 8;
 /// The setting of the authority's definition that identifies its log.
 const LOG_ID: &str = "log";
 
+pub(super) fn raft_identity(card: &Definition) -> Option<u64> {
+    u64::from_str_radix(card.settings.get(LOG_ID)?, 16).ok()
+}
+
 /// The name of a group.
 pub fn name(group: u32) -> String {
     if group == 0 {
@@ -354,7 +358,7 @@ impl Topics {
     }
 
     pub(super) fn log_id(&self) -> Option<u64> {
-        u64::from_str_radix(self.registry.find(NAME)?.settings.get(LOG_ID)?, 16).ok()
+        raft_identity(self.registry.find(NAME)?)
     }
 
     fn route(&self, name: &str) -> Route {

@@ -20,6 +20,9 @@ impl Topics {
         definition: &Definition,
         is_used: bool,
     ) -> bool {
+        if self.rejects_card(cx, definition) {
+            return false;
+        }
         // Other members do not know which names this member's archives have.
         if !definition.is_deleted
             && let Some(archived) = self.archive.remove(&definition.name)
@@ -30,6 +33,9 @@ impl Topics {
             self.archive_topic(cx, &archived, topic);
         }
         let is_new = self.define(cx, definition, is_used);
+        if is_new && definition.name == authority::NAME {
+            self.store_log(cx);
+        }
         if is_new && definition.name == rebuild::NAME {
             self.retire_ordered_topics(cx);
         }

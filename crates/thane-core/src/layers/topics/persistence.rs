@@ -17,6 +17,7 @@ use super::registry::Definition;
 use super::settings::Settings;
 use super::{Topic, Topics};
 use crate::api::notice::Level;
+use crate::cluster_log;
 use crate::layer::LayerContext;
 use crate::layers::replication::{Journal, Notices, OnDisk, RECORD_BYTES_MAX, VERSION_ROW};
 use crate::util::time::Time;
@@ -51,7 +52,7 @@ pub(super) mod row {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
-    /// The generations and this member's key pair.
+    /// The generations, and this member's key pair and log ID.
     Own,
     /// A deleted topic. Another topic may have taken its ID since, so this sorts before
     /// [`Item::Log`].
@@ -186,11 +187,16 @@ impl Topics {
             archive,
             members,
             by_id,
+            log_guard,
             ..
         } = self;
         let has_all = persistence.journal.flush(cx, |item, changes| {
             match item {
                 Item::Own => {
+                    match &log_guard.row {
+                        Some(row) => changes.put_with(cluster_log::LogRow::KEY, |w| row.write(w)),
+                        None => changes.remove_one(cluster_log::LogRow::KEY),
+                    }
                     if let Some(places) = generations.first_format_number() {
                         changes.put_with(&[row::CURSOR_NUMBER], |w| _ = w.uint(places));
                     }
@@ -343,6 +349,9 @@ impl Topics {
             row::CURSOR_NUMBER => r
                 .u32("places")
                 .map(|places| self.generations.restore_first_format(places)),
+            _ if key == cluster_log::LogRow::KEY => {
+                cluster_log::LogRow::read(r, "log").map(|row| self.restore_log(cx, row))
+            }
             row::GENERATIONS => self.generations.restore(r),
             row::CLOCK => r.u64("clock").map(|clock| self.generations.runs_at(clock)),
             row::ARCHIVED => Definition::read(r, "definition")

@@ -28,8 +28,10 @@ impl Node {
     /// Sends this node's state on a connected stream, now or when it is that stream's turn.
     pub(in crate::node) fn begin_join_exchange(&mut self, id: StreamId) {
         // The cell guard has surveyed the peer already.
-        let may_mix =
-            !self.layers.is_empty() && self.cx.config.cell.is_none() && self.raft_log().is_none();
+        let may_mix = !self.layers.is_empty()
+            && self.cx.config.cell.is_none()
+            && self.cx.log.own.is_none()
+            && self.raft_log().is_none();
         let queue = &mut self.anti_entropy.join_queue;
         // A stream connects a second time if it falls back to another transport.
         if !may_mix || queue.current.is_some_and(|(current, _)| current == id) {

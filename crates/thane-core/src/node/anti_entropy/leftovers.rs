@@ -1,4 +1,4 @@
-//! Keeps a restore in one cluster from taking effect in another.
+//! Keeps a restore in one cluster from taking effect in another, if either has no log ID.
 //!
 //! Restored data wins over older data, which is right if the restore has rebuilt a cluster. But a
 //! member that is left over from a drill would roll back the cluster that it joins. The difference
@@ -19,8 +19,8 @@ pub(super) struct DataOrigin {
     /// The ID of the last Raft log that the member knew, or 0.
     log: u64,
     /// The rank of the latest restore, or 0.
-    restore: u32,
-    has_quorum: bool,
+    pub(super) restore: u32,
+    pub(super) has_quorum: bool,
     has_user_data: bool,
     /// Whether a working cluster has refused this restore. The member then also stays away from
     /// empty members, which would carry its data into that cluster.
@@ -69,10 +69,14 @@ impl Node {
         self.anti_entropy.was_refused
     }
 
-    /// Returns whether the peer is a leftover, which needs this node's state to find that out.
-    pub(in crate::node) fn is_from_leftover(&self, remote: &PushPull) -> bool {
-        let theirs = LogTrailer::of(remote).data_origin;
-        theirs.endangers(self.data_origin())
+    /// Returns whether a refused peer needs this node's state to find out why.
+    pub(in crate::node) fn needs_own_verdict(&self, remote: &PushPull) -> bool {
+        let theirs = LogTrailer::of(remote);
+        let has_other_log = theirs
+            .sender
+            .zip(self.cx.log.own.as_ref())
+            .is_some_and(|((peer, _), own)| peer.log.id != own.id);
+        has_other_log || theirs.data_origin.endangers(self.data_origin())
     }
 
     pub(super) fn admit_data_origin(

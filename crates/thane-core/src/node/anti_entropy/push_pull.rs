@@ -295,6 +295,7 @@ impl Node {
         if self.detector.catching_up {
             self.cx.table.expect(remote.header.nodes);
         }
+        let was_alone = !self.cx.detector_has_peers();
         let mut fitting = 0;
         let mut has_others = false;
         let mut misfit = None;
@@ -343,6 +344,9 @@ impl Node {
         self.cx.has_cluster |= has_others || fitting == 0;
         if has_others {
             self.arrival.listed();
+            if was_alone {
+                self.withhold_if_disputed(remote);
+            }
         }
         Ok(())
     }
@@ -368,8 +372,13 @@ impl Node {
         &mut self,
         remote: &PushPull,
         join: bool,
+        dialed: Option<SocketAddr>,
     ) -> Result<(), Veto> {
-        self.admit_raft_log(remote)?;
+        self.ask_delegate(remote, join)?;
+        self.admit_log(remote, dialed)
+    }
+
+    fn ask_delegate(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
         let Some(delegate) = self.cx.config.delegate.as_ref().filter(|_| join) else {
             return Ok(());
         };

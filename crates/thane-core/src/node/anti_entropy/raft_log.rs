@@ -1,4 +1,5 @@
-//! Keeps apart clusters that each have a Raft log. Merged, they would grant every lock twice.
+//! Keeps apart clusters that each have a Raft log, if one of the two members has no
+//! [log ID](crate::cluster_log): it runs an earlier release, has just been upgraded, or has no topics.
 //!
 //! A full state exchange names the sender's log in its [trailer](super::trailer). A log counts only
 //! while one of its voters is alive, so a member whose voters were replaced while it was away still
@@ -10,6 +11,7 @@ use thane_wire::stream::PushPull;
 use super::leftovers::DataOrigin;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
+use crate::context::log::Introduction;
 use crate::layer::RaftLog;
 use crate::membership::entry::Entry;
 use crate::node::Node;
@@ -18,11 +20,13 @@ use crate::node::Node;
 #[derive(Default)]
 pub(super) struct LogTrailer {
     pub(super) data_origin: DataOrigin,
-    log: Option<RaftLog>,
+    pub(super) log: Option<RaftLog>,
+    /// The sender and its voters, if it has a log ID.
+    pub(super) sender: Option<(Introduction, Vec<String>)>,
 }
 
 thane_wire::wire::wire! {
-    struct LogTrailer { data_origin, log }
+    struct LogTrailer { data_origin, log, sender: thane_wire::wire::Last }
 }
 
 impl LogTrailer {
@@ -32,7 +36,7 @@ impl LogTrailer {
 }
 
 /// Peers recognize the refusal by these words, because an error on a stream has no code.
-const TWO_CLUSTERS: &str = "these are two clusters";
+pub(super) const TWO_CLUSTERS: &str = "these are two clusters";
 
 impl Node {
     /// Counts a refusal that a peer has sent, which tells `thane doctor` that the peer is alive.
@@ -44,10 +48,18 @@ impl Node {
     pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
         let data_origin = self.data_origin();
         let log = self.raft_log();
-        if log.is_none() && !data_origin.is_known() {
+        let sender = self.cx.introduction().map(|own| (own, self.known_voters()));
+        if sender.is_none() && log.is_none() && !data_origin.is_known() {
             return Vec::new();
         }
-        trailer::encode(Trailer::RaftLog, &LogTrailer { data_origin, log })
+        trailer::encode(
+            Trailer::RaftLog,
+            &LogTrailer {
+                data_origin,
+                log,
+                sender,
+            },
+        )
     }
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
@@ -75,7 +87,7 @@ impl Node {
         )))
     }
 
-    fn are_rivals(&self, ours: &RaftLog, theirs: &RaftLog, remote: &PushPull) -> bool {
+    pub(super) fn are_rivals(&self, ours: &RaftLog, theirs: &RaftLog, remote: &PushPull) -> bool {
         if ours.id == theirs.id {
             return false;
         }
@@ -143,7 +155,7 @@ impl Node {
             .any(|name| self.live_entry(name).is_some())
     }
 
-    fn live_entry(&self, name: &str) -> Option<&Entry> {
+    pub(super) fn live_entry(&self, name: &str) -> Option<&Entry> {
         self.cx
             .table
             .find(name)

@@ -178,6 +178,7 @@ impl FailureDetector {
 
     /// Sends the deferred announcement after this node has won the vote on its name.
     pub(in crate::node) fn send_deferred_announcement(&mut self, cx: &mut Context) {
+        cx.log.withholds_data = false;
         if std::mem::take(&mut self.claims.is_unannounced) {
             self.announce_self(cx, Cause::Started, None);
         }
@@ -403,11 +404,12 @@ impl FailureDetector {
 
     /// Takes over the name from an unresponsive holder. A few members are notified directly, with
     /// one exchange each, and the rest by gossip.
-    fn take_name(&mut self, cx: &mut Context, mut holder: Holder) {
+    pub(in crate::node) fn take_name(&mut self, cx: &mut Context, mut holder: Holder) {
         let name = cx.own_name();
         let from = holder.addr;
         let to = cx.table[cx.own].addr();
         cx.counters.names_taken_over += 1;
+        cx.log.withholds_data = false;
         cx.notice(
             Level::Info,
             Subsystem::Serf,

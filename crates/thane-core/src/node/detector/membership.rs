@@ -581,6 +581,29 @@ impl FailureDetector {
         cx.gone.push(name);
     }
 
+    /// Lists a member of another log as failed. Gossip could carry that to its own cluster.
+    pub(in crate::node) fn disown(&mut self, cx: &mut Context, id: MemberId) {
+        let by = cx.own_name();
+        let incarnation = cx.table[id].incarnation;
+        let dead = Dead {
+            incarnation,
+            node: &cx.table[id].name.clone(),
+            from: &by,
+        };
+        Self::clear_suspicion(cx, id);
+        cx.statements.withdraw(dead.node);
+        self.mark_departed(
+            cx,
+            id,
+            &dead,
+            Cause::DeclaredDead {
+                by: by.clone(),
+                incarnation,
+                via: Path::Local,
+            },
+        );
+    }
+
     /// Ends all checks and observation of a member that is no longer live.
     fn stop_tracking(&mut self, cx: &mut Context, id: MemberId) {
         let name = cx.table[id].name.clone();

@@ -8,7 +8,7 @@ use thane_wire::packet::Checksum;
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::context::Context;
-use crate::context::packets::Receiver;
+
 use crate::context::queues::{bytes_of, parts};
 use crate::gossip::broadcast_queue::Message;
 use crate::layer::registry::Layers;
@@ -159,17 +159,12 @@ impl Dissemination {
             if messages.is_empty() {
                 continue;
             }
-            if cx.needs_tunnel(id) {
-                cx.send_tunneled(id, &parts(&messages));
-                continue;
-            }
             let to = cx.table[id].reached_at();
-            let checksum = cx.checksum_for(id);
-            if cx.identities.is_some()
-                && cx.send_secure(to, Receiver::Member(id), &parts(&messages))
-            {
+            if cx.needs_tunnel(id) || cx.identities.is_some() || cx.log.affects_packets() {
+                cx.send_to_member(id, to, &parts(&messages));
                 continue;
             }
+            let checksum = cx.checksum_for(id);
             let packet: Vec<u8> = match last.take() {
                 Some((others, same, packet))
                     if same == checksum && are_same(&others, &messages) =>

@@ -222,6 +222,7 @@ impl Node {
         addrs: &[SocketAddr],
         replay: Replay,
     ) -> Result<OpId, CommandError> {
+        self.cx.log.invited = addrs.iter().copied().collect();
         let targets = addrs.iter().map(|addr| Target {
             addr: *addr,
             expected: Expected::Anyone,

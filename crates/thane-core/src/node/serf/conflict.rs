@@ -15,7 +15,10 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{Output, StopReason};
 use crate::api::query::{QueryEnd, QueryParams};
 use crate::context::Context;
+use crate::context::packets::Receiver;
+use crate::context::streams::{Purpose, Requirement};
 use crate::node::Node;
+use crate::node::detector::claims::Holder;
 use crate::node::serf::Serf;
 use crate::node::serf::queries::{Question, ReplyTo};
 use crate::node::serf::questions::Subject;
@@ -69,6 +72,13 @@ impl Node {
             return;
         }
         let name = self.cx.own_name();
+        if self.cx.log.own.is_some() {
+            let purpose = Purpose::Inspect {
+                required: Requirement::Rival,
+                op: None,
+            };
+            self.cx.dial(rival, Receiver::Anyone, purpose);
+        }
         let params = QueryParams {
             end: QueryEnd::AtDeadline,
             ..QueryParams::default()
@@ -96,6 +106,14 @@ impl Node {
     /// members both stop. Here, the node with the higher incarnation survives, with ties going to
     /// the lower address.
     pub(in crate::node) fn vote_finished(&mut self, vote: &Vote) {
+        if self.cx.log.refusals.contains_key(&vote.rival.0) {
+            // A member of another cluster has no claim to the name, whoever has voted for it.
+            if self.cx.log.withholds_data {
+                self.detector
+                    .take_name(&mut self.cx, Holder::new(vote.rival.0, vote.rival.1, None));
+            }
+            return self.detector.send_deferred_announcement(&mut self.cx);
+        }
         let own = &self.cx.table[self.cx.own];
         let survives = if vote.responses == 0 {
             let (rival, incarnation) = vote.rival;

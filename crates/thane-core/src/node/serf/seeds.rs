@@ -209,7 +209,7 @@ impl Node {
             .filter(move |_| has_addresses)
     }
 
-    fn is_member_at(&self, addr: SocketAddr) -> bool {
+    pub(in crate::node) fn is_member_at(&self, addr: SocketAddr) -> bool {
         self.cx
             .live_members()
             .any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))

@@ -18,6 +18,9 @@ use crate::node::anti_entropy::digests::Move;
 impl Node {
     /// Handles one message of a conversation.
     pub(super) fn conversation_message(&mut self, id: StreamId, layer: u8, message: &Bytes) {
+        if layer != TUNNEL_LAYER && !self.cx.accepts_data() {
+            return self.withhold(id);
+        }
         if self.is_refused_leftover() {
             let reason = "the cluster has refused this member's restored data; if it comes from a \
                           drill, stop the agent, and move its data directory and configuration \

@@ -9,6 +9,7 @@ use thane::consistent::{ConsistentKv, KeysBackup, Position, REVISION_MARGIN};
 use thane::identity::Admitted;
 use thane::kv::Kv;
 use thane::services::{external, prepared};
+use thane::topics::cluster_log::LogId;
 use thane::{Error, ErrorKind, Node};
 use thane_api::backup::{self, Backup, TopicHistory};
 use thane_api::documents::deletions::Deletions;
@@ -108,6 +109,8 @@ struct Plan {
     above: u64,
     /// The node and the backup's time, if the cluster may have been rebuilt since the backup.
     rebuild: Option<(Node, u64)>,
+    /// The logs whose members may join a rebuilt cluster.
+    logs: Vec<LogId>,
     warning: Option<String>,
     /// The system store, if the restore rolls back data that may have been copied from Consul.
     migrated: Option<Kv>,
@@ -158,6 +161,15 @@ impl Caller {
         let mut backup = in_background(move || Backup::read(&upload.file[..])).await??;
         let position = backup.consistent.as_ref().map(|keys| keys.position);
         let created = backup.manifest.created_ms();
+        let mut logs: Vec<_> = backup
+            .manifest
+            .logs
+            .iter()
+            .flat_map(|id| id.parse())
+            .collect();
+        if logs.is_empty() {
+            logs.push(LogId::UNKNOWN);
+        }
         select(&mut backup, &options.only)?;
         store::limit_lifetimes(&mut backup);
         if options.only.is_empty() {
@@ -169,6 +181,7 @@ impl Caller {
         );
         let mut plan = Plan {
             above: options.above,
+            logs,
             ..self.plan(backup).await?
         };
         let source = Box::pin(self.source_of(position, &plan)).await?;
@@ -431,8 +444,8 @@ fn select(backup: &mut Backup, only: &[String]) -> Result<(), Error> {
 }
 
 impl Plan {
-    /// Rejects a backup that would delete every key of the cluster. Clusters have no ID, so this is
-    /// the sign of a mix-up.
+    /// Rejects a backup that would delete every key of the cluster. A rebuilt cluster has a new ID, so
+    /// this is the sign of a mix-up.
     fn ensure_same_cluster(&self) -> Result<(), Error> {
         let mut present = Vec::new();
         let mut saved = BTreeSet::new();
@@ -491,6 +504,15 @@ impl Plan {
         if let Some((node, backup_time)) = &self.rebuild {
             let saved = self.topics.as_ref().map_or(&[][..], |(_, saved)| saved);
             warning = topics::begin_rebuild(node, saved, *backup_time).await?;
+            if let Some(own) = node.cluster_log().await {
+                let mut logs = self.logs.clone();
+                logs.retain(|id| id.origin != own.id.origin);
+                warning = warning.or(node
+                    .adopt_logs(&logs)
+                    .await
+                    .err()
+                    .map(|error| error.to_string()));
+            }
         }
         if let Some(system) = &self.migrated {
             migration::record_restore(system).await?;

@@ -48,7 +48,12 @@ impl Caller {
         if consistency == Consistency::Linearizable {
             own.ensure_admitted()?;
         }
+        let log = own.cluster_log().await;
+        let logs = log
+            .iter()
+            .flat_map(|log| [&log.id].into_iter().chain(&log.replaces));
         let manifest = Manifest {
+            logs: logs.map(ToString::to_string).collect(),
             stale: consistency == Consistency::Local,
             ..Manifest::now(&own)
         };

@@ -82,6 +82,13 @@ impl Backend {
         diagnosis.clocks_off = super::clocks::far_off(node.name(), &survey.clocks);
         diagnosis.versions = survey.versions;
         diagnosis.obsolete_logs = survey.obsolete_logs;
+        diagnosis.replaced_files = super::replaced::list(agent).await.unwrap_or_default();
+        diagnosis.other_logs = node
+            .log_refusals()
+            .await
+            .into_iter()
+            .map(|it| (format!("{} at {}", it.name, it.addr), it.reason))
+            .collect_map();
         diagnosis.exposure = agent
             .exposures()
             .await

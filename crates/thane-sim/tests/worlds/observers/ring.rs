@@ -8,7 +8,7 @@ use super::*;
 /// Returns how many events and queries have missed a member after 2 s, without state exchanges.
 fn misses(size: usize, loss: f64, updates: usize) -> usize {
     let mut world = cluster_with(1, size, |_, config| {
-        config.push_pull_interval = Duration::ZERO
+        config.push_pull_interval = Duration::ZERO;
     });
     set_loss(&mut world, loss);
     let mut missed = 0;

@@ -1,0 +1,246 @@
+//! The identity of a cluster with voters, and the rule by which one identity replaces another.
+//!
+//! **A member exchanges data only with members of its own Raft log, and only an operator's command
+//! makes one log replace another.** No clock takes part: a drill is newer than production.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::str::FromStr;
+
+use thane_wire::wire;
+use thane_wire::wire::Most;
+
+use crate::Error;
+
+/// Maximum number of logs that a log lists as replaced.
+const REPLACED_MAX: usize = 32;
+/// The bits of a Raft identity that come from the log's first key. The others count recoveries.
+const BIRTH_BITS: u32 = 48;
+
+/// Identifies a log. Among logs with the same origin, the highest is the latest recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[non_exhaustive]
+pub struct LogId {
+    /// A random number that no recovery changes.
+    pub origin: u64,
+    /// The number of recoveries.
+    pub recoveries: u64,
+    /// Distinguishes two recoveries of the same log. It is 0 if an earlier release made the last.
+    pub tie_break: u32,
+}
+
+impl LogId {
+    /// Stands for the log of a backup that does not name it.
+    pub const UNKNOWN: Self = Self {
+        origin: 0,
+        recoveries: 0,
+        tie_break: 0,
+    };
+
+    /// Splits the identity that voters derive from their first key and their term.
+    pub const fn of_raft(raft: u64) -> Self {
+        Self {
+            origin: raft % (1 << BIRTH_BITS),
+            recoveries: raft >> BIRTH_BITS,
+            tie_break: 0,
+        }
+    }
+}
+
+impl fmt::Display for LogId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{:012x}-{}-{:x}",
+            self.origin, self.recoveries, self.tie_break
+        )
+    }
+}
+
+impl FromStr for LogId {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let id = text.split_once('-').and_then(|(origin, rest)| {
+            let (recoveries, tie_break) = rest.split_once('-').filter(|_| origin.len() == 12)?;
+            Some(Self {
+                origin: u64::from_str_radix(origin, 16).ok()?,
+                recoveries: recoveries.parse().ok()?,
+                tie_break: u32::from_str_radix(tie_break, 16).ok()?,
+            })
+        });
+        id.ok_or_else(|| {
+            Error::invalid(format!(
+                "{text:?} is not a log ID; copy the ID from 'thane doctor'"
+            ))
+        })
+    }
+}
+
+/// The log that a member belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ClusterLog {
+    /// Its identity.
+    pub id: LogId,
+    /// The origin that its voters derive. It differs from the ID's after they have started over.
+    pub birth: u64,
+    /// The name that the last recovered voter had before, if that is known.
+    pub recovered_voter: String,
+    /// Whether the voters have accepted a write.
+    pub is_used: bool,
+    /// Whether it was recovered from a copy of a voter whose original was later seen running.
+    pub is_copy: bool,
+    /// The logs whose members may move to this one.
+    pub replaces: Vec<LogId>,
+}
+
+/// What a member knows when it meets a peer with another log.
+#[derive(Debug, Clone, Copy, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a separate piece of evidence"
+)]
+pub(crate) struct Encounter {
+    /// The voter from which the peer's log was recovered is still running on this side.
+    pub(crate) has_original: bool,
+    /// This member's own seeds or an operator's join have led it to the peer.
+    pub(crate) is_invited: bool,
+    pub(crate) has_quorum: bool,
+    /// The peer has a later restore than this member, and this member has no live voter.
+    pub(crate) may_have_missed_restore: bool,
+    /// The peer has lost voters with the same names, or has the voters that are configured here.
+    pub(crate) is_expected: bool,
+}
+
+/// Why a member moves to another log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Succession {
+    Recovered,
+    Replaced,
+    Unused,
+}
+
+impl ClusterLog {
+    /// Returns the log that a recovery makes of this one.
+    #[must_use]
+    pub fn recovered(self, voter: String, recoveries: u64, tie_break: u32) -> Self {
+        Self {
+            id: LogId {
+                recoveries,
+                tie_break,
+                ..self.id
+            },
+            recovered_voter: voter,
+            is_copy: false,
+            ..self
+        }
+    }
+
+    pub(crate) fn lists(&self, other: LogId) -> bool {
+        self.replaces
+            .iter()
+            .any(|id| *id == other || id.origin == other.origin && id.origin != self.id.origin)
+    }
+
+    pub(crate) fn add_replaced(&mut self, ids: &[LogId]) {
+        self.replaces
+            .extend(ids.iter().filter(|id| **id != self.id));
+        // Every member must keep the same entries.
+        self.replaces.sort_unstable();
+        self.replaces.dedup();
+        self.replaces.truncate(REPLACED_MAX);
+    }
+
+    /// Merges what another member of the same log knows.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        self.is_used |= other.is_used;
+        self.is_copy |= other.is_copy;
+        self.add_replaced(&other.replaces);
+    }
+
+    pub(crate) fn precedes(&self, other: &Self) -> bool {
+        self.id.origin == other.id.origin && self.id < other.id
+    }
+
+    /// Decides whether a member of this log moves to the other one.
+    pub(crate) fn yields_to(&self, other: &Self, encounter: Encounter) -> Option<Succession> {
+        let is_listed = other.lists(self.id);
+        let is_presumed = other.lists(LogId::UNKNOWN) && encounter.may_have_missed_restore;
+        if self.precedes(other)
+            && !encounter.has_original
+            && !other.is_copy
+            && !self.lists(other.id)
+        {
+            Some(Succession::Recovered)
+        } else if (is_listed || is_presumed) && encounter.is_invited && !encounter.has_quorum {
+            Some(Succession::Replaced)
+        } else if !self.is_used
+            && self.replaces.is_empty()
+            && self.id.recoveries == 0
+            && self.id.origin != other.id.origin
+            && encounter.is_expected
+        {
+            Some(Succession::Unused)
+        } else {
+            None
+        }
+    }
+}
+
+/// A peer that this member keeps out because it has another log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogRefusal {
+    /// The peer's name.
+    pub name: String,
+    /// Its address.
+    pub addr: SocketAddr,
+    /// The cause, and the command that resolves it.
+    pub reason: String,
+}
+
+/// Changes what a node knows about its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LogCommand {
+    /// The voter on this member is the leader of a log.
+    Confirm {
+        /// The identity that the voter derives.
+        raft: u64,
+        /// Whether the log has a write, or is about to.
+        is_used: bool,
+    },
+    /// Another Raft group of the log has accepted a write.
+    MarkUsed,
+    /// Lets the members of these logs move to this one.
+    Adopt(Vec<LogId>),
+    /// The operator has configured these voters, sorted by name.
+    ExpectVoters(Vec<String>),
+}
+
+/// The row of the topics layer that stores a member's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogRow {
+    /// The log.
+    pub log: ClusterLog,
+    /// The birth that the stored list of voters named at the time. If that list later names a third
+    /// birth, an earlier release has moved the member, and this row is outdated.
+    pub listed_birth: u64,
+}
+
+impl LogRow {
+    /// The row's key, which includes the version of its format.
+    pub const KEY: &[u8] = b"log v1";
+}
+
+wire! {
+    struct LogId[3] { origin, recoveries, tie_break }
+    struct ClusterLog { id, birth, recovered_voter, is_used, is_copy, replaces: Most<REPLACED_MAX> }
+    struct LogRow { log, listed_birth }
+    enum LogCommand { 0 Confirm { raft, is_used }, 1 Adopt(ids), 2 ExpectVoters(names), 3 MarkUsed }
+}

@@ -1,0 +1,165 @@
+//! This node's [log](crate::cluster_log), and the stamps that name it on outgoing data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use thane_wire::gossip::{LayerMessage, digest, kind};
+use thane_wire::stream::LOG_LAYER;
+use thane_wire::wire;
+
+use super::Context;
+use super::packets::Receiver;
+use super::tunnels::is_probe;
+use crate::cluster_log::{ClusterLog, LogRefusal};
+use crate::membership::capabilities::Capabilities;
+use crate::util::encoded;
+use crate::util::time::Time;
+
+/// The space that a stamp takes in a packet, with the framing of a compound message.
+pub(crate) const STAMP_BYTES: usize = 16;
+
+#[derive(Debug, Default)]
+pub(crate) struct LogState {
+    /// `None` until a leader has confirmed a log, or this node has met a member of one.
+    pub(crate) own: Option<ClusterLog>,
+    /// The framed [`LogMessage::Stamp`] of `own`.
+    stamp: Vec<u8>,
+    /// Whether `own` has changed since the layers were last notified.
+    pub(crate) has_changed: bool,
+    /// Whether this node has just arrived in a cluster that lists its name at another address. It
+    /// may be a copy of that member, so it exchanges no data until the name is its own.
+    pub(crate) withholds_data: bool,
+    pub(crate) expected_voters: Vec<String>,
+    /// The addresses of the application's last join, or of the last join through the seeds.
+    pub(crate) invited: BTreeSet<SocketAddr>,
+    /// The peers with other logs, each with the time of the last attempt to resolve that.
+    pub(crate) refusals: BTreeMap<SocketAddr, (Time, LogRefusal)>,
+    pub(crate) next_meeting: Time,
+}
+
+/// A member's name, address and log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Introduction {
+    pub(crate) name: String,
+    pub(crate) addr: String,
+    pub(crate) log: ClusterLog,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum LogMessage {
+    /// Hashes of the sender's log ID, and of everything that it knows about the log.
+    Stamp { id: u32, details: u32 },
+    /// Precedes the data on a stream, and announces changes.
+    Full(Introduction),
+}
+
+wire! {
+    struct Introduction { name, addr, log }
+    enum LogMessage { 0 Stamp { id, details }, 1 Full(introduction) }
+}
+
+impl LogMessage {
+    pub(crate) fn stamp(log: &ClusterLog) -> Self {
+        Self::Stamp {
+            id: digest(&wire::encode(&log.id)) as u32,
+            details: digest(&wire::encode(log)) as u32 >> 16,
+        }
+    }
+
+    pub(crate) fn framed(&self) -> Vec<u8> {
+        let message = &wire::encode(self);
+        encoded(|out| {
+            LayerMessage {
+                layer: LOG_LAYER,
+                message,
+            }
+            .encode(out);
+        })
+    }
+}
+
+impl LogState {
+    pub(crate) fn set(&mut self, log: Option<ClusterLog>) {
+        self.stamp = log
+            .as_ref()
+            .map(|log| LogMessage::stamp(log).framed())
+            .unwrap_or_default();
+        self.own = log;
+        self.has_changed = true;
+    }
+
+    pub(crate) fn is_own_stamp(&self, message: &[u8]) -> bool {
+        self.stamp.get(2..) == Some(message)
+    }
+
+    /// Whether packets need more than encoding.
+    pub(crate) fn affects_packets(&self) -> bool {
+        self.own.is_some() || self.withholds_data
+    }
+}
+
+impl Context {
+    pub(crate) fn introduction(&self) -> Option<Introduction> {
+        Some(Introduction {
+            log: self.log.own.clone()?,
+            name: self.config.name.clone(),
+            addr: self.own_addr().to_string(),
+        })
+    }
+
+    pub(crate) fn checks_logs(&self, to: SocketAddr, receiver: Receiver<'_>) -> bool {
+        let id = match receiver {
+            Receiver::Member(id) => Some(id),
+            Receiver::Named(name) => self.table.find(name),
+            Receiver::Sender | Receiver::Anyone => None,
+        };
+        let entry = id
+            .map(|id| &self.table[id])
+            .filter(|entry| entry.reached_at() == to);
+        entry.is_some_and(|entry| entry.abilities.has(Capabilities::CHECKS_LOGS))
+    }
+
+    /// Paces the state exchanges with members of other logs.
+    pub(crate) fn may_meet(&mut self, addr: SocketAddr) -> bool {
+        if self.now < self.log.next_meeting
+            || self.has_just_refused(addr)
+            || self.life != super::LifeState::Alive
+        {
+            return false;
+        }
+        self.log.next_meeting = self.now + self.config.probe_interval / 4;
+        true
+    }
+
+    pub(crate) fn has_just_refused(&self, addr: SocketAddr) -> bool {
+        self.log
+            .refusals
+            .get(&addr)
+            .is_some_and(|(at, _)| self.now.since(*at) < self.config.reconnect_interval / 3)
+    }
+
+    /// Returns the stamp for a packet. Probes and heartbeats carry no data, and need none.
+    pub(super) fn stamp_for(
+        &self,
+        to: SocketAddr,
+        receiver: Receiver<'_>,
+        messages: &[&[u8]],
+    ) -> Option<Vec<u8>> {
+        let has_data = messages
+            .iter()
+            .any(|it| !is_probe(it) && it.first() != Some(&kind::HEARTBEAT));
+        (has_data && self.log.own.is_some() && self.checks_logs(to, receiver))
+            .then(|| self.log.stamp.clone())
+    }
+
+    /// Whether the layers may have the current input. With identities, a copy of a member shows by
+    /// its address, even if its release does not hold back. Names repeat across cells.
+    pub(crate) fn accepts_data(&self) -> bool {
+        let is_copy = self.config.cell.is_none()
+            && self.sender().is_some_and(|peer| {
+                let entry = self.table.find(&peer.name).map(|id| &self.table[id]);
+                entry.is_some_and(|entry| entry.is_live() && entry.addr() != peer.addr)
+            });
+        !is_copy && !self.log.withholds_data
+    }
+}

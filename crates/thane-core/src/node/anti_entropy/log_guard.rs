@@ -1,0 +1,520 @@
+//! Enforces the [rule of logs](crate::cluster_log).
+//!
+//! Packets and streams with data name their sender's log, and are dropped if it differs. That leads
+//! to a *meeting*: a full state exchange, in which each side decides whether it moves to the other's
+//! log. If neither does, both list the other as failed and ignore its gossip. They keep meeting, so
+//! the refusal ends by itself once an operator has resolved it.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thane_wire::gossip::{Alive, Message};
+use thane_wire::packet::Checksum;
+use thane_wire::stream::{LOG_LAYER, PushPull};
+use thane_wire::{DecodeError, wire};
+
+use super::raft_log::{LogTrailer, TWO_CLUSTERS};
+use crate::api::delegate::{Candidate, Veto};
+use crate::api::member::State;
+use crate::api::notice::{Level, Subsystem};
+use crate::api::output::StreamId;
+use crate::cluster_log::{ClusterLog, Encounter, LogCommand, LogId, LogRefusal, Succession};
+use crate::context::log::{Introduction, LogMessage};
+use crate::context::packets::Receiver;
+
+use crate::membership::capabilities::Capabilities;
+use crate::node::Node;
+use crate::node::detector::FailureDetector;
+use crate::trust::grant::Role;
+
+/// Maximum number of refused peers that a node remembers.
+const REFUSALS_MAX: usize = 1024;
+/// How long a refusal is reported after the last meeting.
+const REPORTED_FOR: Duration = Duration::from_secs(300);
+
+impl Node {
+    /// Returns the log that this node belongs to, once it knows one.
+    pub fn cluster_log(&self) -> Option<&ClusterLog> {
+        self.cx.log.own.as_ref()
+    }
+
+    /// Returns the peers that this node has recently refused because of their logs.
+    pub fn log_refusals(&self) -> Vec<LogRefusal> {
+        let recent = self
+            .cx
+            .log
+            .refusals
+            .values()
+            .filter(|(at, _)| self.cx.now.since(*at) < REPORTED_FOR);
+        recent.map(|(_, refusal)| refusal.clone()).collect()
+    }
+
+    /// Returns whether this node has arrived in a cluster in which another running node has its name.
+    pub fn is_duplicate(&self) -> bool {
+        self.cx.log.withholds_data && self.detector.is_voting()
+    }
+
+    pub(crate) fn command_log(&mut self, command: LogCommand) {
+        let own = self.cx.log.own.clone();
+        match (command, own) {
+            (LogCommand::ExpectVoters(names), _) => self.cx.log.expected_voters = names,
+            (LogCommand::Adopt(_) | LogCommand::MarkUsed, None) => {}
+            (LogCommand::MarkUsed, Some(log)) => self.update_log(ClusterLog {
+                is_used: true,
+                ..log
+            }),
+            (LogCommand::Adopt(ids), Some(mut log)) => {
+                log.add_replaced(&ids);
+                self.update_log(log);
+            }
+            (LogCommand::Confirm { raft, is_used }, own) => {
+                let id = LogId::of_raft(raft);
+                let mut log = own.unwrap_or(ClusterLog {
+                    id,
+                    birth: id.origin,
+                    ..ClusterLog::default()
+                });
+                if id.recoveries > log.id.recoveries {
+                    log = log.recovered(String::new(), id.recoveries, 0);
+                    log.birth = id.origin;
+                }
+                log.is_used |= is_used;
+                self.update_log(log);
+            }
+        }
+    }
+
+    /// Stores a change, and passes it on.
+    fn update_log(&mut self, log: ClusterLog) {
+        if self.cluster_log() == Some(&log)
+            || !self.cx.config.abilities.has(Capabilities::CHECKS_LOGS)
+        {
+            return;
+        }
+        let has_moved = self.cluster_log().is_some_and(|own| own.id != log.id);
+        self.cx.log.set(Some(log));
+        if has_moved {
+            self.cx.log.refusals.clear();
+            let conversations = self
+                .cx
+                .streams
+                .iter()
+                .filter(|(_, stream)| stream.talk.is_some());
+            for id in conversations.map(|(id, _)| *id).collect::<Vec<_>>() {
+                self.withhold(id);
+            }
+        }
+
+        let own = self.cx.own;
+        let mut peers = self.cx.successors().to_vec();
+        peers.extend(
+            self.cx
+                .choose_with_keys(self.cx.config.gossip_nodes, |id, it| {
+                    id != own && it.is_live() && !peers.contains(&id)
+                }),
+        );
+        for id in peers {
+            let to = self.cx.table[id].reached_at();
+            if self.cx.checks_logs(to, Receiver::Member(id)) {
+                self.introduce(to, Receiver::Member(id));
+            }
+        }
+    }
+
+    fn introduce(&mut self, to: SocketAddr, receiver: Receiver<'_>) {
+        if let Some(own) = self.cx.introduction() {
+            self.cx.send(
+                to,
+                receiver,
+                Checksum::Omit,
+                &[LogMessage::Full(own).framed()],
+            );
+        }
+    }
+
+    /// Closes a stream that must carry no data.
+    pub(in crate::node) fn withhold(&mut self, id: StreamId) {
+        self.abort_stream(
+            id,
+            Veto::new("the name or the Raft log of one side is in dispute").into(),
+        );
+    }
+
+    pub(in crate::node) fn withhold_if_disputed(&mut self, remote: &PushPull) {
+        let is_held = || {
+            remote
+                .nodes()
+                .flatten()
+                .any(|record| FailureDetector::holder_in(&self.cx, &record).is_some())
+        };
+        self.cx.log.withholds_data |= self.detector.name_is_disputed() && is_held();
+    }
+
+    // ---- data ----
+
+    pub(in crate::node) fn is_from_other_log(
+        &mut self,
+        from: SocketAddr,
+        messages: &[Result<Message<'_>, DecodeError>],
+    ) -> bool {
+        let named = messages.iter().flatten().find_map(|message| match message {
+            Message::Layer(part) if part.layer == LOG_LAYER => Some(part.message),
+            _ => None,
+        });
+        match named {
+            Some(message) => !self.accepts_log(from, message),
+            None => self.cx.log.refusals.contains_key(&from),
+        }
+    }
+
+    pub(in crate::node) fn stream_named_log(&mut self, id: StreamId, message: &[u8]) {
+        if self
+            .cx
+            .streams
+            .get(&id)
+            .map(|stream| stream.peer)
+            .is_some_and(|from| !self.accepts_log(from, message))
+        {
+            self.withhold(id);
+        }
+    }
+
+    fn accepts_log(&mut self, from: SocketAddr, message: &[u8]) -> bool {
+        if self.cx.log.is_own_stamp(message) {
+            self.cx.log.refusals.remove(&from);
+            return true;
+        }
+        let own = self.cx.log.own.clone();
+        let (addr, theirs) = match (
+            wire::decode(&Bytes::copy_from_slice(message)),
+            own.as_ref().map(LogMessage::stamp),
+        ) {
+            (Ok(LogMessage::Stamp { id, .. }), Some(LogMessage::Stamp { id: own, .. }))
+                if id == own =>
+            {
+                self.introduce(from, Receiver::Sender);
+                return true;
+            }
+            (Ok(LogMessage::Stamp { .. }), _) => (from, None),
+            (Ok(LogMessage::Full(peer)), _) => {
+                (self.address_of(&peer).unwrap_or(from), Some(peer.log))
+            }
+            (Err(_), _) => return false,
+        };
+
+        match (own, theirs) {
+            (Some(mut own), Some(theirs)) if own.id == theirs.id => {
+                own.merge(&theirs);
+                self.update_log(own);
+                self.cx.log.refusals.remove(&addr);
+            }
+            (Some(_), _) => {
+                self.meet(addr);
+                return false;
+            }
+            // This node may have taken over the address of one of the sender's members.
+            (None, _) if !self.is_member_at(addr) => {
+                return !self.cx.detector_has_peers() && !self.avoids_strangers();
+            }
+            (None, Some(theirs)) if self.fits_voters(&theirs) => self.update_log(theirs),
+            (None, _) => self.meet(addr),
+        }
+        true
+    }
+
+    /// Whether the list of voters that this node has, if any, belongs to this log.
+    fn fits_voters(&self, log: &ClusterLog) -> bool {
+        let listed = LogId::of_raft(self.layers.raft_log().map_or(0, |log| log.id));
+        listed == LogId::UNKNOWN
+            || (listed.origin, listed.recoveries) == (log.birth, log.id.recoveries)
+    }
+
+    fn address_of(&self, peer: &Introduction) -> Option<SocketAddr> {
+        let announced = self
+            .cx
+            .sender()
+            .map(|sender| sender.addr)
+            .or_else(|| peer.addr.parse().ok())?;
+        Some(self.cx.address_of(&peer.name, announced))
+    }
+
+    /// Rejects the announcement of a refused peer, which a Serf member may have forwarded. The
+    /// machine may have been reinstalled since, so this node checks again.
+    pub(in crate::node) fn refuses_for_log(&mut self, alive: &Alive<'_>) -> bool {
+        if self.cx.log.refusals.is_empty() {
+            return false;
+        }
+        let addr = Candidate::announced(alive, self.cx.config.bind_port).map(|it| it.addr);
+        let Some(addr) = addr.filter(|addr| self.cx.log.refusals.contains_key(addr)) else {
+            return false;
+        };
+        if self.cx.may_meet(addr) {
+            self.rejoin_without_digest(&alive.node.into(), addr);
+        }
+        true
+    }
+
+    // ---- meetings ----
+
+    fn meet(&mut self, addr: SocketAddr) {
+        if self.cx.config.abilities.has(Capabilities::CHECKS_LOGS) && self.cx.may_meet(addr) {
+            self.cx
+                .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
+        }
+    }
+
+    pub(in crate::node) fn rival_inspected(&mut self, addr: SocketAddr, remote: &PushPull) {
+        if let Some(((peer, voters), own)) =
+            LogTrailer::of(remote).sender.zip(self.cx.log.own.clone())
+            && peer.log.id != own.id
+        {
+            self.refuse(&own, (&peer, &voters), addr);
+        }
+    }
+
+    pub(super) fn known_voters(&self) -> Vec<String> {
+        self.layers
+            .raft_log()
+            .or_else(|| self.raft_log())
+            .map(|log| log.voters)
+            .unwrap_or_default()
+    }
+
+    /// Decides whether to merge a peer's state. `dialed` is its address, if this node has called it.
+    pub(super) fn admit_log(
+        &mut self,
+        remote: &PushPull,
+        dialed: Option<SocketAddr>,
+    ) -> Result<(), Veto> {
+        let trailer = LogTrailer::of(remote);
+        // A voter gives up its Raft log when it moves, so no lesser role may announce a successor.
+        let is_trusted = !self.cx.requires_identities()
+            || self
+                .cx
+                .sender()
+                .is_some_and(|peer| peer.role == Role::Voter);
+        let (Some(mut own), Some((peer, voters))) = (self.cx.log.own.clone(), &trailer.sender)
+        else {
+            return self.admit_without_id(remote, trailer, dialed, is_trusted);
+        };
+        let addr = self
+            .address_of(peer)
+            .filter(|_| !self.cx.is_from_another(&peer.name));
+        let addr = addr.ok_or_else(|| Veto::new("the peer's name or address is invalid"))?;
+        if own.id == peer.log.id {
+            own.merge(&peer.log);
+            self.update_log(own);
+            self.cx.log.refusals.remove(&addr);
+            return Ok(());
+        }
+
+        let encounter = self.encounter(&own, (peer, voters), remote, dialed);
+        match own.yields_to(&peer.log, encounter) {
+            Some(why) if is_trusted || why == Succession::Unused => {
+                self.move_to(&own, peer, why);
+                if let Some(addr) = dialed {
+                    // The peer has not merged this node's state.
+                    self.cx
+                        .dial(addr, Receiver::Sender, self.cx.join_purpose(None));
+                }
+                return Ok(());
+            }
+            Some(_) => {
+                let voter = self
+                    .live_in(remote)
+                    .find(|it| voters.iter().any(|name| name == it.name));
+                if let Some(addr) = voter.map(|it| it.addr).filter(|addr| Some(*addr) != dialed) {
+                    self.cx.log.invited = [addr].into();
+                    self.cx
+                        .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
+                }
+                return Err(Veto::new(
+                    "only a voter can confirm that the Raft log was replaced",
+                ));
+            }
+            None => {}
+        }
+
+        if peer.log.precedes(&own)
+            && peer.name == own.recovered_voter
+            && trailer.data_origin.has_quorum
+        {
+            own.is_copy = true;
+            self.update_log(own.clone());
+        }
+        if peer.log.precedes(&own) && !own.is_copy {
+            return Err(Veto::new(format!(
+                "{} has not followed the recovery of the voters yet; if that lasts, run 'thane doctor' there",
+                peer.name
+            )));
+        }
+        Err(self.refuse(&own, (peer, voters), addr))
+    }
+
+    fn admit_without_id(
+        &mut self,
+        remote: &PushPull,
+        trailer: LogTrailer,
+        dialed: Option<SocketAddr>,
+        is_trusted: bool,
+    ) -> Result<(), Veto> {
+        let has_voter = self.raft_log().is_some();
+        self.admit_raft_log(remote)?;
+        dialed.map(|addr| self.cx.log.refusals.remove(&addr));
+        match (trailer.sender, trailer.log.zip(self.cluster_log())) {
+            (Some((peer, _)), _) if is_trusted || self.fits_voters(&peer.log) => {
+                self.update_log(peer.log);
+            }
+            // An earlier release has rebuilt the cluster.
+            (None, Some((theirs, own)))
+                if is_trusted
+                    && dialed.is_some()
+                    && !has_voter
+                    && LogId::of_raft(theirs.id).origin != own.birth =>
+            {
+                self.cx.log.set(None);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn live_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
+        let listed = remote
+            .nodes()
+            .flatten()
+            .filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port));
+        listed.filter(|it| matches!(it.state, State::Alive | State::Suspect))
+    }
+
+    fn encounter(
+        &self,
+        own: &ClusterLog,
+        (peer, their_voters): (&Introduction, &[String]),
+        remote: &PushPull,
+        dialed: Option<SocketAddr>,
+    ) -> Encounter {
+        // A machine that both sides list has changed sides, and one of the lists is outdated.
+        let listed: Vec<_> = self.live_in(remote).collect();
+        let is_only_ours = |name: &String| {
+            let entry = self
+                .live_entry(name)
+                .filter(|_| !self.cx.is_unreachable(name));
+            *name == self.cx.config.name
+                || entry.is_some_and(|entry| !listed.iter().any(|it| it.addr == entry.addr()))
+        };
+        let our_voters = self.known_voters();
+        let our_votes = our_voters.iter().filter(|name| is_only_ours(name)).count();
+        let their_votes = listed
+            .iter()
+            .filter(|it| {
+                their_voters.iter().any(|name| name == it.name) && !self.is_member_at(it.addr)
+            })
+            .count();
+        let trailer = LogTrailer::of(remote);
+        let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
+        let is_member = self
+            .live_entry(&peer.name)
+            .is_some_and(|entry| Some(entry.reached_at()) == self.address_of(peer));
+        let is_voter = their_voters.contains(&peer.name);
+
+        Encounter {
+            has_original: if peer.log.recovered_voter.is_empty() {
+                self.raft_log()
+                    .zip(trailer.log)
+                    .is_some_and(|(ours, theirs)| self.are_rivals(&ours, &theirs, remote))
+            } else {
+                is_only_ours(&peer.log.recovered_voter)
+            },
+            is_invited: is_member && !is_voter
+                || dialed.is_some_and(|addr| {
+                    !has_seeds
+                        || self.cx.log.invited.contains(&addr)
+                        || self.resolved_seeds().any(|seed| seed == addr)
+                }),
+            has_quorum: 2 * our_votes > our_voters.len(),
+            may_have_missed_restore: our_votes == 0
+                && trailer.data_origin.restore > self.data_origin().restore,
+            is_expected: if is_member && peer.log.lists(own.id) {
+                true
+            } else if our_voters == their_voters {
+                their_votes == 0 && !is_voter && our_votes > 0
+            } else {
+                !our_voters.is_empty()
+                    && !their_voters.is_empty()
+                    && self.cx.log.expected_voters == their_voters
+            },
+        }
+    }
+
+    fn move_to(&mut self, own: &ClusterLog, peer: &Introduction, why: Succession) {
+        let mut log = peer.log.clone();
+        let reason = match why {
+            Succession::Recovered => "the voters were recovered",
+            Succession::Replaced => "an operator has replaced it",
+            Succession::Unused => {
+                log.add_replaced(&[own.id]);
+                "it was never used"
+            }
+        };
+        self.cx
+            .notice(Level::Warn, Subsystem::Serf, "log_changed", None, || {
+                format!(
+                    "leaving Raft log {} for {}'s log {}, because {reason}",
+                    own.id, peer.name, log.id
+                )
+            });
+        self.update_log(log);
+    }
+
+    fn refuse(
+        &mut self,
+        own: &ClusterLog,
+        (peer, voters): (&Introduction, &[String]),
+        addr: SocketAddr,
+    ) -> Veto {
+        let name = &peer.name;
+        let is_awaited = own.lists(peer.log.id) && self.data_origin().has_quorum;
+        let remedy = if is_awaited {
+            format!(
+                "If this cluster is that log's successor and not a drill, stop the old voters, and \
+                 run 'thane join {}' on {name}",
+                self.cx.own_addr()
+            )
+        } else {
+            format!(
+                "If one side is left over from a drill or a copy, move its data directory aside. Otherwise, to bring {name} and \
+                 its store here, stop its voters and run 'thane voters adopt {}' here. For the reverse, adopt {} there",
+                peer.log.id, own.id
+            )
+        };
+        let reason = format!(
+            "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, and {} has {}. {remedy}",
+            voters.join(", "),
+            self.known_voters().join(", "),
+            peer.log.id,
+            self.cx.config.name,
+            own.id,
+        );
+        self.cx.counters.merges_refused += u64::from(!is_awaited);
+        if self.cx.log.refusals.len() >= REFUSALS_MAX {
+            self.cx.log.refusals.pop_first();
+        }
+        if !self.cx.is_own_address(addr) {
+            let refusal = LogRefusal {
+                name: name.clone(),
+                addr,
+                reason: reason.clone(),
+            };
+            self.cx.log.refusals.insert(addr, (self.cx.now, refusal));
+            if let Some(id) = self.cx.table.find(name)
+                && self.cx.table[id].is_live()
+                && self.cx.table[id].reached_at() == addr
+            {
+                self.detector.disown(&mut self.cx, id);
+            }
+        }
+        Veto::new(reason)
+    }
+}

@@ -1,0 +1,83 @@
+//! Ties a voter's Raft log to the log ID of its member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::sync::lock;
+use thane::topics::cluster_log::{ClusterLog, LogId};
+use thane_wire::wire;
+
+use super::RaftGroup;
+use crate::disk::Write;
+use crate::member::Member;
+use crate::replaced::{BINDING, REPLACED};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of consecutive checks before a voter stops. Its term can lag behind its state briefly.
+const CHECKS: u32 = 2;
+/// The same for an unused log, which normally ends [sooner](crate::predecessor).
+const UNUSED_CHECKS: u32 = 20;
+
+/// Whether a member has left the log of its voter. `bound` is the member's log when they last agreed.
+fn has_left(raft: LogId, bound: Option<LogId>, member: &ClusterLog) -> bool {
+    let id = member.id;
+    let is_other = bound.is_some_and(|bound| {
+        let is_rival =
+            bound.recoveries == id.recoveries && ![0, id.tie_break].contains(&bound.tie_break);
+        bound.origin != id.origin || is_rival
+    });
+    // With more recoveries, the voter is ahead, and tells its member once it leads.
+    is_other
+        || raft.recoveries < id.recoveries
+        || raft.recoveries == id.recoveries && raft.origin != member.birth
+}
+
+impl<M: Member> RaftGroup<M> {
+    async fn logs(&self) -> Option<(LogId, ClusterLog)> {
+        let member = self.member.cluster_log().await?;
+        let raft = self
+            .log_identity()
+            .filter(|_| self.group == 0 && self.term() > 0)?;
+        Some((LogId::of_raft(raft), member))
+    }
+
+    pub(super) async fn is_replaced(&self) -> bool {
+        self.logs()
+            .await
+            .is_some_and(|(raft, member)| has_left(raft, *lock(&self.bound), &member))
+    }
+
+    /// Returns once the member has moved to another log.
+    pub(crate) async fn replaced(self: Arc<Self>) -> String {
+        let mut checks = 0;
+        while checks
+            < if self.is_unused() {
+                UNUSED_CHECKS
+            } else {
+                CHECKS
+            }
+        {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let Some((raft, member)) = self.logs().await else {
+                continue;
+            };
+            let bound = *lock(&self.bound);
+            checks = if has_left(raft, bound, &member) {
+                checks + 1
+            } else {
+                0
+            };
+            if checks == 0 && bound != Some(member.id) {
+                let row = Write::Set {
+                    group: 0,
+                    name: BINDING,
+                    value: wire::encode(&member).into(),
+                };
+                if self.disk.write_and_wait(vec![row]).await.is_ok() {
+                    *lock(&self.bound) = Some(member.id);
+                }
+            }
+        }
+        REPLACED.to_owned()
+    }
+}

@@ -1,0 +1,121 @@
+//! Raft logs that another log has replaced, and the log ID in a stopped member's data directory.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use thane::storage::{Change, Changes, Storage as _};
+use thane::topics::cluster_log::{ClusterLog, LogRow, ROW_LAYER};
+use thane_storage::DataDir;
+use thane_wire::wire;
+
+use crate::disk::{Content, FILE};
+
+/// The directory, within a data directory, for the data of logs that the member has left.
+pub const REPLACED_DIRECTORY: &str = "replaced";
+/// The voter's row with the member's log. The name includes the version of its format.
+pub(crate) const BINDING: &str = "log v1";
+/// Minimum term of a recovered log. A recovery skips this many terms, so that its term is above any
+/// term that a lost voter may have started.
+pub(crate) const RECOVERED_TERM_MIN: u64 = 1 << 20;
+/// The reason with which a voter's groups stop.
+pub(crate) const REPLACED: &str = "this member has moved to another Raft log";
+
+pub(crate) fn binding(content: &Content) -> Option<ClusterLog> {
+    wire::decode(content.get(0, BINDING)?).ok()
+}
+
+fn places(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..u32::MAX).map(|number| {
+        directory
+            .join(REPLACED_DIRECTORY)
+            .join(format!("log.{number}"))
+    })
+}
+
+/// Moves a closed log. The database moves last, so that a crash never separates it from its journal.
+fn transfer(from: &Path, to: &Path) -> io::Result<()> {
+    let journal = Path::new(FILE).with_extension("journal");
+    fs::create_dir_all(to)?;
+    fs::copy(from.join(&journal), to.join(&journal))?;
+    fs::File::open(to.join(&journal))?.sync_all()?;
+    fs::rename(from.join(FILE), to.join(FILE))?;
+    for directory in to
+        .ancestors()
+        .take(2)
+        .filter(|it| it.is_dir())
+        .chain([from])
+    {
+        fs::File::open(directory)?.sync_all()?;
+    }
+    fs::remove_file(from.join(journal))
+}
+
+/// Moves the voter's files out of the way, and returns their new directory.
+pub(crate) fn set_aside(directory: &Path) -> io::Result<PathBuf> {
+    let place = places(directory)
+        .find(|place| !place.join(FILE).exists())
+        .unwrap_or_default();
+    transfer(directory, &place)?;
+    Ok(place)
+}
+
+/// Returns the directory of the log that was last set aside, unless the voter has joined another.
+pub(crate) fn last_set_aside(directory: &Path) -> Option<PathBuf> {
+    let place = places(directory)
+        .take_while(|place| place.join(FILE).exists())
+        .last()?;
+    let is_vacant = !directory.join(FILE).exists()
+        || crate::disk::File::open(directory)
+            .and_then(|mut file| file.read())
+            .is_ok_and(|it| {
+                it.log.is_empty() && it.get(0, crate::state_machine::SNAPSHOT).is_none()
+            });
+    is_vacant.then_some(place)
+}
+
+pub(crate) fn bring_back(place: &Path, directory: &Path) -> io::Result<()> {
+    // The empty database must not be left with another one's journal.
+    _ = fs::remove_file(directory.join(FILE));
+    transfer(place, directory)?;
+    fs::remove_dir(place)
+}
+
+/// The log ID of a stopped member.
+pub(crate) struct StoredLog {
+    storage: DataDir,
+    pub(crate) row: LogRow,
+}
+
+impl StoredLog {
+    /// Returns `None` if the member has no ID, or keeps its state elsewhere. Its voter then reports a
+    /// recovery once it leads.
+    pub(crate) fn open(directory: &Path) -> Result<Option<Self>, String> {
+        if !directory.join(thane_storage::MEMBER_FILE).exists() {
+            return Ok(None);
+        }
+        let mut storage = DataDir::open(directory).map_err(|error| error.to_string())?;
+        let rows = storage.rows_from(ROW_LAYER, LogRow::KEY, 1)?;
+        let row = rows
+            .first()
+            .filter(|(key, _)| key == LogRow::KEY)
+            .and_then(|(_, value)| wire::decode(value).ok());
+        Ok(row.map(|row| Self { storage, row }))
+    }
+
+    pub(crate) fn replace(mut self, log: ClusterLog) -> Result<(), String> {
+        self.row.log = log;
+        let put = Change::Put {
+            key: LogRow::KEY.into(),
+            value: wire::encode(&self.row).into(),
+        };
+        self.storage.write(&[Changes::new(ROW_LAYER, vec![put])])
+    }
+}
+
+/// The lowest term that counts as a recovery of this member's log.
+pub(crate) fn next_term(stored: Option<&StoredLog>) -> u64 {
+    let recoveries = stored.map_or(0, |it| it.row.log.id.recoveries);
+    recoveries
+        .saturating_add(1)
+        .saturating_mul(RECOVERED_TERM_MIN)
+}
