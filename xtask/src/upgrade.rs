@@ -23,7 +23,7 @@ use crate::{
     arguments::Arguments,
     packages::build_agent,
     process::output_of,
-    steps::{self, Step},
+    steps::{self, Step, eventually},
 };
 use anyhow::{Context as _, Result, ensure};
 use std::{
@@ -34,6 +34,7 @@ use std::{
 const STEPS: &[Step<Options>] = &[
     ("plain", |options| upgrade(options, Setup::Plain)),
     ("init", |options| upgrade(options, Setup::Init)),
+    ("recovery", upgrade_after_recovery),
 ];
 
 struct Options {
@@ -107,4 +108,38 @@ fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
     cluster.restart("abcde", "KILL", new)?;
     load.phase("all members were killed together", &cluster, 'b')?;
     load.verify(&cluster, None).context("after the upgrade")
+}
+
+/// Two voters and a member miss a recovery under the earlier release, and return upgraded.
+fn upgrade_after_recovery(Options { old, new, .. }: &Options) -> Result<()> {
+    const KEY: &str = "thane/consistent/owner";
+    let mut cluster = Cluster::create(old, Setup::Init)?;
+    let write = |cluster: &Cluster, member, value| {
+        eventually(|| cluster.client(member).send(&format!("PUT {KEY}"), value))
+    };
+    cluster.start("abcd", old)?;
+    write(&cluster, 'a', "1")?;
+    cluster.stop("abcd", "TERM")?;
+    cluster.recover("a", old)?;
+    cluster.start("a", old)?;
+    write(&cluster, 'a', "2")?;
+    cluster.restart("a", "TERM", new)?;
+    write(&cluster, 'a', "3")?;
+
+    // Without the recovered voter, the old quorum confirms its own log.
+    cluster.stop("a", "TERM")?;
+    cluster.start("bc", new)?;
+    write(&cluster, 'b', "4")?;
+    cluster.start("ad", new)?;
+    for client in cluster.running() {
+        eventually(|| {
+            ensure!(
+                client.call(&format!("GET {KEY}?raw"))? == 3,
+                "{} reads the old log",
+                client.member
+            );
+            Ok(())
+        })?;
+    }
+    eventually(|| cluster.client('a').call("PUT thane/order/voters/b")).map(drop)
 }

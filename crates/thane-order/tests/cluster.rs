@@ -5,8 +5,8 @@
     reason = "tests should panic on unexpected results"
 )]
 
-#[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod logs;
+#[allow(dead_code, unreachable_pub, reason = "tests share it")]
 mod members;
 
 use std::time::Duration;

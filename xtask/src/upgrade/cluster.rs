@@ -100,6 +100,11 @@ impl Cluster {
 
     /// Stops these members with a signal, and then starts them with this binary.
     pub(super) fn restart(&mut self, members: &str, signal: &str, program: &Path) -> Result<()> {
+        self.stop(members, signal)?;
+        self.start(members, program)
+    }
+
+    pub(super) fn stop(&mut self, members: &str, signal: &str) -> Result<()> {
         let mut signals = Signals::start()?;
         let mut stopping = Vec::new();
         for member in members.chars() {
@@ -110,7 +115,20 @@ impl Cluster {
         for mut agent in stopping {
             eventually(|| agent.0.try_wait()?.context("an agent does not stop"))?;
         }
-        self.start(members, program)
+        Ok(())
+    }
+
+    /// Makes a stopped member the only voter.
+    pub(super) fn recover(&self, member: &str, program: &Path) -> Result<()> {
+        let mut command = std::process::Command::new(program);
+        command
+            .args(["voters", "recover", "-node", member, member])
+            .current_dir(&self.directory);
+        ensure!(
+            command.output()?.status.success(),
+            "the recovery has failed"
+        );
+        Ok(())
     }
 }
 

@@ -203,7 +203,7 @@ fn the_histories_catch_planted_bugs() {
 #[test]
 fn the_first_row_opens() {
     let row: LogRow = wire::decode(&Bytes::from_static(
-        b"\x07\x01\x2a\x07\xa1a\xc3\xc2\x91\x93\x05\x00\x00\x07",
+        b"\x93\x07\x01\x2a\x07\xa1a\xc3\xc2\x91\x93\x05\x00\x00\x07",
     ))
     .unwrap();
     assert_eq!("000000000007-1-2a".parse(), Ok(row.log.id));

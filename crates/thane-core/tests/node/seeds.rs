@@ -52,6 +52,7 @@ fn sf_305_a_cluster_that_moved_is_found_by_its_names() {
     net.nodes[2].node.seeds_changed(net.now, 1);
     assert!(count_lookups(&mut net, 2, &[0], 60) <= 2, "a seed is alive");
     net.down.extend([0, 1]);
+    assert!(net.run_until(ms(60_000), |net| net.nodes[2].node.stats().live == 1));
     next_lookup(&mut net, 2, 300_000).expect("the node is now alone");
     // The names still resolve to the departed members, or to nothing.
     let mut last = 0;

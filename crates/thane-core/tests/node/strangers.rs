@@ -45,6 +45,7 @@ fn names(net: &Net, at: usize) -> Vec<String> {
 fn a_failed_member_is_asked_for_its_name_before_state_is_exchanged() {
     for gap_ms in [5_000, 20_000, 60_000] {
         let mut net = with_heir(gap_ms);
+        assert!(net.run_until(ms(2_000), |net| net.status(1, "n2") == Some(Status::Failed)));
         // A member has an update to gossip while the dead member still receives gossip.
         let now = net.now;
         net.nodes[1]

@@ -1,12 +1,18 @@
 //! Members of different Raft logs: recoveries, rebuilds, copies and bridges.
 
+mod histories;
+
 use std::fs;
 
 use thane::topics::cluster_log::LogId;
+use thane_core::Capabilities;
 
 use super::*;
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
+
+/// A member that has no log ID, like one of an earlier release.
+const OLDER: &str = "older";
 
 /// A member with a store.
 struct Host {
@@ -21,6 +27,13 @@ impl Host {
             .test_network(net)
             .kv(true)
             .seeds(seeds.to_vec());
+        let missing = if name == OLDER {
+            Capabilities::FEEDS
+        } else {
+            Capabilities::NONE
+        };
+        let builder =
+            builder.configure(move |config| config.abilities = config.abilities.without(missing));
         let (node, order) = Order::voters(voters.to_vec())
             .data_dir(net.data_dir(name))
             .start_node(builder)
@@ -76,6 +89,16 @@ async fn start<const N: usize>(net: &Network, names: [&str; N]) -> [Host; N] {
     hosts.try_into().ok().unwrap()
 }
 
+fn copy_directory(net: &Network, from: &str, to: &str) {
+    for file in fs::read_dir(net.data_dir(from))
+        .unwrap()
+        .flatten()
+        .filter(|it| it.path().is_file())
+    {
+        fs::copy(file.path(), net.data_dir(to).join(file.file_name())).unwrap();
+    }
+}
+
 /// Starts a cluster, and replaces its voters with empty ones that cannot reach the survivor yet.
 async fn lose_all_voters(net: &Network) -> ([Host; 3], Host) {
     let [voters @ .., m] = start(net, ["a", "b", "c", "m"]).await;
@@ -127,9 +150,7 @@ async fn a_recovered_copy_stays_out_even_if_its_original_stops_later() {
     let [a, _b, c] = start(&net, VOTERS).await;
     c.mark("production").await;
     c.stop().await;
-    for file in fs::read_dir(net.data_dir("c")).unwrap().flatten() {
-        fs::copy(file.path(), net.data_dir("drill").join(file.file_name())).unwrap();
-    }
+    copy_directory(&net, "c", "drill");
     let [c] = start(&net, ["c"]).await;
     allow_for_log_ids().await;
     recover(&net.data_dir("drill"), "drill", false).unwrap();

@@ -19,6 +19,7 @@ use thane_core::kv::{Entry, Memory, NUMBER, Value, View};
 use thane_core::{Capabilities, Config, Node, Replay, Time};
 use thane_sim::check::{Seen, StoreHistory, contents, values};
 use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
+use thane_test_support::seeds;
 
 /// Writes this close to a member's crash may not have been replicated. A member that has run this
 /// long knows its peers.
@@ -376,13 +377,6 @@ fn trouble(seed: u64, steps: usize, plant: Option<Plant>) -> Cluster {
     // A member that started while partitioned knows no peers.
     (0..members).for_each(|at: usize| cluster.join(at));
     cluster
-}
-
-pub(crate) fn seeds(most: u64) -> std::ops::Range<u64> {
-    let asked: String = std::env::var("THANE_SEEDS").unwrap_or_default();
-    let (count, first): (&str, &str) = asked.split_once('@').unwrap_or((&asked, "0"));
-    let first: u64 = first.parse().unwrap_or_default();
-    first..first + count.parse().unwrap_or(most)
 }
 
 #[test]

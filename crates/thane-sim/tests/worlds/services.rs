@@ -19,6 +19,7 @@ use thane_core::services::limits::{RECORD_BYTES_MAX, RECORDS_MAX};
 use thane_core::services::{Change, Memory, NUMBER, Services};
 use thane_core::{Config, Event, Node, Replay, Status, StreamId, Time};
 use thane_sim::{Crash, HostId, Latency, Loss, Quality, Rows, SimRng, World};
+use thane_test_support::seeds;
 
 /// Maximum time for a record to reach the disk, with one record queued before it.
 const UNWRITTEN: Duration = Duration::from_millis(100);
@@ -421,13 +422,6 @@ fn trouble(seed: u64, steps: usize, plant: fn(&mut Services)) -> Cluster {
     // A member that started while partitioned knows no peers.
     (0..members).for_each(|at| cluster.join(at));
     cluster
-}
-
-fn seeds(most: u64) -> std::ops::Range<u64> {
-    let asked = std::env::var("THANE_SEEDS").unwrap_or_default();
-    let (count, first) = asked.split_once('@').unwrap_or((&asked, "0"));
-    let first: u64 = first.parse().unwrap_or_default();
-    first..first + count.parse().unwrap_or(most)
 }
 
 #[test]

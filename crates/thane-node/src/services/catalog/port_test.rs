@@ -121,17 +121,18 @@ fn endpoint(instance: &Instance) -> Option<SocketAddr> {
     if service.is_agent_api() || Health::worst(&service.checks) == Health::Critical {
         return None;
     }
-    let routable = service
+    let host = instance.node.address.parse::<IpAddr>().ok()?;
+    let is_routable = |ip: &IpAddr| match ip.to_canonical() {
+        ip if ip.is_loopback() => host.is_loopback(),
+        IpAddr::V4(ip) => !(ip.is_link_local() || ip.is_unspecified()),
+        IpAddr::V6(ip) => !(ip.is_unicast_link_local() || ip.is_unspecified()),
+    };
+    let ip = service
         .address
-        .parse::<IpAddr>()
+        .parse()
         .ok()
-        .filter(|ip| match ip.to_canonical() {
-            IpAddr::V4(ip) => !(ip.is_loopback() || ip.is_link_local() || ip.is_unspecified()),
-            IpAddr::V6(ip) => {
-                !(ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified())
-            }
-        });
-    let ip = routable.or_else(|| instance.node.address.parse().ok())?;
+        .filter(is_routable)
+        .unwrap_or(host);
     let port = u16::try_from(service.port).ok().filter(|port| *port != 0)?;
     Some(SocketAddr::new(ip, port))
 }

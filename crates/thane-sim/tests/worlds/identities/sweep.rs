@@ -6,9 +6,9 @@ use std::time::Duration;
 use thane_core::identity::{Mode, Role, Standing};
 use thane_core::{Node, Output};
 use thane_sim::{Crash, Latency, Loss, Quality, SimRng};
+use thane_test_support::seeds;
 
 use super::cluster::{Cluster, SECOND, host, name, with_gossip_key};
-use crate::kv::seeds;
 
 const MEMBERS: usize = 4;
 const STEPS: usize = 24;
