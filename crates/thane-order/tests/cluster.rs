@@ -348,6 +348,8 @@ async fn a_log_that_is_in_use_is_kept_but_reused_numbers_are_not_acknowledged() 
         .await
         .unwrap();
     voters[0].node.topic("jobs").publish("1").await.unwrap();
+    let log = witness.node.cluster_log().await.unwrap();
+    voters[0].node.adopt_logs(&[log.id]).await.unwrap();
     witness
         .node
         .join(voters[0].node.local_addr())

@@ -373,6 +373,7 @@ fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
                     409 DELETE /v1/thane/locks/job?session=SESSION
                     204 DELETE /v1/thane/sessions/SESSION
                     404 PUT /v1/thane/sessions/SESSION
+                    204 PUT /v1/thane/order/adopted/00000000002a-0-0
                     409 PUT /v1/thane/order/voters/a
                     404 DELETE /v1/thane/order/voters/nobody"#;
     client.run(

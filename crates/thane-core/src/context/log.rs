@@ -10,6 +10,7 @@ use thane_wire::wire;
 use super::Context;
 use super::packets::Receiver;
 use super::tunnels::is_probe;
+use crate::api::output::StreamId;
 use crate::cluster_log::{ClusterLog, LogRefusal};
 use crate::membership::capabilities::Capabilities;
 use crate::util::encoded;
@@ -29,6 +30,8 @@ pub(crate) struct LogState {
     /// Whether this node has just arrived in a cluster that lists its name at another address. It
     /// may be a copy of that member, so it exchanges no data until the name is its own.
     pub(crate) withholds_data: bool,
+    /// The conversations that connect once the name is this node's.
+    pub(super) deferred: Vec<StreamId>,
     pub(crate) expected_voters: Vec<String>,
     /// The addresses of the application's last join, or of the last join through the seeds.
     pub(crate) invited: BTreeSet<SocketAddr>,
@@ -99,6 +102,13 @@ impl LogState {
 }
 
 impl Context {
+    pub(crate) fn stop_withholding(&mut self) {
+        self.log.withholds_data = false;
+        for id in std::mem::take(&mut self.log.deferred) {
+            self.connect(id);
+        }
+    }
+
     pub(crate) fn introduction(&self) -> Option<Introduction> {
         Some(Introduction {
             log: self.log.own.clone()?,

@@ -181,6 +181,7 @@ impl Context {
         purpose: Purpose,
         allowed: Duration,
     ) -> StreamId {
+        let is_deferred = self.log.withholds_data && matches!(purpose, Purpose::Talk { .. });
         self.counters.streams_dialed += 1;
         let id = self.add_stream(to, purpose, Role::Dialer, allowed);
         let checks_logs = self.checks_logs(to, receiver);
@@ -188,7 +189,12 @@ impl Context {
             stream.names_log = checks_logs && stream.talk.is_some();
         }
         self.choose_transport(id, to, receiver);
-        self.connect(id);
+        if is_deferred {
+            self.log.deferred.retain(|id| self.streams.contains_key(id));
+            self.log.deferred.push(id);
+        } else {
+            self.connect(id);
+        }
         id
     }
 

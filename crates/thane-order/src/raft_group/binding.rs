@@ -10,7 +10,7 @@ use thane_wire::wire;
 use super::RaftGroup;
 use crate::disk::Write;
 use crate::member::Member;
-use crate::replaced::{BINDING, REPLACED};
+use crate::replaced::{BINDING, RECOVERED_TERM_MIN, REPLACED};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of consecutive checks before a voter stops. Its term can lag behind its state briefly.
@@ -34,11 +34,14 @@ fn has_left(raft: LogId, bound: Option<LogId>, member: &ClusterLog) -> bool {
 
 impl<M: Member> RaftGroup<M> {
     async fn logs(&self) -> Option<(LogId, ClusterLog)> {
+        if self.group > 0 || self.term() == 0 {
+            return None;
+        }
         let member = self.member.cluster_log().await?;
-        let raft = self
-            .log_identity()
-            .filter(|_| self.group == 0 && self.term() > 0)?;
-        Some((LogId::of_raft(raft), member))
+        // After a crash, the entry with the first key may not be applied until there is a leader.
+        let mut raft = LogId::of_raft(self.log_identity().unwrap_or(member.birth));
+        raft.recoveries = self.term() / RECOVERED_TERM_MIN;
+        Some((raft, member))
     }
 
     pub(super) async fn is_replaced(&self) -> bool {
@@ -50,13 +53,14 @@ impl<M: Member> RaftGroup<M> {
     /// Returns once the member has moved to another log.
     pub(crate) async fn replaced(self: Arc<Self>) -> String {
         let mut checks = 0;
-        while checks
-            < if self.is_unused() {
+        let required = || {
+            if self.is_unused() {
                 UNUSED_CHECKS
             } else {
                 CHECKS
             }
-        {
+        };
+        while checks < required() {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let Some((raft, member)) = self.logs().await else {
                 continue;

@@ -108,7 +108,15 @@ impl<M: Member> RaftGroup<M> {
         let is_obsolete = statuses
             .iter()
             .any(|(_, status)| is_superseded(own, status.term));
-        if is_obsolete {
+
+        let has_moved = self
+            .member
+            .cluster_log()
+            .await
+            .is_some_and(|log| log.id.recoveries > own / RECOVERED_TERM_MIN);
+        if is_obsolete && has_moved {
+            self.give_up(crate::replaced::REPLACED.to_owned());
+        } else if is_obsolete {
             self.give_up(obsolete_log(&self.member.name()));
         }
         is_obsolete

@@ -178,7 +178,7 @@ impl FailureDetector {
 
     /// Sends the deferred announcement after this node has won the vote on its name.
     pub(in crate::node) fn send_deferred_announcement(&mut self, cx: &mut Context) {
-        cx.log.withholds_data = false;
+        cx.stop_withholding();
         if std::mem::take(&mut self.claims.is_unannounced) {
             self.announce_self(cx, Cause::Started, None);
         }
@@ -409,7 +409,7 @@ impl FailureDetector {
         let from = holder.addr;
         let to = cx.table[cx.own].addr();
         cx.counters.names_taken_over += 1;
-        cx.log.withholds_data = false;
+        cx.stop_withholding();
         cx.notice(
             Level::Info,
             Subsystem::Serf,

@@ -215,13 +215,15 @@ impl Node {
     pub(in crate::node) fn exchange_failed(&mut self, peer: SocketAddr, error: &ExchangeError) {
         self.count_failed_exchange(error);
         self.retry_with_another_peer(peer);
-        self.cx.notice(
-            Level::Warn,
-            Subsystem::Memberlist,
-            "stream_failed",
-            None,
-            || format!("a stream with {peer} failed: {error}"),
-        );
+        let level = if self.cx.log.withholds_data {
+            Level::Debug
+        } else {
+            Level::Warn
+        };
+        self.cx
+            .notice(level, Subsystem::Memberlist, "stream_failed", None, || {
+                format!("a stream with {peer} failed: {error}")
+            });
     }
 }
 
