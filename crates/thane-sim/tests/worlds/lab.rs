@@ -271,10 +271,10 @@ fn a_cluster_that_starts_is_followed_from_the_first_member_on() {
             starts.contains(&last) && last < complete && complete < 60.0,
             "{setup}: {start:?}"
         );
+        assert!(report.formed_before.is_none() && report.views_wrong_at_end == 0);
         assert!(
-            report.formed_before.is_none()
-                && report.view_sizes > 1
-                && report.views_wrong_at_end == 0
+            report.view_sizes > 1 || complete < 2.0,
+            "sizes are sampled once a second"
         );
         assert!(
             report.seconds < 60.0,
