@@ -149,8 +149,16 @@ enum Gate {
 
 #[derive(Clone)]
 struct Line {
+    time: Timestamp,
     level: LogLevel,
     text: Arc<str>,
+}
+
+impl Line {
+    /// Returns the component and the message.
+    fn parts(&self) -> Option<(&str, &str)> {
+        self.text.split_once("] ")?.1.split_once(": ")
+    }
 }
 
 impl fmt::Debug for Log {
@@ -224,7 +232,7 @@ impl Log {
         }
         let level = self.level();
         for line in state.ring.iter().filter(|line| line.level >= level) {
-            self.shared.console.log_line(&line.text);
+            self.shared.console.log_line(line);
         }
     }
 
@@ -232,6 +240,7 @@ impl Log {
     pub(crate) fn write(&self, level: LogLevel, component: &str, text: &str) {
         let now = Timestamp::now().to_zoned(self.shared.time_zone.clone());
         let line = Line {
+            time: now.timestamp(),
             level,
             text: format_line(&now, level, component, text).into(),
         };
@@ -240,6 +249,7 @@ impl Log {
         // discarded.
         for notice in due {
             let line = Line {
+                time: now.timestamp(),
                 level: LogLevel::Warn,
                 text: format_line(&now, LogLevel::Warn, "agent.ipc", &notice).into(),
             };
@@ -259,7 +269,7 @@ impl Log {
         state.ring.push_back(line.clone());
         if line.level >= self.level() {
             if state.gate == Gate::Open {
-                self.shared.console.log_line(&line.text);
+                self.shared.console.log_line(line);
             }
             if let Some(syslog) = self.shared.syslog.get() {
                 syslog.write(line.level, &line.text);

@@ -31,6 +31,7 @@ mod raft;
 mod replicas;
 mod requests;
 mod scrape;
+mod services;
 mod sinks;
 mod text;
 mod topic_streams;
@@ -86,6 +87,8 @@ pub(crate) struct MetricsConfig {
     /// `metrics_addr`: the `host:port` on which to serve Prometheus metrics. An empty host means
     /// all addresses.
     pub(crate) metrics_addr: Option<String>,
+    /// `metrics_service_names`. It is off by default, because the metrics port needs no token.
+    pub(crate) names_services: bool,
 }
 
 /// The agent's metrics. Cheap to clone.
@@ -97,6 +100,7 @@ pub(crate) struct Metrics {
 struct Shared {
     /// The prefix of gauge names: the host name and a dot, or empty.
     gauge_prefix: String,
+    names_services: bool,
     started: Instant,
     sinks: Vec<Sink>,
     state: Mutex<State>,
@@ -191,6 +195,7 @@ impl Metrics {
         let sources = Sources::default();
         let shared = Shared {
             gauge_prefix,
+            names_services: config.names_services,
             started: Instant::now(),
             sinks,
             state,

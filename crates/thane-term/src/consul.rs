@@ -37,7 +37,7 @@ const AGENT_FLAGS: Table = &[
     ),
     (
         "log-file log-json",
-        "The agent logs to standard output, and with -syslog also to syslog.",
+        "The agent logs to standard output, as JSON with -log-format=json, and with -syslog also to syslog.",
     ),
 ];
 

@@ -467,6 +467,25 @@ tests:
               summary: "More than 5% of the DNS requests to a fail."
               description: "Check that the agent can reach its recursors and the other cells."
 
+  - interval: 1m
+    input_series:
+      - { series: 'thane_services_unhealthy{job="thane",cluster="eu",instance="a"}', values: 0+0x10 1+0x40 }
+      - { series: 'thane_services_unhealthy{job="thane",cluster="us",instance="b"}', values: 0+0x10 1+0x40 }
+      - { series: 'thane_services_unhealthy_info{job="thane",cluster="us",instance="b",name="web"}', values: _x11 1+0x40 }
+    alert_rule_test:
+      - { alertname: ThaneServiceDown, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThaneServiceDown
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: thane, cluster: eu }
+            exp_annotations:
+              summary: "A service has no healthy instance."
+              description: "Run 'thane services' to find it, and 'thane checks' to see why."
+          - exp_labels: { severity: critical, job: thane, cluster: us, name: web }
+            exp_annotations:
+              summary: "web has no healthy instance."
+              description: "Run 'thane services' to find it, and 'thane checks' to see why."
+
   # An election that completes within a minute is not an outage.
   - interval: 15s
     input_series:

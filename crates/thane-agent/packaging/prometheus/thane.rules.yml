@@ -284,6 +284,17 @@ groups:
           summary: "{{ $labels.instance }} saw two hosts claim the same node name."
           description: "The agent's log has both addresses. Give each agent a unique -node."
 
+      - alert: ThaneServiceDown
+        expr: |
+          max by (job, cluster, name) (thane_services_unhealthy_info)
+          or on (job, cluster) max by (job, cluster) (thane_services_unhealthy) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ or $labels.name "A service" }} has no healthy instance.'
+          description: "Run 'thane services' to find it, and 'thane checks' to see why."
+
       - alert: ThaneHealthChecksCritical
         expr: thane_health_checks{state="critical"} > 0
         for: 10m

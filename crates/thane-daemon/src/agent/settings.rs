@@ -83,6 +83,7 @@ pub(super) struct Settings {
     pub(super) retry_max: u64,
     /// Not validated yet: that happens after the warnings are printed.
     pub(super) log_level: String,
+    pub(super) logs_json: bool,
     /// The syslog facility, if logs also go to syslog.
     pub(super) syslog: Option<String>,
     pub(super) protocol: i64,
@@ -277,6 +278,7 @@ impl Settings {
             retry_interval,
             retry_max: u64::try_from(config.int(keys::RETRY_MAX_ATTEMPTS)).unwrap_or(0),
             log_level: config.text(keys::LOG_LEVEL).unwrap_or_default().to_owned(),
+            logs_json: logs_json(&config)?,
             syslog: config
                 .bool(keys::ENABLE_SYSLOG)
                 .then(|| facility.to_owned()),
@@ -298,6 +300,7 @@ impl Settings {
                 statsd_addr: owned(config.text(keys::STATSD_ADDR)),
                 statsite_addr: owned(config.text(keys::STATSITE_ADDR)),
                 metrics_addr: owned(config.text(keys::METRICS_ADDR)),
+                names_services: config.bool(keys::METRICS_SERVICE_NAMES),
             },
             serving: ServingSettings::read(&config)?,
             warnings,
@@ -601,6 +604,14 @@ fn span(config: &Layer, key: TypedKey<value_type::Duration>) -> anyhow::Result<O
                 key.name
             )
         }),
+    }
+}
+
+fn logs_json(config: &Layer) -> anyhow::Result<bool> {
+    match config.text(keys::LOG_FORMAT) {
+        None | Some("text") => Ok(false),
+        Some("json") => Ok(true),
+        Some(other) => bail!("Invalid log format {other:?}: use 'text' or 'json'"),
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
     start_and_supervise(console, flags)
         .await
         .unwrap_or_else(|reason| {
-            console.output(&reason.to_string());
+            console.report(LogLevel::Err, &reason.to_string());
             Exit::Failure
         })
 }
@@ -67,13 +67,19 @@ pub(super) async fn run(console: &Console, flags: &Parsed) -> Exit {
 /// Fails only if the agent cannot start.
 async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Result<Exit> {
     let settings = Settings::read(flags)?;
+    if settings.logs_json {
+        console.use_json();
+    }
     for warning in &settings.warnings {
-        console.output(warning);
+        console.report(LogLevel::Warn, warning);
     }
     // Only warn about ignored Consul security settings. Earlier releases accept files that contain
     // them, so rejecting such a file could stop a whole cluster during an upgrade.
     for lost in settings.config.lost_protections() {
-        console.output(&format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY));
+        console.report(
+            LogLevel::Warn,
+            &format!("WARNING: {lost}. {}", Exposure::CONSUL_REMEDY),
+        );
     }
     if systemd::is_supervising() {
         for directory in settings
@@ -82,10 +88,13 @@ async fn start_and_supervise(console: &Console, flags: &Parsed) -> anyhow::Resul
             .filter(|path| systemd::is_read_only(path))
         {
             let remedy = systemd::write_remedy(directory);
-            console.output(&format!(
-                "WARNING: {} is read-only for this service. {remedy}",
-                directory.display()
-            ));
+            console.report(
+                LogLevel::Warn,
+                &format!(
+                    "WARNING: {} is read-only for this service. {remedy}",
+                    directory.display()
+                ),
+            );
         }
     }
     // The kernel would discard a signal that process 1 receives before it has a handler.
@@ -257,8 +266,8 @@ impl Supervisor<'_> {
                 }
                 Err(reason) => {
                     self.log.open_gate();
-                    console.output(reason.message());
-                    console.output(UNREACHABLE);
+                    console.report(LogLevel::Err, reason.message());
+                    console.report(LogLevel::Err, UNREACHABLE);
                     Some(End::Abrupt)
                 }
             };
@@ -314,7 +323,7 @@ impl Supervisor<'_> {
         match reason {
             Stopped::NameConflict(outcome) => {
                 warn!(target: "thane::serf", "{outcome}");
-                self.console.output(NAME_TAKEN);
+                self.console.report(LogLevel::Err, NAME_TAKEN);
             }
             Stopped::Failed(reason) => {
                 error!(target: "thane::serf", "the node has failed: {reason}");
@@ -360,7 +369,7 @@ impl Supervisor<'_> {
             left = agent.leave_or_wait() => match left {
                 Ok(()) => End::Orderly,
                 Err(reason) => {
-                    self.console.output(&format!("Error: {reason}"));
+                    self.console.report(LogLevel::Err, &format!("Error: {reason}"));
                     End::Abrupt
                 }
             },
@@ -398,8 +407,9 @@ impl Supervisor<'_> {
     async fn reload(&mut self) -> anyhow::Result<Reloaded> {
         self.console.output("Reloading configuration...");
         let report = |reason: &anyhow::Error| {
-            self.console.output(&reason.to_string());
-            self.console.output("Failed to reload configs");
+            self.console.report(LogLevel::Err, &reason.to_string());
+            self.console
+                .report(LogLevel::Err, "Failed to reload configs");
         };
         let new = read_again(self.flags).await.inspect_err(report)?;
         if let Some(reason) =

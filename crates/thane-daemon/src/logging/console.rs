@@ -1,11 +1,15 @@
-//! The agent's standard output, in the three styles that Serf's agent uses.
+//! The agent's standard output, in the three styles that Serf's agent uses, or as JSON.
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 use std::time::Duration;
+
+use jiff::Timestamp;
+
+use super::{Line, LogLevel};
 
 /// Maximum number of lines waiting to be written. Any more are dropped and counted.
 const QUEUE_LINES_MAX: usize = 1024;
@@ -29,13 +33,31 @@ pub(crate) struct Console {
     lines: Arc<Lines>,
 }
 
-/// Line counts that the senders share with the writer.
+/// The state that the senders share with the writer.
 #[derive(Debug, Default)]
 struct Lines {
     /// Lines in the queue, at most [`QUEUE_LINES_MAX`].
     queued: AtomicUsize,
     /// Lines dropped since the writer last reported a loss.
     dropped: AtomicU64,
+    is_json: AtomicBool,
+}
+
+impl Lines {
+    fn is_json(&self) -> bool {
+        self.is_json.load(Ordering::Relaxed)
+    }
+}
+
+fn json(time: Timestamp, level: LogLevel, component: &str, message: &str) -> String {
+    let level = if level == LogLevel::Err {
+        "error".to_owned()
+    } else {
+        level.word().to_lowercase()
+    };
+    let time = format!("{time:.3}");
+    serde_json::json!({"time": time, "level": level, "component": component, "message": message})
+        .to_string()
 }
 
 enum Job {
@@ -71,22 +93,47 @@ impl Console {
 
     /// Prints a status line, prefixed with `==> `.
     pub(crate) fn output(&self, text: &str) {
-        self.send("==> ", text.into());
+        self.report(LogLevel::Info, text);
+    }
+
+    /// Like [`Self::output`], with a level for JSON.
+    pub(crate) fn report(&self, level: LogLevel, text: &str) {
+        self.print("==> ", level, text);
+    }
+
+    /// Prints all later lines as JSON.
+    pub(crate) fn use_json(&self) {
+        self.lines.is_json.store(true, Ordering::Relaxed);
     }
 
     /// Prints an indented line of information.
     pub(crate) fn info(&self, text: &str) {
-        self.send("    ", text.into());
+        self.print("    ", LogLevel::Info, text);
     }
 
     /// Prints an empty line.
     pub(crate) fn blank(&self) {
-        self.send("", "".into());
+        self.print("", LogLevel::Info, "");
     }
 
     /// Prints an indented log line.
-    pub(super) fn log_line(&self, line: &Arc<str>) {
-        self.send("    ", Arc::clone(line));
+    pub(super) fn log_line(&self, line: &Line) {
+        if !self.lines.is_json() {
+            return self.send("    ", Arc::clone(&line.text));
+        }
+        let (component, message) = line.parts().unwrap_or(("agent", &line.text));
+        self.send("", json(line.time, line.level, component, message).into());
+    }
+
+    fn print(&self, prefix: &'static str, level: LogLevel, text: &str) {
+        if !self.lines.is_json() {
+            self.send(prefix, text.into());
+        } else if !text.is_empty() {
+            self.send(
+                "",
+                json(Timestamp::now(), level, "agent", text.trim()).into(),
+            );
+        }
     }
 
     fn send(&self, prefix: &'static str, text: Arc<str>) {
@@ -125,8 +172,12 @@ fn run(jobs: &Receiver<Job>, lines: &Lines, out: &mut impl Write) {
                 }
                 let lost = lines.dropped.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    let notice =
-                        format!("    ({lost} lines dropped: standard output cannot keep up)\n");
+                    let notice = format!("{lost} lines dropped: standard output cannot keep up");
+                    let notice = if lines.is_json() {
+                        json(Timestamp::now(), LogLevel::Warn, "agent", &notice) + "\n"
+                    } else {
+                        format!("    ({notice})\n")
+                    };
                     buffer.extend_from_slice(notice.as_bytes());
                 }
                 has_reader =

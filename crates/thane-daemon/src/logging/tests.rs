@@ -174,3 +174,30 @@ fn monitors_that_are_gone_are_forgotten_though_no_line_is_for_them() {
         "only the last sink remains, until the next one is added"
     );
 }
+
+#[test]
+fn each_json_line_is_one_object() {
+    let (log, written) = log();
+    let console = &log.shared.console;
+    console.use_json();
+    console.output("Starting");
+    console.blank();
+    log.write(LogLevel::Err, "agent", "[a] b: \"c\"\nd");
+    log.open_gate();
+    console.flush(std::time::Duration::from_secs(10));
+
+    let text = String::from_utf8(written.lock().unwrap().clone()).unwrap();
+    let lines: Vec<serde_json::Value> = text
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    assert_eq!(lines.len(), 2);
+    assert_eq!(lines[0]["message"], "Starting");
+    assert_eq!(lines[1]["level"], "error");
+    assert_eq!(lines[1]["message"], "[a] b: \"c\"\nd");
+    lines[1]["time"]
+        .as_str()
+        .unwrap()
+        .parse::<Timestamp>()
+        .unwrap();
+}

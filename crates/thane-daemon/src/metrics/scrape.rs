@@ -20,7 +20,9 @@ use thane_services::{Counters, Registry};
 use super::raft::Raft;
 use super::requests::{self, HttpRequests};
 use super::text::Text;
-use super::{Metrics, TopicStreams, identity, operator, prepared_queries, replicas, topics};
+use super::{
+    Metrics, TopicStreams, identity, operator, prepared_queries, replicas, services, topics,
+};
 use crate::drop_counters::AUDIT_LINES;
 use crate::replicas::Replicas;
 
@@ -146,6 +148,9 @@ impl Metrics {
             write_checks(&mut text, &states, registry.counters());
         }
         if let Some(node) = registry.get().and(node.get()) {
+            if let Some(unhealthy) = services::unhealthy(node) {
+                services::write(&mut text, &unhealthy, self.shared.names_services);
+            }
             let queries = node.services().prepared_queries();
             let stored = queries.snapshot().ok().map(|(stored, _)| stored);
             prepared_queries::write(&mut text, stored.as_deref(), queries.counters());

@@ -28,6 +28,13 @@ impl Translation<'_> {
                 self.set(name, is_on, &[name]);
             }
         }
+        if let Some(is_json) = source.bool("log_json")? {
+            self.set(
+                "log_format",
+                if is_json { "json" } else { "text" },
+                &["log_json"],
+            );
+        }
         if let Some(datacenter) = source.text("datacenter")? {
             self.set("datacenter", datacenter.to_lowercase(), &["datacenter"]);
         }

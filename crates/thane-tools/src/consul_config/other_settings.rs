@@ -264,8 +264,8 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     // The process
     (
         Unsupported,
-        "log_file log_json log_rotate_bytes log_rotate_duration log_rotate_max_files",
-        "The agent logs text to standard output, or to syslog with enable_syslog.",
+        "log_file log_rotate_bytes log_rotate_duration log_rotate_max_files",
+        "The agent logs to standard output, or to syslog with enable_syslog.",
     ),
     (
         Unsupported,

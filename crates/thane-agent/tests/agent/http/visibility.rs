@@ -203,3 +203,30 @@ fn requests_and_health_checks_are_counted() {
         "a cluster without voters has no Raft metrics:\n{metrics}"
     );
 }
+
+#[test]
+fn metrics_count_unhealthy_services_and_name_them_only_on_request() {
+    for shows_names in [false, true] {
+        let agent = Served::start(
+            176 + u8::from(shows_names),
+            &["-node=a", &format!("-metrics-service-names={shows_names}")],
+        );
+        for (id, name, status) in [
+            (1, "db", "critical"),
+            (2, "web", "critical"),
+            (3, "web", "warning"),
+        ] {
+            let service = format!(
+                r#"{{"ID": "{id}", "Name": "{name}", "Check": {{"TTL": "10m", "Status": "{status}"}}}}"#
+            );
+            assert_eq!(
+                agent
+                    .ask_with("PUT", "/v1/agent/service/register", "", &service)
+                    .status,
+                200
+            );
+        }
+        let metrics = agent.wait_for_samples(&["thane_services_unhealthy 1"]);
+        assert_eq!(metrics.contains(r#"{name="db"} 1"#), shows_names);
+    }
+}

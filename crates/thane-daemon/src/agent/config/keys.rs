@@ -337,6 +337,8 @@ keys! {
          -data-dir.";
     LOG_LEVEL: Text = "log_level", flag(Diagnostics, "log-level"), default("INFO"), reloads() =>
         "Minimum log level: TRACE, DEBUG, INFO, WARN or ERR.";
+    LOG_FORMAT: Text = "log_format", flag(Diagnostics, "log-format"), default("text") =>
+        "Format of the log on standard output: 'text' or 'json'.";
     ENABLE_SYSLOG: Bool = "enable_syslog", flag(Diagnostics, "syslog") =>
         "Also log to syslog.";
     SYSLOG_FACILITY: Text = "syslog_facility", default("LOCAL0") =>
@@ -397,6 +399,8 @@ keys! {
         "Address of a statsd server to send metrics to.";
     METRICS_ADDR: Text = "metrics_addr", flag(Diagnostics, "metrics-addr") =>
         "Address to serve Prometheus metrics on at /metrics, as HOST:PORT.";
+    METRICS_SERVICE_NAMES: Bool = "metrics_service_names", flag(Diagnostics, "metrics-service-names") =>
+        "Name the services without a healthy instance in the metrics, regardless of ACLs.";
     HTTP_ADDR: Addresses = "http_addr", flag(Apis, "http-addr") =>
         "Addresses to serve the Consul and Thane HTTP APIs on, as HOST:PORT or unix:///PATH, \
          separated by commas. Consul uses 127.0.0.1:8500.";

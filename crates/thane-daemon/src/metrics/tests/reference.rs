@@ -120,6 +120,7 @@ async fn every_metric() -> String {
         Some(&[]),
         thane::services::prepared::Counters::default(),
     );
+    crate::metrics::services::write(&mut text, &["web".into()], true);
     operator::write_expiring(&mut text, 0);
     scrape::write_certificate(&mut text, &(std::time::UNIX_EPOCH..std::time::UNIX_EPOCH));
     scrape::write_links(&mut text, &thane::cells::Links::default());
