@@ -198,6 +198,6 @@ fn replayed_messages_have_no_effect() {
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn the_same_seed_produces_the_same_forgeries() {
     let run = |seed| lied_to(seed, false, true, Lie::Forged).trace_hash();
-    assert_eq!(run(30), run(30));
-    assert_ne!(run(30), run(31));
+    assert_eq!(run(1), run(1));
+    assert_ne!(run(1), run(3));
 }

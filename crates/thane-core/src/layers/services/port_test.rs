@@ -29,7 +29,7 @@ pub enum PortTestResult {
 }
 
 wire! {
-    enum PortTestResult { 64 Open, 65 Closed }
+    enum PortTestResult { 16 Open, 17 Closed }
 }
 
 impl PortTestResult {
