@@ -20,7 +20,7 @@ const REPLACED_MAX: usize = 32;
 /// The bits of a Raft identity that come from the log's first key. The others count recoveries.
 const BIRTH_BITS: u32 = 48;
 
-/// Identifies a log. Among logs with the same origin, the highest is the latest recovery.
+/// Identifies a log. Recoveries of a log keep its origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 #[non_exhaustive]
 pub struct LogId {
@@ -110,6 +110,8 @@ pub(crate) struct Encounter {
     /// This member's own seeds or an operator's join have led it to the peer.
     pub(crate) is_invited: bool,
     pub(crate) has_quorum: bool,
+    /// The peer is the voter that its log was recovered from, and has a quorum.
+    pub(crate) is_recovered_voter: bool,
     /// The peer has a later restore than this member, and this member has no live voter.
     pub(crate) may_have_missed_restore: bool,
     /// The peer has lost voters with the same names, or has the voters that are configured here.
@@ -163,13 +165,26 @@ impl ClusterLog {
     }
 
     pub(crate) fn precedes(&self, other: &Self) -> bool {
-        self.id.origin == other.id.origin && self.id < other.id
+        // Without a tie break, an ID may stand for any recovery with that number.
+        let rank = |id: LogId| (id.recoveries, id.tie_break != 0);
+        self.id.origin == other.id.origin && rank(self.id) < rank(other.id)
+    }
+
+    /// Whether the other log was recovered from a disk that had missed this log's last recovery.
+    fn is_forked_by(&self, other: &Self) -> bool {
+        self.id.origin == other.id.origin
+            && other.id.tie_break != 0
+            && !other.is_copy
+            && !self.precedes(other)
+            && (self.id.recoveries == other.id.recoveries
+                || self.recovered_voter == other.recovered_voter)
     }
 
     /// Decides whether a member of this log moves to the other one.
     pub(crate) fn yields_to(&self, other: &Self, encounter: Encounter) -> Option<Succession> {
         let is_listed = other.lists(self.id);
-        let is_presumed = other.lists(LogId::UNKNOWN) && encounter.may_have_missed_restore;
+        let is_presumed = other.lists(LogId::UNKNOWN) && encounter.may_have_missed_restore
+            || self.is_forked_by(other) && encounter.is_recovered_voter && !encounter.has_original;
         if self.precedes(other)
             && !encounter.has_original
             && !other.is_copy

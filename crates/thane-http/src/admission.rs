@@ -10,6 +10,7 @@ pub(crate) mod body;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use thane::notice_limit::NoticeLimit;
 use thane::sync::lock;
 use thane::topics::HeldWrite;
 use thane::{Error, Node};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// A request of this size never waits. That covers renewals, heartbeats and diagnosis.
@@ -29,6 +30,9 @@ const LANE_BYTES: usize = 8 << 20;
 const SLOW_BYTES: usize = 16 << 20;
 /// The first reservation of a request whose size is not known.
 const UNKNOWN_BYTES: usize = (1 << 20) + (128 << 10);
+/// A write over HTTP takes about 40 kB for its connection, whatever its size. With this much of the
+/// memory limit for each, they use a quarter of it.
+const MEMORY_PER_WRITE: u64 = 160 << 10;
 /// Once this many lanes are in use, further topics share one.
 const LANES_MAX: usize = 10;
 /// Maximum time that a request waits. It leaves a client time to get the refusal.
@@ -61,6 +65,8 @@ pub enum Lane {
 pub struct Admission {
     node: Node,
     state: Arc<Mutex<State>>,
+    /// The places for concurrent writes to the voters, and to the store and topics.
+    places: Arc<[Semaphore; 2]>,
 }
 
 #[derive(Debug, Default)]
@@ -125,10 +131,34 @@ pub struct Load {
 impl Admission {
     /// Creates the space for the requests to a node.
     pub fn new(node: Node) -> Self {
+        Self::with_memory(
+            node,
+            thane::memory::limit(Path::new("/")).unwrap_or(u64::MAX),
+        )
+    }
+
+    fn with_memory(node: Node, limit: u64) -> Self {
+        let places = (limit / MEMORY_PER_WRITE).min(1 << 20) as usize;
         Self {
             node,
             state: Arc::default(),
+            places: Arc::new([places; 2].map(Semaphore::new)),
         }
+    }
+
+    /// Takes a place for a write. Waiting for one would use the memory that the places protect.
+    pub(crate) fn take_place(&self, lane: &Lane) -> Result<SemaphorePermit<'_>, Error> {
+        self.places[usize::from(*lane == Lane::Voters)]
+            .try_acquire()
+            .map_err(|_full| self.refuse())
+    }
+
+    fn refuse(&self) -> Error {
+        lock(&self.state).refused += 1;
+        Error::overloaded(
+            "this agent is overloaded: clients send more than it can pass on; the request was not \
+             started, so it is safe to retry",
+        )
     }
 
     /// Starts a request of this size, if that is known. `client` must not contain a secret.
@@ -246,11 +276,7 @@ impl Intake {
         }
         self.reservation = None;
         self.held = None;
-        lock(&self.admission.state).refused += 1;
-        Err(Error::overloaded(
-            "this agent is overloaded: clients send more than it can pass on; the request was not \
-             started, so it is safe to retry",
-        ))
+        Err(self.admission.refuse())
     }
 
     /// Frees the part of the reservation that the complete request does not need.

@@ -13,11 +13,22 @@ pub struct ControlGroup {
     pub used: u64,
 }
 
-/// Returns the machine's memory or the tightest cgroup's limit, whichever is less.
+/// Returns the least of the machine's memory, the cgroups' limits and the limit of `ulimit -d`.
 pub fn limit(root: &Path) -> Option<u64> {
     let machine = fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let limits = control_groups(root).into_iter().map(|group| group.limit);
-    limits.chain(kilobytes(&machine, "MemTotal:")).min()
+    let own = fs::read_to_string(root.join("proc/self/limits")).unwrap_or_default();
+    let data = own.lines().find_map(|line| {
+        line.strip_prefix("Max data size")?
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    });
+    limits
+        .chain(data)
+        .chain(kilobytes(&machine, "MemTotal:"))
+        .min()
 }
 
 /// Parses a line such as `MemAvailable:   12345 kB` into bytes.

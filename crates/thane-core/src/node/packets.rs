@@ -210,7 +210,10 @@ impl Node {
 
     /// Handles an announcement that a member is alive.
     pub(super) fn announced(&mut self, alive: &Alive<'_>, via: Path) {
-        if self.refuses_for_cell(alive, via) || self.refuses_for_log(alive) {
+        if self.refuses_for_cell(alive, via)
+            || self.refuses_for_log(alive)
+            || self.doubts_move(alive, via)
+        {
             return;
         }
         let Some(provenance) = self.verify_announcement(alive, via) else {

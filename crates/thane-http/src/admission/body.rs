@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
@@ -68,11 +69,22 @@ impl Admitted {
 
     /// Returns the response if the request was refused. The route has seen only an incomplete body.
     pub(crate) fn refusal(self) -> Option<Response> {
-        let error = self.0.try_lock().ok()?.as_ref().err()?.clone();
-        let headers = [
-            (ERROR_KIND, error.kind().name()),
-            (header::RETRY_AFTER, "1"),
-        ];
-        Some((StatusCode::TOO_MANY_REQUESTS, headers, error.to_string()).into_response())
+        self.0.try_lock().ok()?.as_ref().err().map(refusal)
     }
+}
+
+pub(crate) fn refusal(error: &Error) -> Response {
+    let headers = [
+        (ERROR_KIND, error.kind().name()),
+        (header::RETRY_AFTER, "1"),
+    ];
+    (StatusCode::TOO_MANY_REQUESTS, headers, error.to_string()).into_response()
+}
+
+/// Whether a request is a write that may be refused for lack of memory. A release never is.
+pub(crate) fn is_bulk_write(request: &Parts, lane: &Lane) -> bool {
+    let mut params = request.uri.query().unwrap_or_default().split('&');
+    *lane != Lane::Other
+        && !request.method.is_safe()
+        && !params.any(|it| it.starts_with("release="))
 }

@@ -72,3 +72,16 @@ async fn stalled_clients_make_way_and_stay_within_their_share() {
         .unwrap();
     assert!(admission.load().refused as usize >= 100 - (LANE_BYTES + 2 * SLOW_BYTES) / SIZE);
 }
+
+#[tokio::test]
+async fn the_memory_limit_bounds_the_number_of_writes() {
+    let admission = Admission::with_memory(admission().await.node, MEMORY_PER_WRITE);
+    let stuck = admission.take_place(&Lane::Voters).unwrap();
+    assert_eq!(
+        admission.take_place(&Lane::Voters).unwrap_err().kind(),
+        ErrorKind::Overloaded
+    );
+    drop(admission.take_place(&Lane::Store).unwrap());
+    drop(stuck);
+    drop(admission.take_place(&Lane::Voters).unwrap());
+}

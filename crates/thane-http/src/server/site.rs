@@ -20,7 +20,7 @@ use super::encoding::Encoding;
 use super::guard::Caller;
 use super::redirect::{Redirect, without_blocking};
 use super::{Declaration, DeclaredRoute, Observer, declarations, revocation, size};
-use crate::admission::body::{Admitted, lane};
+use crate::admission::body::{Admitted, is_bulk_write, lane, refusal};
 use crate::admission::{Admission, FREE_BYTES, Lane};
 use crate::consul::{CommonParams, access};
 use crate::{Api, ApiError, Params, openapi};
@@ -110,6 +110,17 @@ impl Site {
         };
         let lane = lane(parts.uri.path(), api.settings().keys);
         let waits_for_voters = lane == Some(Lane::Voters);
+        let bulk_lane = lane.as_ref().filter(|lane| is_bulk_write(&parts, lane));
+        let _place = match bulk_lane
+            .map(|lane| self.admission.take_place(lane))
+            .transpose()
+        {
+            Ok(place) => place,
+            Err(error) => {
+                self.admission.report(&principal.describe());
+                return refusal(&error);
+            }
+        };
         let size = body
             .size_hint()
             .exact()

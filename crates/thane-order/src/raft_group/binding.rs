@@ -24,7 +24,9 @@ fn has_left(raft: LogId, bound: Option<LogId>, member: &ClusterLog) -> bool {
     let is_other = bound.is_some_and(|bound| {
         let is_rival =
             bound.recoveries == id.recoveries && ![0, id.tie_break].contains(&bound.tie_break);
-        bound.origin != id.origin || is_rival
+        let has_returned =
+            bound.recoveries > id.recoveries && bound.tie_break != 0 && id.tie_break != 0;
+        bound.origin != id.origin || is_rival || has_returned
     });
     // With more recoveries, the voter is ahead, and tells its member once it leads.
     is_other

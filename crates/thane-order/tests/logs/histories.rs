@@ -1,5 +1,7 @@
 //! Random histories of real nodes. Drills and copies keep running, with production's seeds.
 
+#![expect(clippy::print_stdout, reason = "a failure shows its history")]
+
 use std::collections::BTreeMap;
 
 use thane_sim::SimRng;

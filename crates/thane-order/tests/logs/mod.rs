@@ -244,3 +244,40 @@ async fn two_lists_of_voters_work_once_they_are_corrected() {
         x.reads("first").await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_recovery_of_a_stale_voter_replaces_only_a_log_without_a_quorum() {
+    let net = Network::new(1);
+    let [a, b, c, m] = start(&net, ["a", "b", "c", "m"]).await;
+    a.mark("old").await;
+    tokio::join!(a.stop(), b.stop(), c.stop());
+    recover(&net.data_dir("a"), "a", false).unwrap();
+    let [a] = start(&net, ["a"]).await;
+    a.mark("new").await;
+    m.reads("new").await;
+
+    recover(&net.data_dir("c"), "c", false).unwrap();
+    let [c] = start(&net, ["c"]).await;
+    c.mark("stale").await;
+    allow_for_side_effects().await;
+    assert!(!a.has("stale") && !m.has("stale") && !c.has("new"));
+
+    a.stop().await;
+    allow_for_side_effects().await;
+    m.reads("stale").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_adopted_sole_voter_joins_once_its_settings_name_the_other_voters() {
+    let net = Network::new(1);
+    let [a, _b, _c] = start(&net, VOTERS).await;
+    let y = Host::start(&net, "y", &["y"], &[]).await;
+    tokio::join!(a.mark("production"), y.mark("alone"));
+    a.node.adopt_logs(&[y.log().await]).await.unwrap();
+    y.node.join(["a"]).await.unwrap_err();
+
+    y.stop().await;
+    let [y] = start(&net, ["y"]).await;
+    y.reads("production").await;
+    until("the store arrives", async || a.has("alone")).await;
+}

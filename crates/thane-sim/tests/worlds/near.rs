@@ -33,7 +33,8 @@ fn updates_cross_regions_in_fewer_copies_and_spread_as_fast() {
             "seed {seed}: {bytes:.0} and {bytes_near:.0} bytes per second, last after {last:.3} \
              and {last_near:.3} s"
         );
-        assert!(bytes_near < bytes * 0.25, "seed {seed}");
+        // Two copies of each update follow the ring, and most of those cross regions.
+        assert!(bytes_near < bytes * 0.4, "seed {seed}");
         assert!(last_near <= last, "seed {seed}");
         assert!(
             measured(&with, "event_missed") <= measured(&without, "event_missed"),

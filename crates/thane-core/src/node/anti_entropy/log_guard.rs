@@ -26,6 +26,7 @@ use crate::context::packets::Receiver;
 use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
 use crate::node::detector::FailureDetector;
+use crate::node::detector::claims::Holder;
 use crate::trust::grant::Role;
 
 /// Maximum number of refused peers that a node remembers.
@@ -149,6 +150,20 @@ impl Node {
                 .any(|record| FailureDetector::holder_in(&self.cx, &record).is_some())
         };
         self.cx.log.withholds_data |= self.detector.name_is_disputed() && is_held();
+    }
+
+    /// A peer that has just restarted cannot tell a copy that its original is running, so a node that
+    /// has moved checks its former address itself.
+    pub(in crate::node) fn check_former_address(&mut self, peer: SocketAddr, remote: &PushPull) {
+        if let Some(former) = self.arrival.former_addr()
+            && self.cx.log.own.is_some()
+            && remote.header.nodes == 1
+            && self.knew_member_at(peer)
+            && !self.detector.has_taken_name()
+        {
+            let holder = Holder::new(former, self.detector.own_incarnation, None);
+            self.cx.log.withholds_data |= self.detector.name_is_held(&mut self.cx, holder);
+        }
     }
 
     // ---- data ----
@@ -418,6 +433,11 @@ impl Node {
             .live_entry(&peer.name)
             .is_some_and(|entry| Some(entry.reached_at()) == self.address_of(peer));
         let is_voter = their_voters.contains(&peer.name);
+        // A sole voter always has a quorum, until its settings name the other side's voters instead.
+        let own_name = &self.cx.config.name;
+        let has_resigned = our_voters == std::slice::from_ref(own_name)
+            && self.cx.log.expected_voters == their_voters
+            && !their_voters.contains(own_name);
 
         Encounter {
             has_original: if peer.log.recovered_voter.is_empty() {
@@ -433,7 +453,9 @@ impl Node {
                         || self.cx.log.invited.contains(&addr)
                         || self.resolved_seeds().any(|seed| seed == addr)
                 }),
-            has_quorum: 2 * our_votes > our_voters.len(),
+            has_quorum: 2 * our_votes > our_voters.len() && !has_resigned,
+            is_recovered_voter: trailer.data_origin.has_quorum
+                && peer.name == peer.log.recovered_voter,
             may_have_missed_restore: our_votes == 0
                 && trailer.data_origin.restore > self.data_origin().restore,
             is_expected: if is_member && peer.log.lists(own.id) {
@@ -478,9 +500,15 @@ impl Node {
         let is_awaited = own.lists(peer.log.id) && self.data_origin().has_quorum;
         let remedy = if is_awaited {
             format!(
-                "If this cluster is that log's successor and not a drill, stop the old voters, and \
+                "If this cluster is that log's successor and not a drill, stop the old voters (or give a sole voter this cluster's -voters), and \
                  run 'thane join {}' on {name}",
                 self.cx.own_addr()
+            )
+        } else if !self.data_origin().has_quorum {
+            format!(
+                "This side has no quorum. If it is left over from a drill or a copy, move its data directory aside. If its voters are gone \
+permanently, run 'thane voters adopt {}' on {name}",
+                own.id
             )
         } else {
             format!(

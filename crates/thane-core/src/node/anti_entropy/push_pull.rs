@@ -345,6 +345,7 @@ impl Node {
         if has_others {
             self.arrival.listed();
             if was_alone {
+                self.check_former_address(peer, remote);
                 self.withhold_if_disputed(remote);
             }
         }

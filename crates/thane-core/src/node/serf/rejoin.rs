@@ -10,12 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane_wire::CollectExt;
+use thane_wire::gossip::Alive;
 
+use crate::Path;
+use crate::api::delegate::Candidate;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, Outcome};
 use crate::context::LifeState;
-use crate::context::search::SEARCH_MAX;
+use crate::context::packets::Receiver;
+use crate::context::search::{Attempt, SEARCH_MAX};
 use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 use crate::node::Node;
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
@@ -45,6 +49,9 @@ pub(in crate::node) struct Rejoin {
     missed_until: Time,
     /// The members that are being tried.
     tried: Vec<Peer>,
+    /// Former members that have appeared at other addresses, and when that is believed.
+    doubted: BTreeMap<String, SocketAddr>,
+    doubted_until: Option<Time>,
 }
 
 impl Node {
@@ -228,9 +235,63 @@ impl Node {
 
     // ---- members from the previous run ----
 
+    /// Returns whether to postpone the announcement of a former member at a new address. It may come
+    /// from a copy, and the members that this node is rejoining know where the original is.
+    pub(in crate::node) fn doubts_move(&mut self, alive: &Alive<'_>, via: Path) -> bool {
+        let is_early = matches!(self.cx.search.rejoin, Attempt::Pending { .. })
+            && self
+                .rejoin
+                .doubted_until
+                .is_none_or(|until| self.cx.now < until);
+        if !is_early
+            || self.cx.log.own.is_none()
+            || self.arrival.former_addr().is_some()
+            || self.cx.table.find(alive.node).is_some()
+        {
+            return false;
+        }
+        let Some((former, announced)) = self
+            .previous_run_addr(alive.node)
+            .zip(Candidate::announced(alive, self.cx.config.bind_port))
+        else {
+            return false;
+        };
+        if former == announced.addr
+            || matches!(via, Path::PushPull(peer) if self.cx.log.invited.contains(&peer) || self.knew_member_at(peer))
+        {
+            return false;
+        }
+        if self.rejoin.doubted_until.is_none() {
+            let until = self.cx.now + self.cx.config.probe_interval;
+            self.rejoin.doubted_until = Some(until);
+            self.cx.timers.set(until, Timer::RejoinTick);
+        }
+        self.rejoin
+            .doubted
+            .insert(alive.node.to_owned(), announced.addr);
+        true
+    }
+
+    fn join_doubted_members(&mut self) {
+        if self
+            .rejoin
+            .doubted_until
+            .is_some_and(|until| self.cx.now < until)
+        {
+            return;
+        }
+        for (name, addr) in std::mem::take(&mut self.rejoin.doubted) {
+            if !self.cx.is_listed(&name) && self.cx.life == LifeState::Alive {
+                self.cx
+                    .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
+            }
+        }
+    }
+
     /// Tries the next few members, or backs off before starting over. The search ends once another
     /// member is live.
     pub(in crate::node) fn rejoin_step(&mut self) {
+        self.join_doubted_members();
         if self.cx.life != LifeState::Alive || self.cx.detector_has_peers() {
             self.rejoin.known = Vec::new();
             self.cx.search.rejoin.succeed();

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use thane::consistent::ConsistentStore;
 use thane_api::backup::{Backup, Manifest};
@@ -12,6 +13,8 @@ use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
 use crate::operations::Agent;
+
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Saves the replica of the consistent keys before the voters of another log replace it.
 pub(crate) async fn keep_displaced_keys(agent: Arc<Agent>, data_dir: PathBuf) {
@@ -23,17 +26,29 @@ pub(crate) async fn keep_displaced_keys(agent: Arc<Agent>, data_dir: PathBuf) {
             stale: true,
             ..Manifest::now(&agent.node)
         };
-        let directory = directory.clone();
-        spawn_blocking(move || match save(&keys, manifest, &directory) {
-            Ok(path) => {
-                warn!(target: "agent", "saved the consistent keys of the previous Raft log as {}", path.display())
-            }
-            Err(reason) => {
-                error!(target: "agent", "cannot save the consistent keys of the previous Raft log: {reason}")
-            }
-        })
+        save_with_retries(Arc::new(keys), manifest, directory)
     };
     agent.node.keep_displaced_keys(keep).await;
+}
+
+/// The keys stay in memory until the disk has room for them.
+async fn save_with_retries(keys: Arc<ConsistentStore>, manifest: Manifest, directory: &Path) {
+    loop {
+        let (keys, manifest, directory) =
+            (Arc::clone(&keys), manifest.clone(), directory.to_owned());
+        let saved = spawn_blocking(move || save(&keys, manifest, &directory)).await;
+        match saved.unwrap_or_else(|error| Err(error.into())) {
+            Ok(path) => {
+                warn!(target: "agent", "saved the consistent keys of the previous Raft log as {}", path.display());
+                return;
+            }
+            Err(reason) => {
+                error!(target: "agent", "cannot save the consistent keys of the previous Raft log: {reason}; \
+                    keep the agent running, because it retries every {RETRY_DELAY:?}");
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 fn save(keys: &ConsistentStore, manifest: Manifest, directory: &Path) -> io::Result<PathBuf> {
@@ -45,17 +60,20 @@ fn save(keys: &ConsistentStore, manifest: Manifest, directory: &Path) -> io::Res
     let path = directory.join(format!("keys.{}.backup", keys.revision()));
     let mut parts = backup.into_file().map_err(io::Error::other)?;
     fs::create_dir_all(directory)?;
+    let temporary = directory.with_extension("tmp");
     let mut file = thane::files::private_options()
         .write(true)
         .create(true)
         .truncate(true)
-        .open(&path)?;
+        .open(&temporary)?;
     while let part = parts.next_part(1 << 20)?
         && !part.is_empty()
     {
         file.write_all(&part)?;
     }
     file.sync_all()?;
+    fs::rename(temporary, &path)?;
+    fs::File::open(directory)?.sync_all()?;
     Ok(path)
 }
 
@@ -71,7 +89,7 @@ pub(super) async fn list(agent: &Agent) -> Option<BTreeSet<String>> {
                 .collect(),
         )
     });
-    tokio::time::timeout(std::time::Duration::from_secs(1), listing)
+    tokio::time::timeout(Duration::from_secs(1), listing)
         .await
         .ok()?
         .ok()?

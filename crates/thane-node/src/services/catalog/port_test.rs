@@ -25,8 +25,10 @@ impl Catalog {
     pub(crate) async fn follow_and_test(self, node: Weak<Inner>, tests_ports: bool) {
         let mut requests = self.0.port_test.subscribe();
         let test_all = async {
+            let mut logged = None;
             while requests.changed().await.is_ok() {
                 if requests.borrow().is_none() {
+                    logged = None;
                     continue;
                 }
                 let result = if tests_ports {
@@ -34,6 +36,14 @@ impl Catalog {
                 } else {
                     PortTestResult::Closed
                 };
+                if tests_ports && logged.replace(result) != Some(result) {
+                    let finding = if result == PortTestResult::Open {
+                        "accept connections, so lookups keep them"
+                    } else {
+                        "accept no connections, so lookups prefer the others"
+                    };
+                    tracing::info!(target: "thane::serf", kind = "port_test", "this node is cut off; the lost instances {finding}");
+                }
                 if let Some(node) = Node::upgrade(&node) {
                     // This fails only if the node has stopped.
                     _ = node.command_layer(NUMBER, result.encode()).await;
