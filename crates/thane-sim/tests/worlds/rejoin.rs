@@ -520,7 +520,7 @@ fn a_snapshot_that_knows_only_the_newest_time_is_caught() {
             as_serf: true,
             ..CRASHES
         },
-        1..16,
+        40..55,
     );
     assert!(
         wrong.iter().any(|fault| fault.contains("never delivered")),

@@ -404,8 +404,10 @@ impl Node {
             .flatten()
             .map(|record| *record.name == *own)
             .peekable();
-        let is_local_node = names.peek().is_some() && names.all(|is_own| is_own);
-        if is_local_node || self.is_owed_events() {
+        // An exchange of digests lists no members if both sides have the same, and so the same cluster.
+        let is_familiar =
+            (names.peek().is_some() || self.cx.has_cluster) && names.all(|is_own| is_own);
+        if is_familiar || self.is_owed_events() {
             return false;
         }
         let no_members = BTreeSet::new();

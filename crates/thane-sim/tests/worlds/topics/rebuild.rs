@@ -208,6 +208,8 @@ fn a_topic_that_the_backup_lacks_comes_back_unless_the_old_voters_numbered_it() 
             1,
             "delete plain; create t total; publish t new",
         );
+        // If the rumor misses a member, a comparison brings the message.
+        cluster.world.run_for(Duration::from_secs(30));
         expect(&mut cluster, REBUILT, &[("t", "new")]);
         expect(&mut cluster, ABSENT, &[("t", "new"), ("t.old1", "old")]);
     }
