@@ -170,14 +170,14 @@ impl ClusterLog {
         self.id.origin == other.id.origin && rank(self.id) < rank(other.id)
     }
 
-    /// Whether the other log was recovered from a disk that had missed this log's last recovery.
+    /// Whether this log's recovered voter has gone back to an older copy of its disk. With any other
+    /// voter, both sides may be running, and a member that restarts would take the first it meets.
     fn is_forked_by(&self, other: &Self) -> bool {
         self.id.origin == other.id.origin
             && other.id.tie_break != 0
             && !other.is_copy
             && !self.precedes(other)
-            && (self.id.recoveries == other.id.recoveries
-                || self.recovered_voter == other.recovered_voter)
+            && self.recovered_voter == other.recovered_voter
     }
 
     /// Decides whether a member of this log moves to the other one.

@@ -106,7 +106,14 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
             .filter(|bound| bound.id != current.id)
             .unwrap_or_else(|| current.clone());
         let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
-        stored.replace(log.recovered(former_name, recoveries, tie_break))?;
+        let log = log.recovered(former_name, recoveries, tie_break);
+        let value = wire::encode(&log).into();
+        stored.replace(log)?;
+        file.commit(&[Write::Set {
+            group: 0,
+            name: replaced::BINDING,
+            value,
+        }])?;
     }
     Ok(Recovered { last })
 }

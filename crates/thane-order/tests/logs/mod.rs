@@ -246,11 +246,12 @@ async fn two_lists_of_voters_work_once_they_are_corrected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_recovery_of_a_stale_voter_replaces_only_a_log_without_a_quorum() {
+async fn the_recovery_of_a_stale_voter_replaces_only_its_own_earlier_recovery() {
     let net = Network::new(1);
     let [a, b, c, m] = start(&net, ["a", "b", "c", "m"]).await;
     a.mark("old").await;
     tokio::join!(a.stop(), b.stop(), c.stop());
+    copy_directory(&net, "a", "image");
     recover(&net.data_dir("a"), "a", false).unwrap();
     let [a] = start(&net, ["a"]).await;
     a.mark("new").await;
@@ -263,8 +264,11 @@ async fn the_recovery_of_a_stale_voter_replaces_only_a_log_without_a_quorum() {
     assert!(!a.has("stale") && !m.has("stale") && !c.has("new"));
 
     a.stop().await;
-    allow_for_side_effects().await;
-    m.reads("stale").await;
+    copy_directory(&net, "image", "a");
+    recover(&net.data_dir("a"), "a", false).unwrap();
+    let _a = start(&net, ["a"]).await;
+    m.reads("old").await;
+    assert!(!m.has("stale"));
 }
 
 #[tokio::test(start_paused = true)]
