@@ -276,7 +276,7 @@ fn every_command_with_the_flag_has_an_example() {
     for command in commands.filter(|command| !["", "order"].contains(command)) {
         if thane(&[command, "-h"], &BTreeMap::new())
             .stderr
-            .contains("-format=")
+            .contains(" -format=")
         {
             with_flag += 1;
             assert!(

@@ -4,10 +4,8 @@ mod histories;
 
 use std::fs;
 
-use thane::topics::cluster_log::LogId;
-use thane_core::Capabilities;
-
 use super::*;
+use thane::topics::cluster_log::LogId;
 
 const VOTERS: [&str; 3] = ["a", "b", "c"];
 
@@ -27,13 +25,12 @@ impl Host {
             .test_network(net)
             .kv(true)
             .seeds(seeds.to_vec());
-        let missing = if name == OLDER {
-            Capabilities::FEEDS
+        let builder = if name == OLDER {
+            builder
+                .configure(|config| config.abilities = config.abilities.without(config.abilities))
         } else {
-            Capabilities::NONE
+            builder
         };
-        let builder =
-            builder.configure(move |config| config.abilities = config.abilities.without(missing));
         let (node, order) = Order::voters(voters.to_vec())
             .data_dir(net.data_dir(name))
             .start_node(builder)

@@ -500,14 +500,14 @@ impl Node {
         let is_awaited = own.lists(peer.log.id) && self.data_origin().has_quorum;
         let remedy = if is_awaited {
             format!(
-                "If this cluster is that log's successor and not a drill, stop the old voters (or give a sole voter this cluster's -voters), and \
-                 run 'thane join {}' on {name}",
+                "If this cluster is that log's successor and not a drill, stop the old voters \
+                 (or give a sole voter this cluster's -voters), and run 'thane join {}' on {name}",
                 self.cx.own_addr()
             )
         } else if !self.data_origin().has_quorum {
             format!(
-                "This side has no quorum. If it is left over from a drill or a copy, move its data directory aside. If its voters are gone \
-permanently, run 'thane voters adopt {}' on {name}",
+                "This side has no quorum. If it is left over from a drill or a copy, move its data \
+                 directory aside. If its voters are gone permanently, run 'thane voters adopt {}' on {name}",
                 own.id
             )
         } else {

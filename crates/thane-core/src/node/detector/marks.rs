@@ -132,7 +132,8 @@ impl FailureDetector {
             since: cx.now,
         };
         if cx.marks.insert(id, mark).is_none() {
-            cx.counters.members_marked_unreachable += 1;
+            // A rolling restart must raise no alert.
+            cx.counters.members_marked_unreachable += u64::from(cause != Cause::Stopping);
             cx.record(id, &cause);
             cx.emit(id, Event::Unreachable, cause);
         }

@@ -129,17 +129,22 @@ impl FailureDetector {
                 via,
             },
         );
-        cx.sign_announcement();
-        let versions = cx.announced_versions(cx.own);
-        Self::broadcast_alive(cx, cx.own, &versions, None);
-        cx.spread_at_once();
+        self.spread_incarnation(cx);
         if let Path::Packet(from) = via
             && by.is_some_and(|by| Self::is_considered_dead(cx, &by))
         {
             // The accuser is considered dead here, so it does not receive this node's gossip.
-            let message = encode_alive(&cx.table[cx.own], &versions);
+            let message = encode_alive(&cx.table[cx.own], &cx.announced_versions(cx.own));
             cx.send(from, Receiver::Sender, Checksum::Omit, &[message]);
         }
+    }
+
+    fn spread_incarnation(&self, cx: &mut Context) {
+        cx.table[cx.own].incarnation = self.own_incarnation;
+        cx.sign_announcement();
+        let versions = cx.announced_versions(cx.own);
+        Self::broadcast_alive(cx, cx.own, &versions, None);
+        cx.spread_at_once();
     }
 
     /// Refutes an unreachable mark. The sender always gets the announcement directly, since it may
@@ -148,7 +153,11 @@ impl FailureDetector {
         if self.sent_leave || self.is_unannounced() {
             return;
         }
-        if mark.incarnation >= self.own_incarnation {
+        if mark.incarnation >= self.own_incarnation && mark.from == mark.node {
+            // The previous run announced its shutdown, which says nothing about this run's health.
+            self.own_incarnation = mark.incarnation.saturating_add(1);
+            self.spread_incarnation(cx);
+        } else if mark.incarnation >= self.own_incarnation {
             self.refute(
                 cx,
                 mark.incarnation,
