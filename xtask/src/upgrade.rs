@@ -114,8 +114,9 @@ fn upgrade(Options { old, new, plant }: &Options, setup: Setup) -> Result<()> {
 fn upgrade_after_recovery(Options { old, new, .. }: &Options) -> Result<()> {
     const KEY: &str = "thane/consistent/owner";
     let mut cluster = Cluster::create(old, Setup::Init)?;
-    let write = |cluster: &Cluster, member, value| {
-        eventually(|| cluster.client(member).send(&format!("PUT {KEY}"), value))
+    let write = |cluster: &Cluster, member, value: &str| {
+        let body = serde_json::json!({ "value": value }).to_string();
+        eventually(|| cluster.client(member).send(&format!("PUT {KEY}"), &body))
     };
     cluster.start("abcd", old)?;
     write(&cluster, 'a', "1")?;
