@@ -73,6 +73,11 @@ metrics:
     labels: {}
     # PromQL label matchers for this installation's targets, such as 'job="thane"'. Defaults to the PodMonitor's job.
     selector: ""
+  # Create a ConfigMap with Thane's dashboard, and the labels by which Grafana's sidecar finds it.
+  dashboard:
+    enabled: false
+    labels:
+      grafana_dashboard: "1"
 
 voters:
   replicas: 3

@@ -1,16 +1,17 @@
-//! Prometheus discovers its targets in each of its three supported ways.
+//! Prometheus discovers its targets in each of its three supported ways, and evaluates the queries
+//! of the Grafana dashboard.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use thane_test_support::skip;
 
 use crate::acl::Enforcing;
 use crate::installed;
-use crate::served::{Agent, Folder, PAGE, Site, block, get};
+use crate::served::{Agent, Folder, PAGE, Site, block, get, wait_for_address};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 
@@ -250,4 +251,56 @@ fn prometheus_finds_only_the_targets_that_its_token_may_read() {
         ["kv/vault/core", "thane/keyring"].map(|path| acl.status(&token, path)),
         [403; 2]
     );
+}
+
+#[test]
+fn every_query_of_the_dashboard_returns_data() {
+    let Some(programs) = installed("prometheus") else {
+        return;
+    };
+    let folder = Folder::new("dashboard");
+    let agents = [(136, "a"), (137, "b")].map(|(last, name)| {
+        let flags = [
+            "-order-voters=a,b",
+            "-http-kv=order",
+            "-metrics-service-names",
+            &format!("-node={name}"),
+            &format!("-data-dir={}/{name}", folder.path().display()),
+            &format!("-retry-join={}", own_host(136)),
+        ];
+        Agent::start(last, &flags)
+    });
+    let job = json!({
+        "job_name": "thane",
+        "scrape_interval": "1s",
+        "static_configs": [{ "targets": agents.each_ref().map(Agent::http) }],
+    });
+    let configuration = json!({ "scrape_configs": [job] }).to_string();
+    let (address, _prometheus, _folder) = start(&programs, 138, &configuration);
+    agents[0].run("services register -name=down -check-ttl=1h");
+    agents[0].run("kv -consistent put color blue");
+    wait_for_address(&agents[0].dns(), "a.node.consul", &agents[0].host);
+
+    let dashboard = include_str!("../../packaging/grafana/thane.dashboard.json")
+        .replace("$job", "thane")
+        .replace("$cluster", ".*")
+        .replace("$__rate_interval", "1m");
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    for target in panels
+        .iter()
+        .flat_map(|panel| panel["targets"].as_array().unwrap())
+    {
+        let query = target["expr"].as_str().unwrap();
+        let path = format!("/api/v1/query?query={}", query.replace(' ', "+"));
+        wait_for(query, || {
+            let (_, body) = get(&address, "", &path).unwrap_or_default();
+            let response: Value = serde_json::from_str(&body).unwrap_or_default();
+            let mut series = response["data"]["result"].as_array().into_iter().flatten();
+            series
+                .any(|series| series["value"][1] != "NaN")
+                .then_some(())
+                .ok_or(body)
+        });
+    }
 }

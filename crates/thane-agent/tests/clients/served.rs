@@ -122,6 +122,23 @@ impl Agent {
         ])
     }
 
+    /// Retries a command, whose words are separated by spaces, until it succeeds. Returns its
+    /// output.
+    pub(crate) fn run(&self, command: &str) -> String {
+        let words: Vec<_> = command.split(' ').collect();
+        wait_for(command, || {
+            let result = thane(&words, &self.env());
+            match result.exit_code {
+                Some(0) => Ok(result.stdout),
+                _ => Err(format!("{result:?}")),
+            }
+        })
+    }
+
+    pub(crate) fn signal(&self, name: &str) {
+        crate::check(Command::new("kill").args([name, &self.process.0.id().to_string()]));
+    }
+
     /// Registers a server as an instance of `web` with a check every second, and waits until it is
     /// healthy.
     pub(crate) fn register_web(&self, id: &str, site: &Site) {
