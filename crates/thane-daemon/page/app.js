@@ -1,11 +1,13 @@
 // The navigation state. Everything except the selected time is in the URL, so that a view can be shared.
 
+import { readLatest } from './about_topic.js';
 import { h } from './dom.js';
 import { Model } from './model.js';
+import { poll } from './poll.js';
 import { ask, send } from './stream.js';
 
 /** The URL's parameters, with their defaults. */
-const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '' };
+const USUAL = { view: 'map', show: '', find: '', prefix: '', cell: '', since: '' };
 
 /** The API route that provides the details for each kind of `show`. */
 const DETAILS = { member: 'explain', key: 'key', consistent: 'consistent', service: 'service' };
@@ -17,7 +19,7 @@ const CHANGE_MS = 30_000;
 const query = (pairs) => new URLSearchParams(pairs).toString().replaceAll('%2F', '/').replaceAll('%3D', '=');
 
 export class App {
-  /** @param {() => void} changed called when the page needs to be redrawn */
+  /** @param {(asked?: boolean) => void} changed called when the page needs to be redrawn */
   constructor(changed) {
     this.changed = changed;
     this.model = new Model();
@@ -26,7 +28,7 @@ export class App {
     /** When we last received data from the agent. */
     this.heard = 0;
     this.view = USUAL.view;
-    /** `member/web-3`, `service/checkout`, `key/config/color`, `consistent/locks/backup`, `new/key/config/` or empty. */
+    /** `member/web-3`, `service/checkout`, `topic/deploys`, `key/config/color`, `consistent/locks/backup`, `new/key/config/` or empty. */
     this.show = USUAL.show;
     /** The words that filter the members. */
     this.find = USUAL.find;
@@ -34,6 +36,8 @@ export class App {
     this.prefix = USUAL.prefix;
     /** The remote cell whose members are listed. */
     this.cell = USUAL.cell;
+    /** The range of the history, such as `24h`. */
+    this.since = USUAL.since;
     /** @type {number|null} the past time being viewed */
     this.at = null;
     /** @type {any} details of the selected member or key that the stream does not carry: a result of `ask` */
@@ -44,6 +48,8 @@ export class App {
     this.forms = new Map();
     /** The number of changes that this page has requested. */
     this.changes = 0;
+    this.instances = poll(this);
+    this.messages = poll(this, readLatest);
     addEventListener('hashchange', () => this.read());
   }
 
@@ -72,8 +78,8 @@ export class App {
       view == null ? {} : { ...USUAL, view: view || USUAL.view },
       Object.fromEntries([...new URLSearchParams(changes)].filter(([name]) => Object.hasOwn(USUAL, name))),
     );
-    const { show, find, prefix, cell } = this;
-    const rest = Object.entries({ show, find, prefix, cell }).filter(([, value]) => value);
+    const { show, find, prefix, cell, since } = this;
+    const rest = Object.entries({ show, find, prefix, cell, since }).filter(([, value]) => value);
     history.replaceState(null, '', `#/${this.view}${rest.length ? `?${query(rest)}` : ''}`);
     this.inquire();
     this.changed();

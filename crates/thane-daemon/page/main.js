@@ -27,7 +27,7 @@ const CLOCK_MS = 10_000;
 const NARROW = matchMedia('(max-width: 900px)');
 
 const root = document.documentElement;
-const app = new App(() => draw());
+const app = new App(draw);
 const head = verdict(app);
 const views = {
   map: both(map(app), overview(app)),
@@ -38,7 +38,7 @@ const views = {
   locks: locks(app),
   cells: cells(app),
 };
-const sides = { now: both(wrong(app), happened(app)), why: why(app) };
+const sides = { now: both(wrong(app), happened(app)), why: both(why(app), happened(app)) };
 
 const nav = h('nav', { 'aria-label': 'Views' });
 const find = h('input', {

@@ -1,22 +1,19 @@
 // The prepared queries, below the services.
 
 import { each, h } from './dom.js';
+import { poll } from './poll.js';
 import { byName } from './words.js';
-
-/** The stream does not carry queries, so they are fetched again after this many milliseconds. */
-const REFRESH = 5000;
 
 /** @param {import('./app.js').App} app */
 export function preparedQueries(app) {
   const list = h('ul.queries');
   const element = h('div', { hidden: true }, h('h2', {}, 'Prepared queries'), list);
-  let fetched = -Infinity;
+  const latest = poll(app);
 
-  async function draw() {
+  function draw() {
     const { catalog } = app.model;
-    if (!catalog || catalog.freshness === 'loading' || performance.now() - fetched < REFRESH) return;
-    fetched = performance.now();
-    const queries = await app.ask('../../query');
+    if (!catalog || catalog.freshness === 'loading') return;
+    const queries = latest('query').body;
     if (!queries) return;
     element.hidden = !queries.length;
     each(

@@ -35,7 +35,7 @@ export function topics(app) {
       (it) =>
         row(
           [
-            h('b', {}, it.name),
+            h('a', { href: app.href({ show: `topic/${it.name}` }) }, it.name),
             it.order,
             `${many(it.messages, 'message')}, ${size(it.bytes)}`,
             it.differs ? [mark('warn'), ` out of sync for ${it.differs} s`] : [mark('ok'), ' yes'],

@@ -79,8 +79,9 @@ function sentence({ model, link, heard, at }) {
   const warnings = findings.length - errors;
   const counts = [errors && many(errors, 'error'), warnings && many(warnings, 'warning')].filter(Boolean).join(', ');
   const level = errors ? 'bad' : 'warn';
-  const cause = outage(model.order) ?? (findings.length === 1 ? findings[0].what : null);
-  return [level, cause ?? counts, cause && findings.length > 1 ? `${counts}. ${seen}` : seen];
+  // A failed member or location is usually the cause of the other errors.
+  const worst = findings.find((it) => it.severity === 'error' && /^(member|place)/.test(it.kind)) ?? findings[0];
+  return [level, outage(model.order) ?? worst.what, findings.length > 1 ? `${counts}. ${seen}` : seen];
 }
 
 /** Describes voters that cannot commit writes. @param {import('./model.js').Model['order']} order */

@@ -40,7 +40,7 @@ export function wrong(app) {
           h(
             'div',
             {},
-            h('a', { href: app.href(target(it)) }, it.what),
+            h('a', { href: app.href(target(it, model)) }, it.what),
             h('p', {}, it.remedy, ' ', h('small', {}, since(it))),
           ),
         ),
@@ -51,12 +51,13 @@ export function wrong(app) {
 }
 
 /** Returns the view that explains a finding. */
-function target({ kind, subject }) {
+function target({ kind, subject }, model) {
   if (kind === 'members') return { view: 'map', find: subject };
   if (kind.startsWith('member-')) return { show: `member/${subject}` };
   if (kind.startsWith('service-')) return { show: `service/${subject}` };
   if (kind.startsWith('place-')) return { view: 'map', find: subject };
   if (kind.startsWith('kv-')) return { view: 'store' };
   if (/^(consistent|sessions|order|http-kv)-/.test(kind)) return { view: 'locks' };
-  return { view: 'topics' };
+  if (kind.startsWith('topic-')) return { view: 'topics' };
+  return model.members.has(subject) ? { show: `member/${subject}` } : { view: 'members' };
 }

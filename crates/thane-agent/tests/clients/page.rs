@@ -1,10 +1,11 @@
 //! The web UI in a real browser, with real agents.
 
 mod editing;
+mod night;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -16,6 +17,7 @@ use crate::{Site, installed};
 
 const HEADLINE: &str = "(document.querySelector('h1')?.textContent ?? '')";
 const SIDE: &str = "(document.getElementById('side')?.textContent ?? '')";
+const STORY: &str = "(document.querySelector('.story')?.textContent ?? '')";
 const MAIN: &str = "(document.getElementById('main')?.textContent ?? '')";
 
 /// A member name that contains HTML markup and URL syntax.
@@ -35,10 +37,18 @@ fn says(browser: &mut Browser, place: &str, text: &str) {
 fn check_accessibility(browser: &mut Browser, axe: &str) {
     for (width, is_dark) in [(1280, false), (1280, true), (400, false)] {
         browser.look(width, 800, is_dark);
-        for view in ["map", "members", "services", "topics", "store", "locks"] {
+        for view in [
+            "map",
+            "members",
+            "services",
+            "services?show=service/web",
+            "topics?show=topic/news",
+            "store",
+            "locks",
+        ] {
             browser.js(&format!("location.hash = '#/{view}'"));
             browser.wait(
-                &format!("document.documentElement.dataset.view === '{view}'"),
+                &format!("'{view}'.startsWith(document.documentElement.dataset.view)"),
                 "location.hash",
             );
             browser.js(&format!("{axe}; 0"));
@@ -77,9 +87,27 @@ fn check_service_panel(browser: &mut Browser) {
     browser.look(400, 800, false);
     browser.js("location.hash = '#/services?show=service/api'");
     says(browser, SIDE, "Tags: canary");
+    says(browser, SIDE, "Serf Health Status: passing");
     browser.js("document.querySelector('nav a').click()");
     browser.wait("location.hash === '#/map'", "location.hash");
     browser.look(1280, 800, false);
+}
+
+/// A topic's panel shows the last messages of more than one batch, and then follows new ones.
+fn check_topic_panel(browser: &mut Browser, agent: &Agent) {
+    browser.js(
+        "fetch('/v1/thane/topics/news/messages?order=sender', { method: 'POST', headers: { \
+         'content-type': 'application/json' }, body: JSON.stringify([...Array(1100).fill({ text: \
+         'old' }), { base64: '/wA=' }]) })",
+    );
+    browser.js("location.hash = '#/topics?show=topic/news'");
+    says(browser, SIDE, "2 B, binary");
+    thane(&["publish", "news", ODD_NAME], &agent.env());
+    says(browser, SIDE, ODD_NAME);
+    assert_eq!(
+        browser.js("document.querySelectorAll('.messages li').length"),
+        20
+    );
 }
 
 #[test]
@@ -124,6 +152,7 @@ fn the_web_ui_shows_what_happens_and_why() {
     thane(&["kv", "put", "config/color", "blue"], &a.env());
     says(&mut browser, SIDE, "config/color written");
     filter(&mut browser);
+    check_topic_panel(&mut browser, &a);
     check_accessibility(&mut browser, &axe);
 
     drop(site);
@@ -165,8 +194,8 @@ fn the_web_ui_shows_what_happens_and_why() {
          Event('input')); }",
     );
     says(&mut browser, HEADLINE, "Cluster state at");
-    browser.js("document.querySelector('.happened h2 button').click()");
-    says(&mut browser, HEADLINE, "2 errors");
+    browser.js("document.querySelector('.rewind button').click()");
+    says(&mut browser, HEADLINE, "db-1 has failed");
     assert_eq!(browser.complaints(), [""; 0]);
     drop(odd);
     hang(&mut browser, &a);
@@ -174,20 +203,10 @@ fn the_web_ui_shows_what_happens_and_why() {
 
 /// The page detects a hung agent, and resumes where it left off once the agent recovers.
 fn hang(browser: &mut Browser, agent: &Agent) {
-    let signal = |name: &str| {
-        let pid = agent.process.0.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args([name, &pid])
-                .status()
-                .unwrap()
-                .success()
-        );
-    };
-    signal("-STOP");
+    agent.signal("-STOP");
     says(browser, HEADLINE, "web-1 is not responding");
-    signal("-CONT");
-    says(browser, HEADLINE, "error");
+    agent.signal("-CONT");
+    says(browser, HEADLINE, "failed");
 }
 
 #[test]

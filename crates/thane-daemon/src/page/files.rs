@@ -42,11 +42,12 @@ macro_rules! files {
     };
 }
 
-static FILES: [File; 36] = files![
+static FILES: [File; 37] = files![
     "index.html",
     "about_key.js",
     "about_member.js",
     "about_service.js",
+    "about_topic.js",
     "app.js",
     "cells.js",
     "dom.js",
@@ -65,11 +66,11 @@ static FILES: [File; 36] = files![
     "model.js",
     "overview.js",
     "pen.js",
+    "poll.js",
     "queries.js",
     "services.js",
     "sign_in.js",
     "store.js",
-    "story.js",
     "stream.js",
     "style.css",
     "topics.js",
@@ -195,7 +196,7 @@ mod tests {
         served.sort_unstable();
         assert_eq!(served, found);
         let bytes: usize = FILES.iter().map(|file| file.compressed().len()).sum();
-        assert!(bytes < 46_000, "the page has {bytes} bytes");
+        assert!(bytes < 48_000, "the page has {bytes} bytes");
         let text = "/* a\n b */\n  /** @type {X} */ (x)\n // c\n /** d */\n'// e'";
         assert_eq!(slim(text), "/** @type {X} */ (x)\n'// e'");
     }

@@ -293,6 +293,9 @@ fn the_page_offers_only_what_the_token_allows() {
     browser.js("location.hash = '#/services?show=service/db'");
     says(&mut browser, SIDE, "thane services show db");
     assert_eq!(buttons(&mut browser), "Close");
+    agent.run("topics create news");
+    browser.js("location.hash = '#/topics?show=topic/news'");
+    says(&mut browser, SIDE, "lacks topic read");
 
     // A page of another site cannot make a change, even if it knows the root token.
     let site = Site::start(238, "other");
