@@ -71,7 +71,7 @@ const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// while reads are waiting and at most four otherwise.
 const PAUSE: Duration = Duration::from_millis(30);
 const PAUSE_DOUBLINGS_MAX: [u32; 2] = [2, 4];
-/// After this many rounds, a member without requests sends only confirmations, and no more often
+/// After this many rounds, a member without requests sends confirmations no more often
 /// than it would poll a healthy voter.
 const OUTAGE_ROUNDS: u32 = 8;
 /// Minimum time between two attempts to return to the local voter. If that voter cannot reach the
@@ -418,7 +418,7 @@ impl Follower {
         let voter = self.source.take().unwrap_or_else(|| self.next_voter());
         self.source = Some(voter.clone());
         self.next_poll.take_if(|due| *due <= now);
-        if self.poll.is_none() && self.next_poll.is_none() && !self.is_resting() {
+        if self.poll.is_none() && self.next_poll.is_none() && !self.only_confirms() {
             return Action::Call {
                 lane: Lane::Poll,
                 voter,
@@ -671,7 +671,7 @@ impl Follower {
             .is_some_and(|poll| !poll.is_probed && now >= poll.due + POLL_GRACE);
         let is_old = self.age(now).is_none_or(|age| age >= CONFIRM_AFTER);
         self.can_confirm()
-            && (self.waiting_since.is_some() || is_old || is_poll_late || self.is_resting())
+            && (self.waiting_since.is_some() || is_old || is_poll_late || self.only_confirms())
     }
 
     fn start_confirmation(&mut self, now: Instant) -> Bytes {
@@ -751,7 +751,12 @@ impl Follower {
     }
 
     fn is_resting(&self) -> bool {
-        self.failures.rounds >= OUTAGE_ROUNDS
+        self.failures.rounds >= OUTAGE_ROUNDS && self.only_confirms()
+    }
+
+    /// Whether polls are suspended. Each failure cancels the poll, which costs a new connection.
+    fn only_confirms(&self) -> bool {
+        self.failures.rounds > 0
             && self.waiting_since.is_none()
             && self.stuck_since.is_none()
             && self.download.is_none()
