@@ -14,6 +14,7 @@ mod evidence;
 pub(crate) mod fleet;
 pub(crate) mod held;
 pub(crate) mod identities;
+pub(crate) mod inherited;
 pub(crate) mod log;
 mod members;
 pub(crate) mod near;
@@ -110,6 +111,7 @@ pub(crate) struct Context {
     /// Whether the driver has seed names.
     pub(crate) has_seeds: bool,
     pub(crate) search: search::Search,
+    pub(crate) inherited: inherited::Inherited,
     pub(crate) fleet: Fleet,
     pub(crate) log: log::LogState,
     /// Members that failed or left during this input, so that queries stop waiting for them.
@@ -210,6 +212,7 @@ impl Context {
             has_cluster: false,
             has_seeds: false,
             search: search::Search::default(),
+            inherited: inherited::Inherited::default(),
             fleet: Fleet::default(),
             log: log::LogState::default(),
             counters: Counters::default(),
@@ -309,6 +312,15 @@ impl Context {
     }
 
     pub(crate) fn set_status(&mut self, id: MemberId, status: Option<Status>) {
+        let entry = &self.table[id];
+        match status {
+            Some(Status::Left) | None => {
+                self.inherited
+                    .remove_now(&entry.name, entry.status_ltime, self.now);
+            }
+            Some(_) => _ = self.inherited.removals.remove(&entry.name),
+        }
+        self.inherited.forget(&entry.name);
         self.table.set_status(id, status, self.now);
     }
 

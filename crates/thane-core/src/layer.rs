@@ -164,8 +164,8 @@ pub trait Layer: Any + fmt::Debug + Send + Sync {
     #[doc(hidden)]
     fn other_cell_met(&mut self, _cx: &mut LayerContext<'_>, _addr: SocketAddr) {}
 
-    /// Called when the initial search for the cluster starts, makes progress or finishes, and when a
-    /// roll call has a result.
+    /// Called when the initial search for the cluster starts, makes progress or finishes, when a
+    /// roll call has a result, and when the inherited failures change.
     #[doc(hidden)]
     fn search_changed(&mut self, _cx: &mut LayerContext<'_>) {}
 

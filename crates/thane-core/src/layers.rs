@@ -5,6 +5,7 @@ pub mod calls;
 pub mod cells;
 pub(crate) mod command;
 pub mod consistent;
+pub mod failures;
 pub mod kv;
 pub(crate) mod link;
 pub mod operator;

@@ -84,6 +84,7 @@
 //! | [`kv`] | an eventually consistent key-value store of CRDTs |
 //! | [`services`] | a catalog in which each member lists its services |
 //! | [`cells`] | links between the cells of a fleet |
+//! | [`failures`] | members that failed before this node started |
 //! | [`operator`] | policies, tokens and revocations that an operator has signed |
 //! | [`calls`] | remote procedure calls between applications |
 //! | [`consistent`] | consistent keys, sessions and locks; driven by the voters' Raft log, not by the node |
@@ -141,7 +142,7 @@ pub use context::LifeState;
 pub use gossip::nonces::{Entropy, KeyUse};
 pub use input::{Answer, ExtendedInput, Input};
 #[cfg(feature = "layers")]
-pub use layers::{calls, cells, consistent, kv, operator, services, stop, topics};
+pub use layers::{calls, cells, consistent, failures, kv, operator, services, stop, topics};
 pub use membership::capabilities::Capabilities;
 #[doc(hidden)]
 pub use membership::cell::{CELL_TAG, CELLS_MAX, Cell, CellError, GATEWAY_TAG};

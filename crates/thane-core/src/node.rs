@@ -453,7 +453,13 @@ impl Node {
             .filter(|entry| entry.status.is_some());
         let mut known: Vec<_> = known.collect();
         known.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        known.into_iter().map(Entry::view)
+        let mut known = known.into_iter().peekable();
+        let mut inherited = self.cx.inherited.members().peekable();
+        std::iter::from_fn(move || {
+            let next = inherited
+                .next_if(|member| known.peek().is_none_or(|entry| member.name < entry.name));
+            next.cloned().or_else(|| known.next().map(Entry::view))
+        })
     }
 
     /// All known members in any status, in no particular order, each with the capabilities that it
@@ -470,6 +476,9 @@ impl Node {
 
     /// The member of this name.
     pub fn member(&self, name: &str) -> Option<Member> {
+        if let Some(failure) = self.cx.inherited.get(name) {
+            return Some(failure.member.clone());
+        }
         let entry = &self.cx.table[self.cx.table.find(name)?];
         entry.status.map(|_| entry.view())
     }
@@ -491,11 +500,12 @@ impl Node {
 
     /// Returns the node's current statistics.
     pub fn stats(&self) -> Stats {
+        let inherited = self.cx.inherited.members().count();
         Stats {
-            members: self.cx.table.with_status(),
+            members: self.cx.table.with_status() + inherited,
             live: self.cx.table.live(),
             suspect: self.cx.table.suspect(),
-            failed: self.cx.table.failed().len(),
+            failed: self.cx.table.failed().len() + inherited,
             left: self.cx.table.left().len(),
             health_score: self.cx.awareness.score(),
             member_time: self.serf.clock.time(),

@@ -70,6 +70,9 @@ pub(crate) const AUTHORITY_SERVICE: u8 = 1;
 pub(crate) const RAFT_SERVICE: u8 = 16;
 /// Added to a service's number, this selects a third connection.
 pub(crate) const BULK_LINES: u8 = 128;
+/// The agent's call service for `thane history -member`.
+#[doc(hidden)]
+pub const HISTORY_SERVICE: u8 = 28;
 /// The agent's call service for `thane doctor -member`.
 #[doc(hidden)]
 pub const DIAGNOSIS_SERVICE: u8 = 29;

@@ -30,6 +30,7 @@ mod acquire;
 mod contender;
 mod deletions;
 mod election;
+mod ended;
 mod follow;
 mod follower;
 mod handover;
@@ -56,6 +57,7 @@ use thane_core::{CommandError, ErrorCode};
 use thiserror::Error;
 
 pub use self::election::{Election, Leader};
+pub use self::ended::EndedSession;
 pub(crate) use self::follow::register;
 #[doc(hidden)]
 pub use self::follower::Lane;

@@ -148,6 +148,10 @@ pub use thane_core::{milliseconds, nanoseconds, signed_nanoseconds, sync};
 #[doc(hidden)]
 pub use thane_wire::{CollectExt, SortExt};
 
+#[cfg(feature = "layers")]
+#[doc(hidden)]
+pub use thane_core::failures;
+
 /// Human-readable descriptions of the causes of events.
 #[doc(hidden)]
 pub mod describe {

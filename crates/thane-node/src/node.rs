@@ -620,6 +620,14 @@ impl Node {
         self.read_member(name, Core::evidence).await
     }
 
+    /// Returns the listed members that failed before this node could see it, each with the time
+    /// since its failure. Only a node with the `failures` layer has any.
+    pub async fn inherited_failures(&self) -> BTreeMap<Arc<str>, Duration> {
+        self.read(Core::inherited_failures)
+            .await
+            .unwrap_or_default()
+    }
+
     /// A member's last response to a probe from this node, if any.
     pub async fn last_answer(&self, name: &str) -> Option<LastAnswer> {
         self.read_member(name, Core::last_answer).await

@@ -177,6 +177,10 @@ impl Cause {
                 observers.join(", "),
                 told.heard(*via)
             ),
+            Self::FailedEarlier { source, reason, .. } => format!(
+                "{reason} (according to {})",
+                source.as_deref().unwrap_or("the previous run")
+            ),
             Self::Stopping => "it announced its shutdown, and no longer responds".to_owned(),
             Self::MarkExpired => {
                 "its unreachable mark expired, because no member suspects it".to_owned()

@@ -205,6 +205,15 @@ pub enum Cause {
     MarkExpired,
     /// The member announced that it was shutting down without a leave, as it does for a restart.
     Stopping,
+    /// The member failed before this node could see it. No event has this cause.
+    FailedEarlier {
+        /// The peer that reported it, or `None` if it comes from this node's previous run.
+        source: Option<Arc<str>>,
+        /// The time from the failure until this node learned of it.
+        before: Duration,
+        /// The cause, as described by a member that saw the failure.
+        reason: Arc<str>,
+    },
 }
 
 impl Cause {

@@ -199,7 +199,7 @@ impl LayerContext<'_> {
 
     /// The number of failed members.
     pub(crate) fn failed(&self) -> usize {
-        self.cx.table.failed().len()
+        self.cx.table.failed().len() + self.cx.inherited.members().count()
     }
 
     pub(crate) fn shuffle<T>(&mut self, items: &mut [T]) {

@@ -217,7 +217,11 @@ impl Layers {
         }
         let progress = cx.search_progress();
         let has_roll_call = std::mem::take(&mut cx.roll_call.has_result);
-        if std::mem::replace(&mut cx.search.reported, progress) != progress || has_roll_call {
+        let has_inherited = std::mem::take(&mut cx.inherited.has_changed);
+        if std::mem::replace(&mut cx.search.reported, progress) != progress
+            || has_roll_call
+            || has_inherited
+        {
             for number in self.numbers() {
                 self.call(cx, number, Layer::search_changed);
             }

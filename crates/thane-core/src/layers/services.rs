@@ -26,6 +26,7 @@ mod contents;
 mod execute;
 #[cfg(test)]
 mod golden;
+mod inherited;
 pub mod limits;
 mod messages;
 mod outage;
@@ -82,6 +83,7 @@ mod timer {
     pub(super) const FRESHNESS: u64 = OWN + 5;
     pub(super) const OUTAGE: u64 = OWN + 6;
     pub(super) const FORMER_MEMBERS: u64 = OWN + 7;
+    pub(super) const INHERITED: u64 = OWN + 8;
 }
 
 /// A replica as it is in memory, so that simulations can restore a machine to a snapshot.
@@ -166,6 +168,9 @@ impl Replica {
         view: &View,
     ) {
         let mut verdict = self.judge.verdict();
+        if self.follow_inherited(cx, contents) && !view.freshness(cx.now()).is_loaded() {
+            verdict = Verdict::Loading;
+        }
         if verdict != Verdict::Loading {
             let is_incomplete =
                 !self.judge.has_ever_matched && self.outage.lacks_former_services(cx);
@@ -208,7 +213,8 @@ impl Replica {
         if let Event::Failed(change) = event
             && change.cause.is_proof()
         {
-            self.outage.agent_crashed(cx, &change.member.name);
+            self.outage
+                .agent_crashed(cx, &change.member.name, Duration::ZERO);
             self.review_outage(cx, contents);
         }
         if self
@@ -267,6 +273,7 @@ impl Layer for Services {
             timer::JOINED => replica.meet_newcomers(cx, contents),
             timer::COMPARE => replica.compare(cx, contents),
             timer::FRESHNESS => replica.freshness_round(cx, contents),
+            timer::INHERITED => replica.retry_inherited(cx, contents),
             timer::OUTAGE => {
                 replica.review_outage(cx, contents);
                 replica.outage.seek(cx);

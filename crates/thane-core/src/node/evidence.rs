@@ -1,9 +1,12 @@
 //! Evidence for operators: why a member is in its state, when it last responded, how long a suspect
 //! has left, and which packets were dropped.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use thane_wire::CollectExt;
 use thane_wire::stream::PushPull;
 
 use super::Node;
@@ -17,11 +20,28 @@ const RELAYED_IN_A_ROW_MIN: u8 = 8;
 impl Node {
     /// Returns a member's most recent state changes, oldest first. At most eight are kept.
     pub fn evidence(&self, name: &str) -> Vec<Evidence> {
+        if let Some(failure) = self.cx.inherited.get(name) {
+            return vec![failure.evidence()];
+        }
         self.cx
             .table
             .find(name)
             .map(|id| self.cx.table[id].evidence())
             .unwrap_or_default()
+    }
+
+    /// Returns the listed members that failed before this node could see it, each with the time
+    /// since its failure.
+    pub fn inherited_failures(&self) -> BTreeMap<Arc<str>, Duration> {
+        let failures = self
+            .cx
+            .inherited
+            .failures
+            .iter()
+            .filter(|(_, it)| !it.is_suspect());
+        failures
+            .map(|(name, it)| (Arc::clone(name), it.failed.age(self.cx.now)))
+            .collect_map()
     }
 
     /// Returns a member's most recent response to a probe by this node, if any.

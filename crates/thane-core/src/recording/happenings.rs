@@ -297,5 +297,6 @@ variants! {
         20 Silent { observers, via },
         21 MarkExpired,
         22 Stopping,
+        23 FailedEarlier { source, before, reason },
     }
 }

@@ -4,6 +4,7 @@ use crate::config::{Config, ConfigError};
 use crate::layer::Layer;
 use crate::layers::calls::{self, Calls};
 use crate::layers::cells::Cells;
+use crate::layers::failures::{self, Failures};
 use crate::layers::kv::{self, Kv};
 use crate::layers::operator::{self, Operator};
 use crate::layers::services::{self, Services};
@@ -20,7 +21,9 @@ pub(super) fn is_enabled(number: u8, config: &Config) -> bool {
         kv::NUMBER => config.kv,
         kv::SHARED_NUMBER => config.cell.is_some(),
         kv::SYSTEM_NUMBER if config.services => true,
-        kv::SYSTEM_NUMBER | operator::NUMBER => config.abilities.has(Capabilities::layer(number)),
+        kv::SYSTEM_NUMBER | operator::NUMBER | failures::NUMBER => {
+            config.abilities.has(Capabilities::layer(number))
+        }
         services::NUMBER => config.services,
         _ => false,
     }
@@ -36,13 +39,14 @@ pub(super) fn add(
     config: &Config,
     mut taken: Capabilities,
 ) -> Result<Capabilities, Vec<ConfigError>> {
-    let built_in: [(u8, Constructor); 6] = [
+    let built_in: [(u8, Constructor); 7] = [
         (topics::NUMBER, || Box::new(Topics::default())),
         (kv::NUMBER, || Box::new(Kv::default())),
         (kv::SHARED_NUMBER, || Box::new(Kv::shared())),
         (kv::SYSTEM_NUMBER, || Box::new(Kv::system())),
         (services::NUMBER, || Box::new(Services::default())),
         (operator::NUMBER, || Box::new(Operator::default())),
+        (failures::NUMBER, || Box::new(Failures::default())),
     ];
     for (number, create) in built_in {
         if is_enabled(number, config) && !taken.has(Capabilities::layer(number)) {

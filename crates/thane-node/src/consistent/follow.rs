@@ -107,6 +107,14 @@ impl Node {
         self.feature::<Replicas>().view.get()?.leader()
     }
 
+    /// Returns the sessions that this node's replica has seen end since the last call.
+    #[doc(hidden)]
+    pub fn take_ended_sessions(&self) -> Vec<super::EndedSession> {
+        let view = self.feature::<Replicas>().view.get();
+        view.map(|view| view.replica().take_ended_sessions())
+            .unwrap_or_default()
+    }
+
     pub(super) fn view(&self) -> &View {
         self.feature::<Replicas>().view.get_or_init(|| {
             let view = View::new(self.name());

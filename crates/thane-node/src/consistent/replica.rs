@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::deletions::Deletions;
+use super::ended::{ENDED_MAX, EndedSession};
 use super::scopes::{Changes, Scope, Scopes};
 use crate::steps;
 use crate::sync::{read_lock, write_lock};
@@ -98,6 +99,7 @@ struct Contents {
     /// up after one.
     retains_until: Option<Instant>,
     deleted: Deletions,
+    ended: Vec<EndedSession>,
     /// The revision at which a session was last created or ended.
     sessions_changed: u64,
     /// When the last command was applied.
@@ -142,6 +144,9 @@ impl Contents {
             command,
         } = &decided;
         let earlier_trees = change.trees.len();
+        if self.ended.len() < ENDED_MAX {
+            self.ended.extend(EndedSession::by(command, &self.store));
+        }
         let Applied {
             outcome,
             changed,
@@ -254,6 +259,7 @@ impl Replica {
             // The indexes of blocking queries derive from these two, and must not go backward.
             theirs.deleted = std::mem::take(&mut own.deleted);
             theirs.sessions_changed = own.sessions_changed;
+            theirs.ended = std::mem::take(&mut own.ended);
             theirs.mirror = Arc::downgrade(&self.0);
             drop((own, theirs));
             free_contents(std::mem::replace(&mut *current, Arc::clone(&shared)));
@@ -364,6 +370,10 @@ impl Replica {
         read: impl FnOnce(&ConsistentStore) -> T,
     ) -> (T, u64) {
         self.contents(|contents| (read(&contents.store), contents.changed(scope)))
+    }
+
+    pub(super) fn take_ended_sessions(&self) -> Vec<EndedSession> {
+        std::mem::take(&mut write_lock(&read_lock(&self.0.contents)).ended)
     }
 
     /// Subscribes to future changes.

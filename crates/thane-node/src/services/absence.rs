@@ -32,7 +32,9 @@ impl Cells {
     }
 
     async fn has_lost_majority(&self) -> bool {
-        let stats = self.node.read(thane_core::Node::stats).await;
-        stats.is_none_or(|stats| stats.failed > stats.live)
+        let has_lost = self
+            .node
+            .read(|core| core.stats().failed - core.inherited_failures().len() > core.stats().live);
+        has_lost.await.unwrap_or(true)
     }
 }

@@ -16,6 +16,8 @@ const TRANSACT: u8 = 7;
 const ADMITTED: u8 = 8;
 /// The first byte of [`Command::Renew`].
 const RENEW: u8 = 3;
+/// The first bytes of [`Command::End`] and [`Command::Expire`].
+const ENDINGS: [u8; 2] = [4, 5];
 
 /// A command of the replicated state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -228,6 +230,14 @@ impl Command {
     #[doc(hidden)]
     pub fn renewal_in(encoded: &Bytes) -> Option<SessionId> {
         wire::decode(&encoded.slice_ref(encoded.strip_prefix(&[RENEW])?)).ok()
+    }
+
+    /// Decodes only a [`Command::End`] or a [`Command::Expire`].
+    #[doc(hidden)]
+    pub fn ending_in(encoded: &Bytes) -> Option<Self> {
+        ENDINGS
+            .contains(encoded.first()?)
+            .then(|| Self::decode(encoded).ok())?
     }
 
     /// Returns whether an encoded command is a transaction with more than [`STEPS_MAX`] steps that

@@ -298,6 +298,27 @@ impl Replica {
         }
     }
 
+    /// Fetches these members' records from a random peer.
+    pub(super) fn fetch_owners(
+        &mut self,
+        cx: &mut LayerContext<'_>,
+        owners: &[Arc<str>],
+    ) -> Option<StreamId> {
+        let with = cx.choose(1).pop()?;
+        let mut message = Message::new(cx);
+        for owner in owners {
+            message.push(&Part::Show(Arc::clone(owner)));
+        }
+        let stream = cx.open(&with, &message.into_bytes()).ok()?;
+        let session = Session {
+            with,
+            about: Some(ChangeId::default()),
+            ..Session::default()
+        };
+        self.comparisons.sessions.insert(stream, session);
+        Some(stream)
+    }
+
     fn open(
         &mut self,
         cx: &mut LayerContext<'_>,

@@ -143,6 +143,10 @@ fn check(contents: &Contents, records: &[OwnRecord]) -> Result<(), Error> {
 
 fn check_size(what: &str, id: &str, size: usize, limit: usize) -> Result<(), Error> {
     if size > limit {
+        // Control characters separate the parts of a name.
+        let id = id
+            .trim_matches(char::is_control)
+            .replace(char::is_control, "/");
         return Err(Error::invalid(format!(
             "{what} of {id:?} has {size} bytes, but the limit is {limit}; shorten it"
         )));

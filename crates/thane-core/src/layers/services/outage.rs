@@ -143,14 +143,13 @@ impl Outage {
 
     /// Keeps the instances of a crashed agent for as long as Serf would have, because they are
     /// probably still running.
-    pub(super) fn agent_crashed(&mut self, cx: &LayerContext<'_>, name: &Arc<str>) {
+    pub(super) fn agent_crashed(&mut self, cx: &LayerContext<'_>, name: &Arc<str>, ago: Duration) {
         let interval = cx.config().probe_interval;
         let suspicion =
             suspicion_timeout(cx.config().suspicion_mult, cx.cx.table.known(), interval);
-        self.crashed.insert(
-            Arc::clone(name),
-            cx.now() + DETECTION_INTERVALS * interval + suspicion,
-        );
+        if let Some(left) = (DETECTION_INTERVALS * interval + suspicion).checked_sub(ago) {
+            self.crashed.insert(Arc::clone(name), cx.now() + left);
+        }
     }
 
     /// Whether there are failed members, but none that may merely be out of reach.
@@ -200,7 +199,7 @@ impl Outage {
     }
 
     /// Returns whether the member was lost.
-    fn forget(&mut self, name: &str) -> bool {
+    pub(super) fn forget(&mut self, name: &str) -> bool {
         self.dropped.retain(|(other, _)| **other != *name);
         self.crashed.remove(name);
         self.stopping.remove(name);

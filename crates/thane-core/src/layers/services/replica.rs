@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::anti_entropy::{AntiEntropy, Session};
 use super::contents::Contents;
+use super::inherited::Fetching;
 use super::limits::BYTES_MAX;
 use super::messages::{Message, Part};
 use super::outage::Outage;
@@ -47,6 +48,7 @@ pub(super) struct Replica {
     pub(super) anti_entropy: AntiEntropy,
     pub(super) judge: Judge,
     pub(super) outage: Outage,
+    pub(super) fetching: Fetching,
     /// The names of the records that have changed.
     pub(super) journal: Journal<Arc<str>>,
     pub(super) pacing: Pacing,

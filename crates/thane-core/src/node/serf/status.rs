@@ -107,12 +107,6 @@ impl Node {
             self.cx.queue_serf(queue, payload, None);
         }
     }
-
-    // ---- intents ----
-
-    // ---- reaping ----
-
-    // ---- reconnecting ----
 }
 
 impl Serf {
@@ -129,6 +123,7 @@ impl Serf {
         }
         let Some(id) = Self::serf_knows(cx, leave.node) else {
             self.lost.forget(cx, leave.node);
+            cx.inherited.remove_now(leave.node, leave.ltime, cx.now);
             return Self::remember_intent(cx, leave.node, IntentKind::Leave, leave.ltime);
         };
         let held = cx.table[id].status_ltime;

@@ -608,9 +608,12 @@ impl Index {
             health_digest,
         };
         let before = self.instances.insert(instance_key, instance.clone());
-        touched
-            .events
-            .extend(events_between(before.as_ref(), instance, is_other));
+        // The instances of a member that failed earlier are not new.
+        if !self.has_failed(&instance.node.owner) {
+            touched
+                .events
+                .extend(events_between(before.as_ref(), instance, is_other));
+        }
     }
 
     fn unlist(&mut self, name: &str, key: &InstanceKey) {
