@@ -39,16 +39,17 @@ use thane::services::Index;
 use self::query::Query;
 pub use self::query::Transport;
 pub use self::server::{
-    RequestCount, RequestCounts, Server, StartError, answer_cells, answer_cells_with,
+    RequestCount, RequestCounts, Server, StartError, answer_cells, answer_cells_in,
+    answer_cells_with,
 };
-pub use self::zone::{Settings, SettingsError, Zone};
+pub use self::zone::{ResponseLimits, Settings, SettingsError, Zone};
 
 /// An owned domain name.
 type Name = domain::base::Name<Vec<u8>>;
 
 /// Returns the encoded response to an encoded DNS query, or `None` if the input should be ignored.
 ///
-/// Addresses are rotated by `turn`, since many clients use only the first. Queries for other
+/// Records are rotated by `turn`, since many clients use only the first. Queries for other
 /// domains are refused.
 pub fn answer(
     question: &[u8],

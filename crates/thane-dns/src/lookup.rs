@@ -36,7 +36,7 @@ const RECORD_BYTES_MIN: usize = 16;
 /// Clients look up the remaining names themselves.
 const VISITS_MAX: usize = 20_000;
 
-/// Returns the reply to a query. `turn` rotates the addresses. Services and nodes that `principal`
+/// Returns the reply to a query. `turn` rotates the records. Services and nodes that `principal`
 /// may not read are treated as nonexistent.
 pub(crate) fn reply(
     query: &Query,
@@ -136,14 +136,8 @@ impl Lookup<'_> {
                     None => Reply::failure(Rcode::REFUSED),
                 };
             }
-            // Consul also fails when it has no path to the datacenter. The name is still in our
-            // domain.
-            QueryName::OtherDatacenter(_) => {
-                return Reply {
-                    is_ours: true,
-                    ..Reply::failure(Rcode::SERVFAIL)
-                };
-            }
+            // At SERVFAIL, musl would give up the rest of its search list.
+            QueryName::OtherDatacenter(_) => Found::Nothing,
             QueryName::Origin => {
                 let reply = self.origin(query.rtype);
                 if !reply.answers.is_empty() {
@@ -274,7 +268,10 @@ impl Lookup<'_> {
             return Found::Nothing;
         }
         if rtype == Rtype::SRV {
-            return Found::Records(self.places(healthy, aliases));
+            let mut instances: Vec<_> = healthy.collect();
+            let turn = self.turn % instances.len();
+            instances.rotate_left(turn);
+            return Found::Records(self.places(instances.into_iter(), aliases));
         }
         let hosts: Vec<_> = healthy
             .flat_map(|instance| self.instance_hosts(instance, rtype))
@@ -315,8 +312,7 @@ impl Lookup<'_> {
         self.visits.set(self.visits.get() + 1);
     }
 
-    /// Returns the SRV records of instances in a stable order, so that load balancers do not
-    /// reload.
+    /// Returns the SRV records of instances, in the same order.
     fn places<'i>(
         &self,
         healthy: impl Iterator<Item = &'i Instance>,

@@ -12,7 +12,7 @@ use domain::rdata::{A, Aaaa, ZoneRecordData};
 
 use crate::Name;
 use crate::query::{Edns, Query, refusal};
-use crate::zone::Zone;
+use crate::zone::{ResponseLimits, Zone};
 
 /// The data of a record.
 pub(crate) type Data = ZoneRecordData<Vec<u8>, Name>;
@@ -23,6 +23,8 @@ const HEADER_BYTES: usize = 12;
 const QUESTION_BYTES: usize = 4;
 /// The size of a record in bytes, excluding its owner name and data.
 const RECORD_BYTES: usize = 10;
+/// Maximum size of a UDP response without EDNS.
+const PLAIN_UDP_BYTES: usize = 512;
 /// The size of the OPT record.
 const OPT_BYTES: usize = 11;
 /// The size of a compression pointer in bytes.
@@ -106,16 +108,34 @@ impl Reply {
             .unwrap_or_else(|_too_many| refusal(query.header, Rcode::SERVFAIL))
     }
 
+    fn within_limits(&self, query: &Query, limits: ResponseLimits) -> &[Record] {
+        let small = limits
+            .small_udp_addresses
+            .filter(|_| query.answer_bytes_max <= PLAIN_UDP_BYTES);
+        match limits.addresses.into_iter().chain(small).min() {
+            Some(limit)
+                if self
+                    .answers
+                    .get(limit.get())
+                    .is_some_and(|it| it.address().is_some()) =>
+            {
+                &self.answers[..limit.get()]
+            }
+            _ => &self.answers,
+        }
+    }
+
     fn try_encode(&self, query: &Query, zone: &Zone) -> Result<Vec<u8>, PushError> {
         let mut room = Room::new(query);
-        let [answers, authority] =
-            [&self.answers, &self.authority].map(|records| room.take(records));
+        let wanted = self.within_limits(query, zone.limits);
+        let [answers, authority] = [wanted, &self.authority].map(|records| room.take(records));
+        let is_partial = answers.len() + authority.len() < wanted.len() + self.authority.len();
         let mut message = MessageBuilder::new_vec();
         let header = message.header_mut();
         header.set_id(query.header.id());
         header.set_qr(true);
         header.set_aa(self.is_ours);
-        header.set_tc(answers.len() + authority.len() < self.answers.len() + self.authority.len());
+        header.set_tc(is_partial && (answers.is_empty() || !zone.limits.omits_truncation));
         header.set_rd(query.header.rd());
         header.set_ra(!zone.settings.recursors.is_empty());
         header.set_rcode(self.rcode);

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 pub use self::counts::{RequestCount, RequestCounts};
-pub use self::datacenters::{answer_cells, answer_cells_with};
+pub use self::datacenters::{answer_cells, answer_cells_in, answer_cells_with};
 use self::packets::{PacketSocket, Route};
 use self::responder::{Next, Responder, Unfinished};
 use crate::query::Transport;
@@ -89,7 +89,14 @@ impl Server {
         settings: Settings,
         catalog: Catalog,
     ) -> Result<Self, StartError> {
-        Self::start_with(addr, settings, catalog, None, Authorizer::default()).await
+        Self::start_with(
+            addr,
+            Zone::new(settings)?,
+            catalog,
+            None,
+            Authorizer::default(),
+        )
+        .await
     }
 
     /// Like [`Server::start`], but uses a node's catalog. It executes prepared queries, and
@@ -116,9 +123,22 @@ impl Server {
         node: &Node,
         authorizer: Authorizer,
     ) -> Result<Self, StartError> {
+        Self::start_in(addr, Zone::new(settings)?, node, authorizer).await
+    }
+
+    /// Like [`Server::start_authorized`], for a zone that may have [limits](Zone::with_limits).
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    pub async fn start_in(
+        addr: SocketAddr,
+        zone: Zone,
+        node: &Node,
+        authorizer: Authorizer,
+    ) -> Result<Self, StartError> {
         Self::start_with(
             addr,
-            settings,
+            zone,
             node.services().catalog().clone(),
             Some(node),
             authorizer,
@@ -128,12 +148,11 @@ impl Server {
 
     async fn start_with(
         addr: SocketAddr,
-        settings: Settings,
+        zone: Zone,
         catalog: Catalog,
         node: Option<&Node>,
         authorizer: Authorizer,
     ) -> Result<Self, StartError> {
-        let zone = Zone::new(settings)?;
         let recursors = zone.settings.recursors.clone();
         let responder = Arc::new(
             Responder::new(catalog, zone, node.map(Node::cells), authorizer)

@@ -1,6 +1,7 @@
 //! The server's settings, and the names derived from them.
 
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use domain::base::Ttl;
@@ -63,6 +64,18 @@ impl Default for Settings {
     }
 }
 
+/// How to respond when a service has many instances. By default, clients get all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ResponseLimits {
+    /// Whether a response in which only some records fit omits the truncation flag.
+    pub omits_truncation: bool,
+    /// Maximum number of addresses in a response.
+    pub addresses: Option<NonZeroUsize>,
+    /// Maximum number of addresses for a UDP client that accepts only 512 bytes.
+    pub small_udp_addresses: Option<NonZeroUsize>,
+}
+
 /// Why settings cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -99,6 +112,7 @@ pub enum SettingsError {
 pub struct Zone {
     pub(crate) settings: Settings,
     pub(crate) ttl: Ttl,
+    pub(crate) limits: ResponseLimits,
     /// `consul.`
     pub(crate) origin: Name,
     /// `node.dc1.consul.`
@@ -136,12 +150,20 @@ impl Zone {
         let kind = |kind: &str| under(kind, &datacenter).unwrap_or_else(|| datacenter.clone());
         Ok(Self {
             ttl: Ttl::from_secs(settings.ttl.as_secs() as u32),
+            limits: ResponseLimits::default(),
             nodes: kind("node"),
             services: kind("service"),
             addresses: kind("addr"),
             origin,
             settings,
         })
+    }
+
+    /// Sets the limits of responses.
+    #[must_use]
+    pub const fn with_limits(mut self, limits: ResponseLimits) -> Self {
+        self.limits = limits;
+        self
     }
 }
 

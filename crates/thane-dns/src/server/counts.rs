@@ -1,7 +1,10 @@
 //! Counts of the requests that a server has handled.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use thane::sync::lock;
 
 use crate::query::Transport;
 
@@ -10,6 +13,8 @@ use crate::query::Transport;
 const OUTCOMES: [&str; 8] = [
     "noerror", "formerr", "servfail", "nxdomain", "notimp", "refused", "other", "dropped",
 ];
+/// The flags AA and TC in a header's third byte.
+const OWN_AND_TRUNCATED: u8 = 0b110;
 const OTHER: usize = 6;
 const DROPPED: usize = 7;
 const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
@@ -17,7 +22,17 @@ const TRANSPORTS: [&str; 2] = ["udp", "tcp"];
 /// Counters of the requests that a [`Server`](super::Server) has handled since it started. Clones
 /// share the counters.
 #[derive(Debug, Clone, Default)]
-pub struct RequestCounts(Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>);
+pub struct RequestCounts(
+    Arc<[[AtomicU64; OUTCOMES.len()]; TRANSPORTS.len()]>,
+    Arc<Mutex<Truncations>>,
+);
+
+/// The truncated responses since the last request over TCP.
+#[derive(Debug, Default)]
+struct Truncations {
+    count: u64,
+    last: Option<Instant>,
+}
 
 /// The number of requests with one transport and one outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +65,13 @@ impl RequestCounts {
             })
     }
 
+    /// Returns the number of truncated responses since a client last used TCP, if the latest of them
+    /// was sent within this time.
+    pub fn unretried_truncations(&self, within: Duration) -> Option<u64> {
+        let truncations = lock(&self.1);
+        (truncations.last?.elapsed() < within).then_some(truncations.count)
+    }
+
     /// Reads the code from the encoded response, because responses from recursors and other cells
     /// are forwarded without being decoded.
     pub(super) fn answered(&self, transport: Transport, response: &[u8]) {
@@ -57,6 +79,16 @@ impl RequestCounts {
             .get(3)
             .map_or(OTHER, |flags| usize::from(flags & 0x0f));
         self.add(transport, code.min(OTHER));
+        if transport == Transport::Tcp {
+            *lock(&self.1) = Truncations::default();
+        } else if response
+            .get(2)
+            .is_some_and(|flags| flags & OWN_AND_TRUNCATED == OWN_AND_TRUNCATED)
+        {
+            let mut truncations = lock(&self.1);
+            truncations.count += 1;
+            truncations.last = Some(Instant::now());
+        }
     }
 
     pub(super) fn dropped(&self, transport: Transport) {

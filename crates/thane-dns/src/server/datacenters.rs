@@ -52,15 +52,15 @@ pub fn answer_cells_with(
     settings: Settings,
     authorizer: Authorizer,
 ) -> Result<Serving, SettingsError> {
-    let responder = Responder::new(
-        node.services().catalog().clone(),
-        Zone::new(settings)?,
-        None,
-        authorizer,
-    );
+    Ok(answer_cells_in(node, Zone::new(settings)?, authorizer))
+}
+
+/// Like [`answer_cells_with`], for a zone that may have [limits](Zone::with_limits).
+pub fn answer_cells_in(node: &Node, zone: Zone, authorizer: Authorizer) -> Serving {
+    let responder = Responder::new(node.services().catalog().clone(), zone, None, authorizer);
     let responder = Arc::new(responder.with_prepared_queries(Some(node)));
     let cells = node.cells();
-    Ok(node.cells().serve(service::DNS, move |request| {
+    node.cells().serve(service::DNS, move |request| {
         let responder = Arc::clone(&responder);
         let cells = cells.clone();
         async move {
@@ -84,7 +84,7 @@ pub fn answer_cells_with(
             }
             Ok(answer.into())
         }
-    }))
+    })
 }
 
 /// Whether the response code in a message's header is NXDOMAIN.

@@ -61,7 +61,9 @@ pub(super) async fn reply(
         };
         Ok((
             outcome,
-            Zone::new(settings).map_err(|error| Error::internal(error.to_string()))?,
+            Zone::new(settings)
+                .map_err(|error| Error::internal(error.to_string()))?
+                .with_limits(zone.limits),
         ))
     };
     match executed.await {

@@ -140,6 +140,12 @@ impl Responder {
                     client: client.clone(),
                 }));
             }
+            // The cell may be new, and resolvers would cache NXDOMAIN.
+            let unknown = Reply {
+                is_ours: true,
+                ..Reply::failure(Rcode::SERVFAIL)
+            };
+            return Next::Answer(unknown.encode(&query, &self.zone));
         }
         let principal = self.authorizer.dns(client);
         let mut is_complete = true;
