@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use thane::services::{Health, Service};
 pub use thane_config::duration;
 
+pub(crate) use self::address::validate_tagged_address;
 pub use self::address::{InvalidAddress, validate_address};
 pub use self::consul::SETTINGS as CONSUL_SETTINGS;
 pub use self::files::{Definitions, Located, Problem, Specs, validate};

@@ -12,8 +12,8 @@ mod registry;
 
 pub use thane_config::document;
 
-pub use self::checks::{children, server_verifier};
+pub use self::checks::{CheckTls, children, server_verifier};
 pub use self::registry::{
-    Counters, ExistingChecks, External, ExternalCheck, ExternalPart, FailureMark, OwnCheck,
-    Registry, RegistryError, Source,
+    Attachment, Claim, Counters, ExistingChecks, External, ExternalCheck, ExternalPart,
+    FailureMark, OwnCheck, Owner, Registry, RegistryError, Source,
 };

@@ -10,6 +10,7 @@ mod failures;
 mod maintenance;
 mod needs;
 mod outputs;
+mod ownership;
 mod reload;
 mod stored;
 
@@ -36,7 +37,8 @@ pub use self::external::{External, ExternalCheck, ExternalPart};
 pub use self::failures::FailureMark;
 use self::failures::Failures;
 use self::outputs::Outputs;
-use crate::checks::{Schedule, driver, shortened};
+pub use self::ownership::{Attachment, Claim, Owner};
+use crate::checks::{CheckTls, Schedule, driver, shortened};
 use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceDefinition, ServiceSpec};
 
 /// Maximum time for a change to reach the node's memory. This takes microseconds unless the process
@@ -182,6 +184,8 @@ pub(crate) struct State {
     /// The service of each check of this node; an empty ID is the node itself.
     checks: BTreeMap<String, String>,
     aliases: Aliases,
+    /// The registrations whose processes have an open connection.
+    attached: Vec<(Owner, Arc<ServiceSpec>)>,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     /// Entries with a TTL check whose new expiry has not been written.
@@ -215,6 +219,14 @@ impl Registry {
     /// # Errors
     /// If this release cannot read the persisted registrations.
     pub async fn start(node: &thane::Node) -> Result<Self, RegistryError> {
+        Self::start_with(node, CheckTls::default()).await
+    }
+
+    /// Like [`Registry::start`], but with certificates for checks.
+    ///
+    /// # Errors
+    /// The same as for [`Registry::start`].
+    pub async fn start_with(node: &thane::Node, tls: CheckTls) -> Result<Self, RegistryError> {
         let shared = Arc::new(Shared {
             node: node.clone(),
             changing: Arc::default(),
@@ -249,7 +261,7 @@ impl Registry {
         drop(order);
         shared.expire_overdue().await;
         let external = external::start(node.services().external()).await;
-        let driver = tokio::spawn(driver::run(Arc::clone(&shared))).abort_handle();
+        let driver = tokio::spawn(driver::run(Arc::clone(&shared), tls)).abort_handle();
         Ok(Self(Arc::new(Running {
             shared,
             driver,

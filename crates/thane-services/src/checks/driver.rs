@@ -36,8 +36,8 @@ struct Ended {
 }
 
 /// Runs all checks until the node stops.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    let probes = Probes::new();
+pub(crate) async fn run(shared: Arc<Shared>, tls: super::CheckTls) {
+    let probes = Probes::with_tls(tls);
     let mut running = JoinSet::new();
     let mut caught_up = None;
     let mut save_at = Time::ZERO;

@@ -85,6 +85,13 @@ impl Probes {
         }
     }
 
+    pub(super) fn with_tls(files: tls::CheckTls) -> Self {
+        Self {
+            tls: Arc::new(tls::Tls::new(files)),
+            ..Self::new()
+        }
+    }
+
     /// Runs the probe of a check, and updates its `pace`. The timeout starts when the probe leaves
     /// the queue.
     pub(super) async fn run(&self, check: &CheckSpec, pace: &mut Pace) -> Outcome {

@@ -11,6 +11,9 @@ const ADDRESS_BYTES_MAX: usize = 255;
 /// sockets.
 const PUNCTUATION: &str = ".-_:[]%/";
 
+/// Additional punctuation in the URLs that frameworks register as tagged addresses.
+const URL_PUNCTUATION: &str = "?=&@+,~*!";
+
 /// The reason why [`validate_address`] rejected an address.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -34,7 +37,7 @@ pub enum InvalidAddress {
     },
 }
 
-/// Checks the address of a service or a node, or a tagged address. An empty address is valid.
+/// Checks the address of a service or a node. An empty address is valid.
 ///
 /// Templates copy addresses into the configuration files of load balancers, so an address must be a
 /// single word in all of their formats: it cannot contain whitespace, quotes, semicolons, braces or
@@ -50,6 +53,22 @@ pub enum InvalidAddress {
 /// # Errors
 /// If the address is too long or contains such a character.
 pub fn validate_address(address: &str) -> Result<(), InvalidAddress> {
+    validate_with(address, "")
+}
+
+/// Like [`validate_address`], but also accepts a URL.
+pub(crate) fn validate_tagged_address(address: &str) -> Result<(), InvalidAddress> {
+    validate_with(
+        address,
+        if address.contains("://") {
+            URL_PUNCTUATION
+        } else {
+            ""
+        },
+    )
+}
+
+fn validate_with(address: &str, extra: &str) -> Result<(), InvalidAddress> {
     if address.len() > ADDRESS_BYTES_MAX {
         return Err(InvalidAddress::TooLong {
             bytes: address.len(),
@@ -57,7 +76,7 @@ pub fn validate_address(address: &str) -> Result<(), InvalidAddress> {
     }
     match address
         .chars()
-        .find(|c| !c.is_alphanumeric() && !PUNCTUATION.contains(*c))
+        .find(|c| !c.is_alphanumeric() && !PUNCTUATION.contains(*c) && !extra.contains(*c))
     {
         Some(character) => Err(InvalidAddress::Character {
             address: address.to_owned(),

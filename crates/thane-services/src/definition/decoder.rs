@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{duration, validate_address};
+use super::{duration, validate_address, validate_tagged_address};
 use crate::document::{Entry, Format, Tree, Value, nearest};
 
 /// Maximum number of faults reported for one document.
@@ -260,6 +260,13 @@ impl Decoder {
         self.text(tree, into);
         if into.contains(char::is_control) {
             self.fault(tree.at, "a name cannot contain control characters");
+        }
+    }
+
+    pub(super) fn tagged_address(&mut self, tree: &Tree, into: &mut String) {
+        self.text(tree, into);
+        if let Err(invalid) = validate_tagged_address(into) {
+            self.fault(tree.at, invalid.to_string());
         }
     }
 

@@ -109,7 +109,7 @@ const IN_CATALOG: &[Field<Draft>] = &[
 ];
 
 const ADDRESS: &[Field<ServiceAddress>] = &[
-    field("address", "Address", stores!(address => address)),
+    field("address", "Address", stores!(tagged_address => address)),
     field("port", "Port", stores!(whole => port)),
 ];
 

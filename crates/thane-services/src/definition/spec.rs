@@ -22,7 +22,7 @@ pub struct ServiceSpec {
 
 impl ServiceSpec {
     /// The ID under which the service is registered. It defaults to the name.
-    pub(crate) fn id(&self) -> &str {
+    pub fn id(&self) -> &str {
         if self.service.id.is_empty() {
             &self.service.name
         } else {

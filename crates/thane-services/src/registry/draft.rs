@@ -11,7 +11,9 @@ use super::entry::{About, Defined, Entry};
 use super::maintenance::is_maintenance;
 use super::{ExistingChecks, RegistryError, Source, State, own_node};
 use crate::checks::Schedule;
-use crate::definition::{CheckDefinition, CheckSpec, Probe, ServiceSpec, validate_address};
+use crate::definition::{
+    CheckDefinition, CheckSpec, Probe, ServiceSpec, validate_address, validate_tagged_address,
+};
 
 /// A change that is not applied yet.
 #[derive(Debug)]
@@ -55,7 +57,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns a mutable copy of the entry.
-    fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
+    pub(super) fn edit(&mut self, id: &RecordId) -> Option<&mut Entry> {
         self.entries
             .entry(id.clone())
             .or_insert_with(|| self.state.entries.get(id).map(|entry| Entry::clone(entry)))
@@ -148,6 +150,7 @@ impl<'a> Draft<'a> {
         }
         entry.about = About::Service(Arc::new(service));
         entry.source = source;
+        entry.owner = None;
     }
 
     pub(super) fn override_tags(
@@ -415,10 +418,10 @@ pub(super) fn write(id: &RecordId, entry: Option<&Entry>) -> Result<Write, Regis
 }
 
 pub(super) fn validate_addresses(service: &Service) -> Result<(), RegistryError> {
-    let tagged = service.named_addresses().map(|(_, tagged)| &tagged.address);
-    let result = tagged
-        .chain([&service.address])
-        .try_for_each(|address| validate_address(address));
+    let tagged = service
+        .named_addresses()
+        .try_for_each(|(_, tagged)| validate_tagged_address(&tagged.address));
+    let result = tagged.and_then(|()| validate_address(&service.address));
     result.map_err(|invalid| RegistryError::Invalid(format!("service {:?}: {invalid}", service.id)))
 }
 

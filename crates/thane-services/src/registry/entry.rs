@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use thane::services::{Check, Health, NodeRecord, Record, Service};
 
-use super::Source;
 use super::expiry::{DOWNTIME_MAX, Expiry, GRACE};
+use super::{Owner, Source};
 use crate::definition::{CheckSpec, Probe};
 
 /// A service with its checks, or a node with its node checks.
@@ -17,6 +17,8 @@ pub(super) struct Entry {
     pub(super) about: About,
     /// Whether the service was registered by a client or by a definition file.
     pub(super) source: Source,
+    /// The process that has [claimed](super::Registry::claim) the service.
+    pub(super) owner: Option<Owner>,
     /// The originally registered tags, if they have been overridden.
     pub(super) registered_tags: Option<Vec<String>>,
     /// The check definitions, by check ID. Maintenance checks and external checks have no
@@ -58,6 +60,7 @@ impl Entry {
         Self {
             about,
             source,
+            owner: None,
             registered_tags: None,
             defined: BTreeMap::new(),
         }
@@ -230,6 +233,7 @@ impl Entry {
                 .collect::<Vec<_>>()
         };
         self.source == other.source
+            && self.owner == other.owner
             && self.registered_tags == other.registered_tags
             && self.defined.len() == other.defined.len()
             && defined(self) == defined(other)

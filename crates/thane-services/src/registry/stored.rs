@@ -14,7 +14,7 @@ use thane::services::{Record, RecordId, Write};
 
 use super::entry::{About, Defined, Entry};
 use super::expiry::{DOWNTIME_MAX, Expiry};
-use super::{RegistryError, Source};
+use super::{Owner, RegistryError, Source};
 use crate::checks::prefix;
 use crate::definition::{CheckDefinition, CheckOptions, CheckSpec};
 
@@ -32,6 +32,8 @@ struct Stored {
     is_from_file: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     registered_tags: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<u64>,
     checks: Vec<StoredCheck>,
     /// A restart before this time follows a short downtime.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,6 +104,7 @@ impl Entry {
         let stored = Stored {
             is_from_file: self.source == Source::File,
             registered_tags: self.registered_tags.clone(),
+            owner: self.owner.map(|owner| owner.0),
             checks: checks.collect(),
             grace_until: self
                 .defined
@@ -134,6 +137,7 @@ impl Entry {
         let mut entry = Self::new(about, source(stored.is_from_file));
         entry.checks_mut().sort_indirect_by(|a, b| a.id.cmp(&b.id));
         entry.registered_tags = stored.registered_tags;
+        entry.owner = stored.owner.map(Owner);
         let mut defined = BTreeMap::new();
         for StoredCheck {
             definition,

@@ -1,9 +1,11 @@
 //! TLS for checks. For the setups that are common among internal services, it accepts the same
 //! certificates as Go's `crypto/tls`.
 
+mod files;
 mod p521;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
@@ -15,18 +17,59 @@ use rustls::{
 };
 use rustls_native_certs::ErrorKind;
 use tokio::net::TcpStream;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+pub use self::files::CheckTls;
+use self::files::Loaded;
 use super::connect::{Problem, is_agent_error};
+
+/// How long the contents of the [files](CheckTls) are cached.
+const REREAD_AFTER: Duration = Duration::from_secs(5);
 
 /// The client configurations, each created on first use.
 #[derive(Debug, Default)]
 pub(super) struct Tls {
     verifying: OnceCell<ClientConfig>,
     skipping: OnceCell<ClientConfig>,
+    files: CheckTls,
+    loaded: Mutex<Option<(Instant, Loaded)>>,
+}
+
+impl Tls {
+    pub(super) fn new(files: CheckTls) -> Self {
+        Self {
+            files,
+            ..Self::default()
+        }
+    }
+
+    async fn loaded(&self) -> Result<Loaded, Problem> {
+        let mut cached = self.loaded.lock().await;
+        if self.files != CheckTls::default()
+            && cached
+                .as_ref()
+                .is_none_or(|(at, _)| at.elapsed() > REREAD_AFTER)
+        {
+            let files = self.files.clone();
+            let read = tokio::task::spawn_blocking(move || files.load()).await;
+            // During a renewal, the certificate and the key briefly do not match.
+            let loaded = read
+                .ok()
+                .and_then(Result::ok)
+                .or_else(|| Some(cached.take()?.1));
+            let loaded = loaded.ok_or_else(|| {
+                Problem::Agent("the agent's certificates for checks are unreadable".to_owned())
+            })?;
+            *cached = Some((Instant::now(), loaded));
+        }
+        Ok(cached
+            .as_ref()
+            .map(|(_, loaded)| loaded.clone())
+            .unwrap_or_default())
+    }
 }
 
 /// The TLS settings of one check.
@@ -48,18 +91,28 @@ impl Client<'_> {
         protocols: &[&[u8]],
         deadline: Instant,
     ) -> Result<TlsStream<TcpStream>, Problem> {
-        let config = if self.skip_verify {
+        let Loaded {
+            identity,
+            authorities,
+        } = self.tls.loaded().await?;
+        let mut config = if self.skip_verify {
             self.tls
                 .skipping
                 .get_or_try_init(async || config(Verifier::Skip))
-                .await
+                .await?
+                .clone()
+        } else if let Some(authorities) = authorities {
+            trusting(authorities)?
         } else {
             self.tls
                 .verifying
                 .get_or_try_init(async || trusting(system_certificates().await?))
-                .await
+                .await?
+                .clone()
         };
-        let mut config = config?.clone();
+        if let Some(identity) = identity {
+            config.client_auth_cert_resolver = identity;
+        }
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         let name = self.server_name.unwrap_or(host);
         let name = match (ServerName::try_from(name.to_owned()), stream.peer_addr()) {

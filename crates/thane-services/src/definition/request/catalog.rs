@@ -202,7 +202,7 @@ const CHANGE: &[Field<CatalogChange>] = &[
     field(
         "tagged_addresses",
         "TaggedAddresses",
-        stores!(map(address) => registration.node.tagged_addresses),
+        stores!(map(tagged_address) => registration.node.tagged_addresses),
     ),
     field(
         "node_meta",

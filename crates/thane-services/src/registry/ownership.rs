@@ -1,0 +1,234 @@
+//! Registrations that belong to a process.
+//!
+//! During a reload, two processes register the same ID. The newer one owns it, so that the older one
+//! cannot remove it. If the newer one exits first, the ID returns to the older one.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use thane::kv::WriteError;
+use thane::services::{Health, RecordId};
+
+use super::draft::Draft;
+use super::entry::Entry;
+use super::{Disk, ExistingChecks, Registry, RegistryError, Source};
+use crate::definition::{Probe, ServiceSpec};
+
+const CLOSED: &str =
+    "The process exited or closed its connection to the agent without deregistering";
+
+/// Identifies the process behind a registration. A later registration has a higher number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner(pub u64);
+
+/// The result of [`Registry::claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Claim {
+    /// The number for this process's later requests.
+    pub owner: Owner,
+    /// False while a newer registration has the ID.
+    pub is_active: bool,
+}
+
+/// An open connection to a process, which shows that the process exists. Dropping this leaves the
+/// instance to its TTL.
+#[derive(Debug)]
+pub struct Attachment {
+    registry: Registry,
+    owner: Owner,
+    spec: Arc<ServiceSpec>,
+}
+
+/// How an owner has gone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Exit {
+    Released,
+    Disconnected,
+}
+
+impl Registry {
+    /// Registers a service for a new owner, or handles the heartbeat of an existing one. A heartbeat
+    /// passes the TTL checks, and registers the service again if it is missing or its newer owner has
+    /// died.
+    ///
+    /// # Errors
+    /// If the service has no TTL check, or as for [`Registry::register_service`].
+    pub async fn claim(
+        &self,
+        spec: &ServiceSpec,
+        owner: Option<Owner>,
+    ) -> Result<Claim, RegistryError> {
+        if ttl_checks(spec).next().is_none() {
+            return Err(RegistryError::Invalid(
+                "the service has no TTL check; add one, so that a hung process expires".to_owned(),
+            ));
+        }
+        let shared = &self.0.shared;
+        shared.node.ensure_admitted().map_err(WriteError::from)?;
+
+        let mut claim = Claim {
+            owner: Owner(0),
+            is_active: false,
+        };
+        let disk = owner.map_or(Disk::Awaited, |_| Disk::Later);
+        shared
+            .change(disk, |draft| {
+                claim = draft.claim(spec, owner)?;
+                Ok(())
+            })
+            .await?;
+        if claim.is_active {
+            self.pass_ttls(spec).await?;
+        }
+        Ok(claim)
+    }
+
+    /// Removes a service, unless another process owns it or is waiting for it.
+    ///
+    /// # Errors
+    /// If the change cannot be written.
+    pub async fn release(&self, id: &str, owner: Owner) -> Result<(), RegistryError> {
+        self.0
+            .shared
+            .state()
+            .attached
+            .retain(|(other, spec)| *other != owner || spec.id() != id);
+        self.vacate(id, owner, Exit::Released).await
+    }
+
+    /// Records that an owner has an open connection.
+    pub fn attach(&self, spec: ServiceSpec, owner: Owner) -> Attachment {
+        let spec = Arc::new(spec);
+        self.0
+            .shared
+            .state()
+            .attached
+            .push((owner, Arc::clone(&spec)));
+        Attachment {
+            registry: self.clone(),
+            owner,
+            spec,
+        }
+    }
+
+    async fn vacate(&self, id: &str, owner: Owner, exit: Exit) -> Result<(), RegistryError> {
+        let mut heir = None;
+        self.change(|draft| {
+            let Some(entry) = draft
+                .entry(&RecordId::service(id))
+                .filter(|it| it.owner == Some(owner))
+            else {
+                return Ok(());
+            };
+            let checks: Vec<_> = entry.ttl_checks().cloned().collect();
+            let others = draft
+                .state
+                .attached
+                .iter()
+                .filter(|(_, spec)| spec.id() == id);
+            heir = others.max_by_key(|(owner, _)| *owner).cloned();
+            match &heir {
+                Some((heir, spec)) => draft.register_for(*heir, spec)?,
+                None if exit == Exit::Released => draft.remove_service(id)?,
+                None => {
+                    for check in checks {
+                        draft.set_result(&check, Health::Critical, CLOSED.to_owned());
+                    }
+                }
+            }
+            Ok(())
+        })
+        .await?;
+        match heir {
+            Some((_, spec)) => self.pass_ttls(&spec).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn pass_ttls(&self, spec: &ServiceSpec) -> Result<(), RegistryError> {
+        for check in ttl_checks(spec) {
+            match self.report(&check, Health::Passing, String::new()).await {
+                // Another request has just replaced or removed the service.
+                Err(RegistryError::UnknownCheck(_)) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Attachment {
+    /// Reports that the process has closed the connection, which makes its instance critical.
+    pub async fn closed(self) {
+        let registry = self.registry.clone();
+        let id = self.spec.id().to_owned();
+        let owner = self.owner;
+        drop(self);
+        // If this fails, the TTL expires.
+        _ = registry.vacate(&id, owner, Exit::Disconnected).await;
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.registry
+            .0
+            .shared
+            .state()
+            .attached
+            .retain(|(_, spec)| !Arc::ptr_eq(spec, &self.spec));
+    }
+}
+
+impl Draft<'_> {
+    fn claim(&mut self, spec: &ServiceSpec, known: Option<Owner>) -> Result<Claim, RegistryError> {
+        let entry = self.entry(&RecordId::service(spec.id()));
+        let current = entry.and_then(|entry| entry.owner);
+        let owner = known.unwrap_or_else(|| {
+            // The clock keeps owners in order even if the agent loses its disk.
+            let clock = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_micros() as u64;
+            Owner(current.map_or(clock, |Owner(last)| clock.max(last.saturating_add(1))))
+        });
+
+        let is_vacant = entry.is_none_or(|entry| {
+            entry
+                .ttl_checks()
+                .filter_map(|id| entry.check(id))
+                .any(|it| it.health == Health::Critical)
+        });
+        let is_active =
+            known.is_none() || is_vacant || current.is_some_and(|current| current <= owner);
+        let is_registered = current == Some(owner)
+            && ttl_checks(spec).all(|check| self.definition(&check).is_some());
+        if is_active && !is_registered {
+            self.register_for(owner, spec)?;
+        }
+        Ok(Claim { owner, is_active })
+    }
+
+    fn register_for(&mut self, owner: Owner, spec: &ServiceSpec) -> Result<(), RegistryError> {
+        self.register_service(spec.clone(), ExistingChecks::Replace, Source::Program)?;
+        if let Some(entry) = self.edit(&RecordId::service(spec.id())) {
+            entry.owner = Some(owner);
+        }
+        Ok(())
+    }
+}
+
+impl Entry {
+    fn ttl_checks(&self) -> impl Iterator<Item = &String> {
+        self.defined
+            .iter()
+            .filter(|(_, it)| matches!(it.spec.definition.probe, Probe::Ttl(_)))
+            .map(|(id, _)| id)
+    }
+}
+
+fn ttl_checks(spec: &ServiceSpec) -> impl Iterator<Item = String> + Send {
+    let checks = spec.check_ids().into_iter().zip(&spec.checks);
+    checks.filter_map(|(id, check)| matches!(check.definition.probe, Probe::Ttl(_)).then_some(id))
+}
