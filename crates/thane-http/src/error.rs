@@ -92,6 +92,11 @@ impl From<RegistryError> for ApiError {
             }
             RegistryError::Invalid(_) | RegistryError::NotReported(_) => StatusCode::BAD_REQUEST,
             RegistryError::TagsAreFixed(_) => StatusCode::FORBIDDEN,
+            RegistryError::NotWritten(_)
+                if thane::Error::from(error.clone()).kind() == thane::ErrorKind::Invalid =>
+            {
+                StatusCode::BAD_REQUEST
+            }
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.to_string())

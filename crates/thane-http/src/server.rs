@@ -209,8 +209,9 @@ impl Server {
     }
 
     async fn connect(self: Arc<Self>, stream: Socket, slot: Slot) {
+        let is_local = slot.address.is_loopback() || stream.local_ip() == Some(slot.address);
         match &self.tls {
-            None => self.converse(stream, slot.address).await,
+            None => self.converse(stream, slot.address, is_local).await,
             Some(tls) => {
                 let secured = async {
                     let handshake = tokio::time::timeout(
@@ -218,7 +219,7 @@ impl Server {
                         tls.acceptor().accept(stream),
                     );
                     if let Ok(Ok(stream)) = handshake.await {
-                        self.converse(stream, slot.address).await;
+                        self.converse(stream, slot.address, is_local).await;
                     }
                 };
                 // Boxed, so that thousands of plain connections do not reserve memory for TLS.
@@ -227,7 +228,7 @@ impl Server {
         }
     }
 
-    async fn converse(&self, transport: impl Transport, client: IpAddr) {
+    async fn converse(&self, transport: impl Transport, client: IpAddr, is_local: bool) {
         let exchange = &Exchange::default();
         let caller = &Caller::new(Client::Address(client));
         let silence = Silence::default();
@@ -241,7 +242,7 @@ impl Server {
                     .to_str()
                     .is_ok_and(|text| text.contains("text/event-stream"))
             };
-            if !client.is_loopback()
+            if !is_local
                 && !request.method().is_safe()
                 && request.headers().get(header::ACCEPT).is_some_and(is_stream)
             {

@@ -23,6 +23,9 @@ use crate::{Api, ApiError};
 pub(crate) const FILTERED: HeaderName =
     HeaderName::from_static("x-consul-results-filtered-by-acls");
 
+/// The request header with which Thane's clients ask to be told about hidden instances.
+pub(crate) const STRICT: HeaderName = HeaderName::from_static("x-thane-strict-access");
+
 /// The first matching row applies. The rows for the most frequent requests come first.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/health/service/*", Lists(Service)),
@@ -153,9 +156,9 @@ async fn own_token(ApiRequest { api, principal, .. }: ApiRequest, request: Parts
 }
 
 /// Sets [`FILTERED`] if the handler has filtered out any results. As in Consul, a client without a
-/// token never gets this header.
-pub(crate) fn report_filtering(principal: &Principal, response: &mut Response) {
-    if principal.is_anonymous() {
+/// token gets this header only if its request was [`STRICT`].
+pub(crate) fn report_filtering(principal: &Principal, is_strict: bool, response: &mut Response) {
+    if principal.is_anonymous() && !is_strict {
         response.headers_mut().remove(FILTERED);
     } else if principal.take_hidden() {
         response

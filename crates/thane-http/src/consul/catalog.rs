@@ -65,9 +65,11 @@ async fn services(State(api): State<Api>, read: Read) -> Reply {
         // Load balancers remove the services that are missing from this list.
         index.ensure_complete().map_err(ApiError::internal)?;
         let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut listed = Vec::new();
         for instance in index.services().flat_map(|(_, instances)| instances) {
             let entry = || CatalogEntry::new(index, instance, &api.settings().datacenter);
             if selection.has_with_any_tags(instance) && reads::fits(filter.as_ref(), entry)? {
+                listed.push(instance);
                 let tags = names.entry(&instance.service.name).or_default();
                 tags.extend(instance.service.tags.iter().map(String::as_str));
             }
@@ -82,20 +84,10 @@ async fn services(State(api): State<Api>, read: Read) -> Reply {
                     hash.text(tag)
                 });
         }
-        Found::one(&names, hash.finish())
+        Ok(Found::one(&names, hash.finish())?.tracking(listed.into_iter()))
     };
-    let subjects = [Subject::Names, Subject::Nodes];
-    let is_about_nodes = selection.is_about_nodes() || filter.is_some();
-    read.respond(
-        &api,
-        if is_about_nodes {
-            &subjects
-        } else {
-            &subjects[..1]
-        },
-        find,
-    )
-    .await
+    read.respond(&api, &[Subject::Names, Subject::Nodes], find)
+        .await
 }
 
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {

@@ -352,7 +352,7 @@ impl Api {
         }
         request.extensions_mut().insert(principal.clone());
         let Ok(mut response) = routes.call(request).await;
-        access::report_filtering(&principal, &mut response);
+        access::report_filtering(&principal, false, &mut response);
         Ok(response)
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
-use thane::access::{Kind, Principal};
+use thane::access::{Kind, Need, Principal};
 use thane::services::{Health, Index, Instance, Service, Subject, catalog};
 
 use super::filter::{Filter, fields};
@@ -87,6 +87,9 @@ impl<'a> Criteria<'a> {
 
 async fn service(State(api): State<Api>, Name(name): Name, mut read: Read) -> Reply {
     ensure_given(&name, "service name")?;
+    if read.is_strict {
+        read.principal.require(Need::read(Kind::Service, &name))?;
+    }
     let criteria = Criteria::read(&api, &read.params, &read.principal)?;
     let near = Near::read(&api, &mut read).await;
     let find = |index: &Index| {
@@ -237,12 +240,20 @@ async fn state(State(api): State<Api>, Name(state): Name, mut read: Read) -> Rep
             });
             own.chain(of_services)
         });
-        Found::list(
+        let found = Found::list(
             checks
                 .filter(|(health, _)| is_wanted(*health))
                 .map(|(_, it)| it),
             filter.as_ref(),
-        )
+        )?;
+        let listed = index.instances().filter(|it| {
+            it.service
+                .checks
+                .iter()
+                .any(|check| is_wanted(check.health))
+                && selection.has_with_any_tags(it)
+        });
+        Ok(found.tracking(listed))
     };
     // Checks have the tags of their services.
     read.respond(

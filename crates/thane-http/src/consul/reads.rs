@@ -8,12 +8,13 @@ use bytes::Bytes;
 use serde::Serialize;
 use thane::Freshness;
 use thane::access::Principal;
-use thane::services::{Catalog, Index, Subject};
+use thane::services::{Catalog, Index, Instance, Subject};
 
 use super::blocking::{self, Answer, Changes};
 use super::cache::Cache;
 use super::filter::Filter;
 use super::filter::fields::Kind;
+use super::fingerprint::Fingerprint;
 use super::payload::LAST_CONTACT;
 use crate::error::Reply;
 use crate::server::size;
@@ -41,6 +42,7 @@ const KEY_CAPACITY: usize = 160;
 pub(crate) struct Read {
     pub(crate) params: Params,
     pub(crate) principal: Principal,
+    pub(crate) is_strict: bool,
     /// The cache key. It is equal for all requests with the same response, and `None` if the
     /// response cannot be shared.
     key: Option<String>,
@@ -63,6 +65,8 @@ impl FromRequestParts<Api> for Read {
         }
         Ok(Self {
             params: Params::parse(query),
+            is_strict: principal.is_restricted()
+                && parts.headers.contains_key(super::access::STRICT),
             key: Some(principal.cache_key(key)),
             principal,
         })
@@ -81,6 +85,20 @@ pub(crate) struct Found {
 }
 
 impl Found {
+    /// Makes blocking queries return when one of these instances changes, even if the body does not.
+    /// Gateways wait for that before they read the instances again.
+    pub(crate) fn tracking<'a>(mut self, instances: impl Iterator<Item = &'a Instance>) -> Self {
+        let digests = instances.map(|it| {
+            Fingerprint::new()
+                .text(&it.node.name)
+                .text(it.address())
+                .number(it.digest)
+                .finish()
+        });
+        self.hash = digests.fold(self.hash, u64::wrapping_add);
+        self
+    }
+
     /// Encodes a single value.
     pub(crate) fn one(value: &impl Serialize, hash: u64) -> Result<Self, ApiError> {
         Ok(Self {
@@ -187,7 +205,11 @@ impl Read {
                 body,
                 hash,
                 is_empty,
-            } = find(&index)?;
+            } = match self.params.nonempty("peer") {
+                // No peered cluster exports anything to this one.
+                Some(_) => find(&Index::default())?,
+                None => find(&index)?,
+            };
             if is_empty {
                 index.ensure_complete().map_err(ApiError::internal)?;
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thane::access::{Kind, Level, Need, Principal};
+use thane::access::{Kind, Principal};
 use thane::services::{Instance, catalog};
 
 use super::reads::Read;
@@ -59,14 +59,6 @@ impl Selection {
                 .any(|it| it.to_lowercase() == *wanted)
         };
         self.tags.iter().all(has_tag) && self.has_with_any_tags(instance)
-    }
-
-    /// Whether the selection depends on the nodes.
-    pub(crate) fn is_about_nodes(&self) -> bool {
-        !self.node_meta.is_empty()
-            || !self
-                .principal
-                .meets(&Need::prefix(Kind::Node, "", Level::Read))
     }
 }
 

@@ -251,6 +251,7 @@ impl Site {
         }
         parts.extensions.insert(principal.clone());
         let encoding = Encoding::read(&parts.headers, &params);
+        let is_strict = principal.is_restricted() && parts.headers.contains_key(access::STRICT);
         // Free the parameters now, because a blocking query can wait for minutes.
         drop(params);
         if is_api && method == Method::HEAD {
@@ -275,7 +276,7 @@ impl Site {
         }
         common.add_headers(&mut response);
         if principal.is_restricted() {
-            access::report_filtering(principal, &mut response);
+            access::report_filtering(principal, is_strict, &mut response);
         }
         let length = response.body().size_hint().exact().unwrap_or_default();
         match size::check(usize::try_from(length).unwrap_or(usize::MAX)) {
