@@ -14,7 +14,7 @@ use std::ffi::OsString;
 
 use thane_cli::{
     Command, Run, SERFS, acl, backup, cells, checks, doctor, event, explain, force_leave,
-    gossip_keys, identity, info, join, keygen, kv, leave, listed, lock, members, monitor,
+    gossip_keys, history, identity, info, join, keygen, kv, leave, listed, lock, members, monitor,
     no_such_command, operator, order, print_version, publish, query, reachability, ready, reload,
     rtt, services, show_help, subscribe, tags, template, topics, ui, version, voters,
 };
@@ -52,6 +52,7 @@ const COMMANDS: &[Command] = &[
     Command::new(explain::flags, explain::run),
     Command::new(force_leave::flags, force_leave::run),
     Command::new(help::flags, help::run),
+    Command::new(history::flags, history::run),
     Command::group(identity::flags, show_help, identity::COMMANDS),
     Command::per_cell(info::flags, info::run),
     Command::new(init::flags, init::run),
@@ -97,12 +98,13 @@ const SERVICES: &[Command] = &[
     Command::new(services::list_flags, services::list),
     Command::new(services::maint_flags, services::maint),
     Command::new(services::register_flags, services::register),
+    Command::new(lock::service::flags, lock::service::run),
     Command::new(services::show_flags, services::show),
     Command::new(validate::services_flags, validate::run_services),
 ];
 
 /// The commands that handle SIGTERM themselves, because they must clean up.
-const HANDLE_SIGTERM: [&str; 3] = ["agent", "demo", "lock"];
+const HANDLE_SIGTERM: [&str; 4] = ["agent", "demo", "lock", "services"];
 
 /// Serf's message for flags before the command.
 const MISPLACED_FLAGS: &str = "Invalid flags before the subcommand. If these flags are for\n\

@@ -8,6 +8,7 @@ pub mod consistent;
 pub mod deletions;
 pub mod events;
 pub mod explain;
+pub mod history;
 pub mod identity;
 pub mod keyring;
 pub mod locks;

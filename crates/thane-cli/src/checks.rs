@@ -60,6 +60,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         let entries: Vec<_> = checks.iter().map(Entry::of).collect();
         return output.json(&entries);
     }
+    print(&checks, output)
+}
+
+pub(super) fn print(checks: &[CheckEntry], output: &mut Output) -> CommandResult {
     let rows: Vec<_> = checks.iter().map(row).collect();
     Ok(output.table(&rows, OUTPUT, |column, cell| {
         if column == 0 {
@@ -107,7 +111,7 @@ fn row(check: &CheckEntry) -> [String; 5] {
 
 /// A check in JSON output.
 #[derive(Serialize)]
-struct Entry<'a> {
+pub(super) struct Entry<'a> {
     health: &'a str,
     node: &'a str,
     /// `null` for a node check.
@@ -121,7 +125,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn of(check: &'a CheckEntry) -> Self {
+    pub(super) fn of(check: &'a CheckEntry) -> Self {
         let CheckEntry {
             id,
             name,

@@ -53,6 +53,11 @@ pub(super) fn with_connection(flags: FlagSet) -> FlagSet {
         )
 }
 
+/// Whether an address belongs to this machine.
+pub(super) fn is_local(ip: std::net::IpAddr) -> bool {
+    ip.is_loopback() || std::net::UdpSocket::bind((ip, 0)).is_ok()
+}
+
 /// Connects to the agent selected by the flags.
 pub fn connect(parsed: &Parsed) -> Result<Client, Failure> {
     try_connect(parsed).map_err(|error| unconnected(&parsed[RPC_ADDR], &error))

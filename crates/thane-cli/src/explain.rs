@@ -1,55 +1,119 @@
 //! `thane explain`.
 
+mod service;
+
 use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use serde::Serialize;
 use thane_api::documents::explain::ExplanationDocument;
+use thane_api::documents::history::HistoryDocument;
 use thane_term::format::{span, wrap};
 use thane_term::goflags::{FlagSet, Parsed};
 use thane_term::local_time;
 use thane_term::output::{CommandResult, Failure, Output};
 use thane_term::terminal::{self, Style};
-use thane_wire::rpc::{EvidenceRecord, Explain, Explanation};
+use thane_wire::rpc::{EvidenceRecord, Explain, Explanation, History, ReadHistory};
 
+use self::service::Service;
 use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, with_format};
+use super::history;
 
 /// The width of text, unless the terminal or `COLUMNS` is narrower.
 const WIDTH: usize = 100;
 /// Below this width, wrapping does not help.
 const WIDTH_MIN: usize = 40;
 
+/// How far back the history goes, and the maximum number of its entries that are shown.
+const HISTORY_MS: u64 = 7 * 24 * 3_600_000;
+const HISTORY_MAX: usize = 20;
 /// Times older than this are shown with their date.
 const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
         "explain [flags] NAME",
-        "Explain a member's current status",
+        "Explain the state of a member or a service",
         "Explains a member's current state. Shows its recent state changes (up to eight), which \
          members accused it and\n\
          how the accusations arrived, the results of this agent's probes, this agent's health \
          score at the time, and\n\
-         what to check next. Agents can see a member differently; use -rpc-addr to query another \
-         agent.",
+         what to check next. For a service, shows its failing checks. The last week's history \
+         follows in both cases.",
     )))
     .example("thane explain web-3")
-    .example("thane explain -rpc-addr=10.0.0.2:7373 web-3")
+    .example("thane explain web")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let [name] = parsed.args() else {
-        return Err(Failure::Usage("Specify exactly one member name."));
+        return Err(Failure::Usage(
+            "Specify exactly one member name or service name.",
+        ));
     };
-    let explanation = connect_as_host(parsed)?.call(&Explain { node: name.clone() });
-    let explanation =
-        explanation.map_err(|error| failed(&format!("explaining '{name}'"), &error))?;
-    match Format::of(parsed)? {
-        Format::Text => print(&explanation, output)?,
-        Format::Json => output.json(&ExplanationDocument::of(&explanation))?,
+    let mut client = connect_as_host(parsed)?;
+    let format = Format::of(parsed)?;
+    let member = client.call(&Explain { node: name.clone() });
+    let service = member.is_err().then(|| Service::read(&mut client, name));
+    // This comes last, because an earlier release closes the connection.
+    let request = ReadHistory {
+        since_ms: HISTORY_MS,
+        about: name.clone(),
+        ..ReadHistory::default()
+    };
+    let past = client.call(&request).ok();
+    let entries = || past.iter().flat_map(|it| &it.entries);
+    let was_service = entries().any(|it| it.services.contains(name));
+    let was_member = entries().any(|it| it.members.contains(name));
+
+    match (member, service) {
+        (Ok(member), _) if format == Format::Json => {
+            return print_json(ExplanationDocument::of(&member), past.as_ref(), output);
+        }
+        (Ok(member), _) => print(&member, output)?,
+        (_, Some(Ok(service)))
+            if was_service || !service.instances.is_empty() && !name.is_empty() =>
+        {
+            match format {
+                Format::Json => return print_json(service.document(), past.as_ref(), output),
+                Format::Text => service.print(output)?,
+            }
+        }
+        (_, Some(Err(failure))) if was_service => return Err(failure),
+        (Err(error), _) if was_member => {
+            return Err(Failure::with_hint(
+                format!("Error explaining '{name}': {error}"),
+                format!("Run 'thane history -since=168h {name}' to see what happened to it."),
+            ));
+        }
+        (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),
     }
-    Ok(())
+    let Some(mut past) = past.filter(|it| !it.entries.is_empty()) else {
+        return Ok(());
+    };
+    let earlier = past.entries.len().saturating_sub(HISTORY_MAX);
+    let last_omitted = past.entries.drain(..earlier).next_back();
+    output.line("")?;
+    history::print(
+        &past,
+        last_omitted.map_or(HISTORY_MS, |it| past.now.saturating_sub(it.at)),
+        output,
+    )
+}
+
+fn print_json(state: impl Serialize, past: Option<&History>, output: &mut Output) -> CommandResult {
+    #[derive(Serialize)]
+    struct Document<'a, State> {
+        #[serde(flatten)]
+        state: State,
+        history: Option<HistoryDocument<'a>>,
+    }
+    output.json(&Document {
+        state,
+        history: past.map(HistoryDocument::of),
+    })
 }
 
 /// Prints an explanation in the text format.
@@ -194,7 +258,7 @@ fn ago(at_ns: i64, now_ns: i64) -> String {
 }
 
 /// Formats the local time of day, with the date unless the time is recent.
-fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
+pub(super) fn clock_text(at_ns: i64, now_ns: i64, zone: &TimeZone) -> String {
     let Ok(at) = Timestamp::from_nanosecond(at_ns.into()) else {
         return "?".to_owned();
     };

@@ -24,6 +24,15 @@ pub const KEY_FILE: &str = "operator.key";
 pub const ENV_FILE: &str = "env";
 const TOKEN_LINE: &str = "export THANE_TOKEN=";
 
+/// Dash does not name the file that it is reading, but has it open.
+const FOLLOW_DIRECTORY: &str = r#"# Prefer the key next to this file, in case the directory was moved or copied.
+for thane_file in /proc/$$/fd/10 /proc/$$/fd/11 /proc/$$/fd/12 "${BASH_SOURCE:-$0}"; do
+  thane_file=$(readlink -f -- "$thane_file") || continue
+  if [ -f "${thane_file%/env}/operator.key" ]; then THANE_OPERATOR_KEY=${thane_file%/env}/operator.key; fi
+done
+unset thane_file
+"#;
+
 /// Returns the text of [`ENV_FILE`].
 pub fn render_env(secret: &str, key_path: &Path) -> String {
     format!(
@@ -31,6 +40,7 @@ pub fn render_env(secret: &str, key_path: &Path) -> String {
          them off the cluster's hosts.\n\
          {TOKEN_LINE}{secret}\n\
          export THANE_OPERATOR_KEY={}\n\
+         {FOLLOW_DIRECTORY}\
          # This variable would take precedence over THANE_TOKEN.\n\
          unset SERF_RPC_AUTH\n",
         shell_word(key_path)

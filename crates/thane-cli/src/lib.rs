@@ -34,6 +34,7 @@ pub mod explain;
 mod fan_out;
 pub mod force_leave;
 pub mod gossip_keys;
+pub mod history;
 pub mod identity;
 pub mod info;
 pub mod init_directory;

@@ -4,9 +4,11 @@
 //! that hangs delays neither a signal nor a deadline.
 
 mod claim;
+mod interval;
 mod job;
 mod process_tree;
 mod requests;
+pub mod service;
 mod signals;
 mod watchdog;
 
@@ -35,6 +37,8 @@ use super::fan_out::with_cell;
 
 thane_term::flags! {
     WAIT: GoDuration = "wait",
+    TRY: bool = "try",
+    MIN_INTERVAL: GoDuration = "min-interval",
     LEASE: GoDuration = "lease",
     IGNORE_BACKGROUND: bool = "ignore-background",
 }
@@ -77,6 +81,15 @@ pub fn flags() -> FlagSet {
         "Maximum time to wait for the lock; 0 waits indefinitely.",
     )
     .flag(
+        TRY,
+        "Exit with status 75 instead of waiting if the lock is held.",
+    )
+    .flag(
+        MIN_INTERVAL,
+        "Exit with status 0 without running the command if another run with this flag has started \
+         within this time, by the leader's clock.",
+    )
+    .flag(
         LEASE,
         "Time after the last renewal at which the lock passes to the next waiter; 15s by default.",
     )
@@ -86,6 +99,7 @@ pub fn flags() -> FlagSet {
     )
     .example("thane lock backup ./backup.sh")
     .example("thane lock -wait=30s deploy -- make deploy")
+    .example("thane lock -min-interval=23h daily-report ./report.sh")
 }
 
 pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
@@ -108,16 +122,22 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     let wait = parsed[WAIT]
         .to_std()
         .ok_or(Failure::Usage("-wait must not be negative."))?;
+    if parsed[TRY] && !wait.is_zero() {
+        return Err(Failure::Usage("Specify either -try or -wait, not both."));
+    }
+    let interval = parsed[MIN_INTERVAL]
+        .to_std()
+        .ok_or(Failure::Usage("-min-interval must not be negative."))?;
     let claim = Claim::new(
         lease,
-        Some(wait).filter(|wait| !wait.is_zero()),
+        Some(wait).filter(|wait| parsed[TRY] || !wait.is_zero()),
         lease_time(),
     );
     let holder = format!("{program} (process {} on {})", process::id(), host::name());
     let (sender, events) = mpsc::channel();
     signals::listen(sender.clone())
         .map_err(|error| Failure::new(format!("Cannot handle signals: {error}.")))?;
-    let requests = Requests::new(parsed, name, holder, sender);
+    let requests = Requests::new(parsed, name, holder, sender.clone());
     let mut lock = Lock {
         name,
         claim,
@@ -126,8 +146,18 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     };
 
     let fence = lock.acquire(parsed)?;
-    let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(1)));
-    command.args((2..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
+    if !interval.is_zero() {
+        let is_due = lock.is_due(parsed, interval, sender);
+        if !matches!(is_due, Ok(true)) {
+            lock.end_session(RELEASE_MAX);
+            return is_due.map(drop);
+        }
+    }
+
+    let variables = [
+        ("THANE_LOCK", name.clone()),
+        ("THANE_FENCE", fence.to_string()),
+    ];
     let background = if parsed[IGNORE_BACKGROUND] {
         Background::Ignored
     } else {
@@ -135,30 +165,14 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     };
     let limit = lock.claim.last_safe_moment().unwrap_or_else(lease_time);
     let code = match Job::start(
-        command,
-        name,
-        fence,
+        command(parsed, 1),
+        &variables,
         background,
         lock.claim.kill_grace(),
         limit,
     ) {
-        Ok(job) => {
-            let status = lock.supervise(job);
-            status
-                .code()
-                .unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
-        }
-        Err(error) => {
-            complain(&format!(
-                "Cannot run '{}': {error}.\n",
-                for_terminal(program)
-            ));
-            if error.kind() == io::ErrorKind::NotFound {
-                NOT_FOUND
-            } else {
-                NOT_RUN
-            }
-        }
+        Ok(job) => exit_code(lock.supervise(job)),
+        Err(error) => not_started(program, &error),
     };
     if lock.claim.is_lost(lease_time()) {
         lock.end_session(WITHDRAW_MAX);
@@ -170,11 +184,40 @@ pub fn run(parsed: &Parsed, _output: &mut Output) -> CommandResult {
     process::exit(code);
 }
 
+/// Builds the command from the arguments that start at this position.
+fn command(parsed: &Parsed, first: usize) -> Command {
+    let mut command = Command::new(OsStr::from_bytes(parsed.arg_bytes(first)));
+    command
+        .args((first + 1..parsed.args().len()).map(|at| OsStr::from_bytes(parsed.arg_bytes(at))));
+    command
+}
+
+fn exit_code(status: ExitStatus) -> i32 {
+    status
+        .code()
+        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
+}
+
+/// Reports a command that cannot be started, and returns the exit code.
+fn not_started(program: &str, error: &io::Error) -> i32 {
+    complain(&format!(
+        "Cannot run '{}': {error}.\n",
+        for_terminal(program)
+    ));
+    if error.kind() == io::ErrorKind::NotFound {
+        NOT_FOUND
+    } else {
+        NOT_RUN
+    }
+}
+
 /// A notification from another thread to the main thread.
 enum Event {
     Response(Response),
     /// No connection to the agent could be opened for the first request.
     Unreachable(Failure),
+    /// Whether `-min-interval` allows this run.
+    Due(Result<bool, Failure>),
     Signal(Received),
     ChildExited,
 }
@@ -222,8 +265,13 @@ impl Lock<'_> {
                 } else {
                     for_terminal(&holder)
                 };
+                let within = if parsed[TRY] {
+                    String::new()
+                } else {
+                    format!(" within {wait}")
+                };
                 complain(&format!(
-                    "The lock '{name}' was not free within {wait}: {holder} holds it.\n"
+                    "The lock '{name}' was not free{within}: {holder} holds it.\n"
                 ));
                 self.end_session(WITHDRAW_MAX);
                 process::exit(NOT_FREE);

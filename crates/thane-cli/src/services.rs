@@ -18,10 +18,10 @@ use super::connection::{call, with_connection};
 use super::encoding::{Format, with_format};
 
 thane_term::flags! {
-    NAME: str = "name",
-    ID: str = "id",
+    pub(super) NAME: str = "name",
+    pub(super) ID: str = "id",
     ADDRESS: str = "address",
-    PORT: i64 = "port",
+    pub(super) PORT: i64 = "port",
     TAG: [String] = "tag",
     META: [String] = "meta",
     CHECK_HTTP: str = "check-http",
@@ -175,7 +175,7 @@ pub fn show(parsed: &Parsed, output: &mut Output) -> CommandResult {
 
 /// An instance in JSON output.
 #[derive(Serialize)]
-struct Entry<'a> {
+pub(super) struct Entry<'a> {
     name: &'a str,
     id: &'a str,
     node: &'a str,
@@ -187,7 +187,7 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn of(entry: &'a ServiceEntry) -> Self {
+    pub(super) fn of(entry: &'a ServiceEntry) -> Self {
         let ServiceEntry {
             name,
             id,
@@ -213,33 +213,38 @@ impl<'a> Entry<'a> {
 
 // ---- changing ----
 
+/// Adds the flags that describe a service.
+pub(super) fn with_definition(flags: FlagSet) -> FlagSet {
+    flags
+        .flag(NAME, "Name of the service.")
+        .flag(
+            ADDRESS,
+            "Address of the service. Defaults to the node's address.",
+        )
+        .flag(PORT, "Port of the service.")
+        .flag(TAG, "Tag of the service. Can be repeated.")
+        .flag(META, "Metadata as KEY=VALUE. Can be repeated.")
+        .flag(
+            CHECK_HTTP,
+            "URL that responds with 2xx while the service is healthy.",
+        )
+        .flag(
+            CHECK_TCP,
+            "HOST:PORT that accepts connections while the service is healthy.",
+        )
+        .flag_or(CHECK_INTERVAL, "10s", "Interval between checks.")
+}
+
 pub fn register_flags() -> FlagSet {
-    with_connection(FlagSet::new(
+    with_definition(with_connection(FlagSet::new(
         "services register [flags] [FILE...]",
         "Register a service with an agent",
         "Registers the services in definition files, or a single service described by flags. The \
          agent keeps them until\n\
          they are deregistered. They survive a restart if the agent has a -data-dir.",
-    ))
+    )))
     .mixed()
-    .flag(NAME, "Name of the service.")
     .flag(ID, "ID of the service on this agent. Defaults to the name.")
-    .flag(
-        ADDRESS,
-        "Address of the service. Defaults to the node's address.",
-    )
-    .flag(PORT, "Its port.")
-    .flag(TAG, "Tag of the service. Can be repeated.")
-    .flag(META, "Metadata as KEY=VALUE. Can be repeated.")
-    .flag(
-        CHECK_HTTP,
-        "URL that responds with 2xx while the service is healthy.",
-    )
-    .flag(
-        CHECK_TCP,
-        "HOST:PORT that accepts connections while the service is healthy.",
-    )
-    .flag_or(CHECK_INTERVAL, "10s", "Interval between checks.")
     .flag(
         CHECK_TTL,
         "How long the service stays healthy after each heartbeat that it sends over HTTP.",
@@ -255,7 +260,8 @@ const FLAGS_FILE: &str = "flags.json";
 
 pub fn register(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let files = parsed.args();
-    let given = described(parsed)?;
+    let ttl_check = parsed.non_empty(CHECK_TTL).map(|ttl| json!({ "ttl": ttl }));
+    let given = described(parsed, ttl_check)?.map(|service| json!({ "service": service }));
     let mut requests = Vec::new();
     match (&given, files) {
         (Some(_), [_, ..]) => {
@@ -312,7 +318,10 @@ fn flag_problem(problem: &Problem) -> String {
 }
 
 /// Builds a definition from the flags. Returns `None` if no name was given.
-fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
+pub(super) fn described(
+    parsed: &Parsed,
+    ttl_check: Option<Value>,
+) -> Result<Option<Value>, Failure> {
     let Some(name) = parsed.non_empty(NAME) else {
         return Ok(None);
     };
@@ -347,10 +356,10 @@ fn described(parsed: &Parsed) -> Result<Option<Value>, Failure> {
         parsed
             .non_empty(CHECK_TCP)
             .map(|address| json!({ "tcp": address, "interval": interval })),
-        parsed.non_empty(CHECK_TTL).map(|ttl| json!({ "ttl": ttl })),
+        ttl_check,
     ];
     service["checks"] = checks.into_iter().flatten().collect();
-    Ok(Some(json!({ "service": service })))
+    Ok(Some(service))
 }
 
 pub fn deregister_flags() -> FlagSet {

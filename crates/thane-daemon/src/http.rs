@@ -10,6 +10,7 @@ mod cells;
 mod consistent;
 mod control;
 mod events;
+mod history;
 mod identity;
 mod keyring;
 mod locks;
@@ -18,6 +19,7 @@ pub(crate) mod openapi;
 mod operator;
 mod order;
 mod queries;
+mod registrations;
 mod request;
 mod response;
 mod routes;
@@ -42,6 +44,7 @@ use thane_wire::rpc::Command;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::control::ConsulControl;
+pub(crate) use self::request::Request;
 use self::response::HttpError;
 pub(crate) use self::response::Reply;
 use self::routes::{PREFIX, Routes};
@@ -135,6 +138,8 @@ pub(crate) fn routes(backend: &Arc<Backend>) -> Router {
 fn declared() -> Routes {
     let mut api = Routes::default();
     members::routes(&mut api);
+    history::routes(&mut api);
+    registrations::routes(&mut api);
     events::routes(&mut api);
     topics::routes(&mut api);
     store::routes(&mut api);

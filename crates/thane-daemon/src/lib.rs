@@ -20,6 +20,7 @@ mod drop_counters;
 pub mod events;
 mod faults;
 mod handlers;
+mod history;
 mod http;
 pub mod interface;
 mod listen;

@@ -32,11 +32,12 @@ use thane::Error;
 use thane::access::Principal;
 use thane::sync::lock;
 use thane_api::documents::explain::ExplanationDocument;
+use thane_api::documents::history::HistoryDocument;
 use thane_api::documents::identity::MemberEntry;
 use thane_api::places::Places;
 use thane_http::{BoxFuture, Params};
 use thane_term::format::json_line;
-use thane_wire::rpc::{Explanation, MemberIdentity};
+use thane_wire::rpc::{Explanation, History, MemberIdentity, ReadHistory};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::changes::ChangeLog;
@@ -46,7 +47,7 @@ pub use self::snapshot::About;
 pub(crate) use self::snapshot::Snapshot;
 pub(crate) use self::store::{KeyList, StoredKey};
 pub(crate) use self::summary::Summary;
-use crate::http::Reply;
+use crate::http::{Reply, Request};
 
 /// Maximum number of concurrent viewers.
 const STREAMS_MAX: usize = 256;
@@ -72,6 +73,13 @@ pub(crate) trait Source: fmt::Debug + Send + Sync {
     /// # Errors
     /// If there is no such member.
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>>;
+
+    /// Reads the journal.
+    fn history(
+        &self,
+        viewer: Principal,
+        request: ReadHistory,
+    ) -> BoxFuture<'_, Result<History, Error>>;
 
     /// Returns a member's identity, if the source has identities.
     fn identity(&self, _name: String) -> BoxFuture<'_, Option<MemberIdentity>> {
@@ -163,6 +171,7 @@ impl Page {
             .merge(files::routes())
             .route("/v1/thane/ui/events", get(stream::events))
             .route("/v1/thane/ui/explain/{*member}", get(explain))
+            .route("/v1/thane/ui/history", get(history))
             .route("/v1/thane/ui/keys", get(keys))
             .route("/v1/thane/ui/key/{*key}", get(key))
             .route("/v1/thane/ui/consistent", get(consistent))
@@ -202,6 +211,16 @@ async fn explain(State(page): State<Page>, Path(name): Path<String>) -> Reply {
         explanation: ExplanationDocument::of(&explanation),
         identity: identity.as_ref().map(MemberEntry::of),
     })
+}
+
+async fn history(
+    State(page): State<Page>,
+    Extension(viewer): Extension<Principal>,
+    request: Request,
+) -> Reply {
+    document(&HistoryDocument::of(
+        &page.source().history(viewer, request.history()?).await?,
+    ))
 }
 
 async fn keys(

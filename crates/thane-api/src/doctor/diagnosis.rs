@@ -29,6 +29,8 @@ wire_form! {
         /// Some of the members of the previous run, if this agent has restarted while cut off from
         /// most of them.
         former_members: Names,
+        /// How often members have recently failed without notice, and returned.
+        flapping: Numbers,
         /// By address: why a seed counts as part of another cluster.
         foreign_seeds: Texts,
         /// The members that observe this agent.
@@ -298,6 +300,8 @@ wire_form! {
     struct Services as Section {
         /// Whether clients have registered services that are not persisted.
         lost_at_restart: Option<bool>,
+        /// The truncated DNS responses since a client last used TCP.
+        dns_truncations: Option<u64>,
     }
 
     /// A location whose members failed together.

@@ -143,14 +143,6 @@ const WATCHED: &[Watched] = &[
                  sender.",
     },
     Watched {
-        counter: |count| count.member_flaps,
-        severity: Severity::Warning,
-        kind: "flapping",
-        what: "times a member rejoined shortly after failing or leaving",
-        remedy: "This is expected when members are restarted. Otherwise, check for agents in a \
-                 restart loop and for packet loss.",
-    },
-    Watched {
         counter: |count| count.members_refused,
         severity: Severity::Warning,
         kind: "members-refused",
@@ -305,6 +297,7 @@ pub(super) fn checks(view: &View) -> Vec<Finding> {
     findings.extend(store_history(view));
     findings.extend(services::checks(view));
     findings.extend(restart(view));
+    findings.extend(flapping(view));
     findings.extend(files(view));
     findings.extend(other_logs(view));
     findings.extend(slow_disk(view));
@@ -342,6 +335,25 @@ format!("To return the cluster to these keys, run 'thane backup restore -only=co
              agent and run 'thane voters recover -force'. Delete the directory once you are sure.".to_owned() };
 Finding::note("log-set-aside", view.name(), format!("has data from its previous Raft log in {path}"), remedy)
 }))
+}
+
+/// Reports members that have failed without notice, and returned.
+fn flapping(view: &View) -> Option<Finding> {
+    let names: Vec<_> = view.diagnosis.flapping.keys().cloned().collect();
+    let remedy = format!(
+        "Check for crashes and for packet loss. Run 'thane history {}' for the causes.",
+        names.first()?
+    );
+    let what = format!(
+        "returned shortly after failing, {} in all",
+        thane_term::format::plural(view.diagnosis.flapping.values().sum(), "time")
+    );
+    let subject = thane_term::format::some_of(&names, 3);
+    let headline = format!("{subject} {what}");
+    Some(
+        Finding::warning("flapping", subject, what, &remedy)
+            .in_short(&names[0], headline, remedy, None),
+    )
 }
 
 /// Reports an agent that has recently restarted after being declared gone.

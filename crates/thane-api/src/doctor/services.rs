@@ -5,6 +5,9 @@ use super::diagnosis::FailingService;
 use super::finding::{Finding, Severity};
 use super::view::View;
 
+/// With fewer truncated responses, the retries may still be on their way.
+const TRUNCATIONS_MIN: u64 = 3;
+
 /// Reports the cluster's unhealthy services, and prepared queries that have lost their name.
 pub(super) fn of_cluster(view: &View) -> impl Iterator<Item = Finding> {
     let shadowed = view.diagnosis.replica_shadowed_queries.iter().map(|(id, name)| {
@@ -39,7 +42,18 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
             persist them.",
         )
     });
-    failing.chain(lost)
+    let truncations = view
+        .diagnosis
+        .services
+        .dns_truncations
+        .filter(|count| *count >= TRUNCATIONS_MIN);
+    let truncated = truncations.map(|count| {
+ let what = format!("{count} DNS responses were truncated, and no client has retried over TCP");
+ let remedy = "Some clients, such as HAProxy and Alpine before 3.18, discard such responses. Set \
+                      dns_omit_truncation, or raise HAProxy's accepted_payload_size.";
+ Finding::warning("dns-truncated", view.name(), what, remedy)
+});
+    failing.chain(lost).chain(truncated)
 }
 
 /// Reports a service that has instances with failing checks.

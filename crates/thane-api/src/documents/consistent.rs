@@ -99,7 +99,7 @@ impl ConsistentEditDocument {
         } = self;
         // The voters would ignore the extra field, and the client would wrongly assume that the
         // write was conditional.
-        let uses_session = matches!(action.as_str(), "acquire" | "release");
+        let uses_session = matches!(action.as_str(), "acquire" | "release" | "check-lock");
         if uses_session && cas.is_some() {
             return Err(Error::invalid(format!(
                 "the action {action:?} does not take \"cas\""

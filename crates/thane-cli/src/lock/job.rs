@@ -1,4 +1,4 @@
-//! The command that `thane lock` runs, and all its descendant processes.
+//! The command that `thane lock` or `thane services run` runs, and all its descendant processes.
 //!
 //! On Linux this process adopts orphaned descendants, so the job has ended exactly when none of
 //! them is a child of this process.
@@ -14,7 +14,7 @@ use rustix::process::{RawPid, Signal, WaitOptions, getpid, wait};
 
 use super::process_tree::{ProcessTree, is_live_group, send};
 use super::signals::Received;
-use super::watchdog::{self, Watchdog};
+use super::watchdog::Watchdog;
 use super::{earliest, report};
 
 /// The time between SIGTERM and SIGKILL for processes that outlive an interrupted command. The lock
@@ -66,11 +66,11 @@ enum Notice {
 
 impl Job {
     /// Starts the command. If this process is killed, the job gets SIGTERM, and SIGKILL after
-    /// `kill_grace`. See [`Job::limit`] for `limit`.
+    /// `kill_grace`. See [`Job::limit`] for `limit`. Together, the environment `variables` must
+    /// identify this job.
     pub(super) fn start(
         mut command: Command,
-        lock: &str,
-        fence: u64,
+        variables: &[(&str, String)],
         background: Background,
         kill_grace: Duration,
         limit: Instant,
@@ -85,7 +85,7 @@ impl Job {
             unrelated.extend(tree.with_descendants(tree.children(getpid().as_raw_pid())));
         }
         // Start the watchdog first, so that the job never runs without it.
-        let mut watchdog = Watchdog::start(lock, fence, kill_grace, &unrelated);
+        let mut watchdog = Watchdog::start(variables, kill_grace, &unrelated);
         if let Some(watchdog) = &mut watchdog {
             watchdog.allow(limit, None);
             unrelated.insert(watchdog.pid());
@@ -99,8 +99,7 @@ impl Job {
             }
         }
         let child = command
-            .env(watchdog::LOCK_VARIABLE, lock)
-            .env(watchdog::FENCE_VARIABLE, fence.to_string())
+            .envs(variables.iter().cloned())
             .spawn()
             .inspect_err(|_| watchdog.take().into_iter().for_each(Watchdog::dismiss))?;
         let command = child.id() as RawPid;
@@ -203,6 +202,11 @@ impl Job {
             }
         }
         None
+    }
+
+    /// The command's exit status, even if other processes of the job are still running.
+    pub(super) const fn status(&self) -> Option<ExitStatus> {
+        self.status
     }
 
     /// When to call [`Job::poll`] if no event arrives.

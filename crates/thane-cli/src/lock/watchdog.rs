@@ -15,17 +15,13 @@ use std::time::{Duration, Instant};
 use std::{env, fs, io, thread};
 
 use rustix::process::{RawPid, Signal};
+use serde::{Deserialize, Serialize};
 use thane::CollectExt;
 
 use super::lease_time;
 use super::process_tree::{ProcessTree, is_live_group, send};
 
-/// The job's environment variables.
-pub(super) const LOCK_VARIABLE: &str = "THANE_LOCK";
-pub(super) const FENCE_VARIABLE: &str = "THANE_FENCE";
-/// The environment variable that makes `thane lock` run as a watchdog. The value is its parent's
-/// process ID, the fencing token, the grace period in milliseconds, and the IDs of any processes
-/// that are not part of the job.
+/// The environment variable that makes `thane lock` run as a watchdog. It has the [`Settings`].
 const WATCHDOG_VARIABLE: &str = "THANE_LOCK_WATCHDOG";
 /// How often the watchdog checks whether the job has ended.
 const SCAN: Duration = Duration::from_millis(50);
@@ -40,12 +36,19 @@ pub(super) struct Watchdog(Child);
 impl Watchdog {
     /// Returns `None` if the helper cannot be started. The job then runs without one.
     pub(super) fn start(
-        lock: &str,
-        fence: u64,
+        variables: &[(&str, String)],
         kill_grace: Duration,
         unrelated: &BTreeSet<RawPid>,
     ) -> Option<Self> {
-        let unrelated: Vec<_> = unrelated.iter().map(RawPid::to_string).collect();
+        let settings = Settings {
+            parent: std::process::id(),
+            markers: variables
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect(),
+            kill_grace,
+            unrelated: unrelated.clone(),
+        };
         let program = if ProcessTree::is_available() {
             // Unlike the binary's path, this still works after an upgrade.
             "/proc/self/exe".into()
@@ -59,16 +62,7 @@ impl Watchdog {
         helper
             .arg0("thane")
             .args(["lock", "watchdog"])
-            .env(LOCK_VARIABLE, lock);
-        let parent = std::process::id();
-        helper.env(
-            WATCHDOG_VARIABLE,
-            format!(
-                "{parent} {fence} {} {}",
-                kill_grace.as_millis(),
-                unrelated.join(" ")
-            ),
-        );
+            .env(WATCHDOG_VARIABLE, serde_json::to_string(&settings).ok()?);
         // A separate process group shields the helper from the terminal's signals.
         helper
             .process_group(0)
@@ -103,12 +97,12 @@ impl Watchdog {
 pub(super) fn run_if_requested() -> bool {
     let Some(Settings {
         parent,
-        fence,
+        markers,
         kill_grace,
         mut unrelated,
     }) = env::var(WATCHDOG_VARIABLE)
         .ok()
-        .and_then(|value| parse(&value))
+        .and_then(|value| serde_json::from_str(&value).ok())
     else {
         return false;
     };
@@ -117,13 +111,7 @@ pub(super) fn run_if_requested() -> bool {
     let kill_at = deadline
         .into_iter()
         .fold(lease_time() + kill_grace, Instant::min);
-    // An orphan created since the last sample cannot be traced to the job, but has usually
-    // inherited its environment.
-    let lock = env::var(LOCK_VARIABLE).unwrap_or_default();
-    let markers = [
-        format!("{LOCK_VARIABLE}={lock}"),
-        format!("{FENCE_VARIABLE}={fence}"),
-    ];
+
     for scan in 0_u32.. {
         let tree = ProcessTree::read();
         let roots = tree
@@ -189,21 +177,14 @@ fn watch_parent(parent: u32, unrelated: &BTreeSet<RawPid>) -> (BTreeSet<RawPid>,
     }
 }
 
+#[derive(Serialize, Deserialize)]
 struct Settings {
     parent: u32,
-    fence: u64,
+    /// The job's environment variables. An orphan created since the last sample cannot be traced to
+    /// the job, but has usually inherited them.
+    markers: Vec<String>,
     kill_grace: Duration,
     unrelated: BTreeSet<RawPid>,
-}
-
-fn parse(value: &str) -> Option<Settings> {
-    let mut words = value.split_whitespace();
-    Some(Settings {
-        parent: words.next()?.parse().ok()?,
-        fence: words.next()?.parse().ok()?,
-        kill_grace: Duration::from_millis(words.next()?.parse().ok()?),
-        unrelated: words.map(|pid| pid.parse().ok()).collect::<Option<_>>()?,
-    })
 }
 
 fn has_variables(pid: RawPid, variables: &[String]) -> bool {

@@ -9,7 +9,7 @@ use std::thread;
 use anyhow::anyhow;
 use thane::Node;
 use thane::access::Authorizer;
-use thane_dns::{RequestCounts, Server, Settings, StartError};
+use thane_dns::{RequestCounts, Server, StartError, Zone};
 use tokio::runtime;
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ impl DnsThread {
     pub(super) async fn start(
         addr: SocketAddr,
         others: Vec<SocketAddr>,
-        settings: Settings,
+        zone: Zone,
         node: Node,
         authorizer: Authorizer,
     ) -> anyhow::Result<Self> {
@@ -36,8 +36,7 @@ impl DnsThread {
         let run = move || match runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime.block_on(async {
                 let start = async {
-                    let mut server =
-                        Server::start_authorized(addr, settings, &node, authorizer).await?;
+                    let mut server = Server::start_in(addr, zone, &node, authorizer).await?;
                     for other in others {
                         server.listen_on(other).await?;
                     }

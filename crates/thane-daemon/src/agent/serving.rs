@@ -2,6 +2,7 @@
 //! services.
 
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,17 +12,19 @@ use anyhow::{anyhow, bail};
 use thane::kv::WriteError;
 use thane_api::exposure::is_loopback;
 use thane_api::key_space::KeySpace;
+use thane_dns::{ResponseLimits, Zone};
 use thane_http::{Api, KeysFrom, Site, Tls};
-use thane_services::Registry;
 use thane_services::definition::Specs;
+use thane_services::{CheckTls, Registry};
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::config::Layer;
 use super::config::keys::{
-    ACL, DATACENTER, DISABLE_KV, DISABLE_TOPICS, DNS_ADDR, DNS_ONLY_PASSING, DNS_TTL, DOMAIN,
-    ENABLE_SERVICES, HTTP_ADDR, HTTP_CERT_FILE, HTTP_HOSTS, HTTP_KEY_FILE, HTTP_KV,
-    HTTP_TRUSTED_NETWORK, KV, RECURSORS, RPC_AUTH,
+    ACL, CHECK_CA_FILE, CHECK_CERT_FILE, CHECK_KEY_FILE, DATACENTER, DISABLE_KV, DISABLE_TOPICS,
+    DNS_ADDR, DNS_ADDRESS_LIMIT, DNS_OMIT_TRUNCATION, DNS_ONLY_PASSING,
+    DNS_SMALL_UDP_ADDRESS_LIMIT, DNS_TTL, DOMAIN, ENABLE_SERVICES, HTTP_ADDR, HTTP_CERT_FILE,
+    HTTP_HOSTS, HTTP_KEY_FILE, HTTP_KV, HTTP_TRUSTED_NETWORK, KV, RECURSORS, RPC_AUTH,
 };
 use super::dns_thread::DnsThread;
 use super::file_limit::FileLimit;
@@ -56,6 +59,8 @@ pub(super) struct ServingSettings {
     datacenter: String,
     dns_ttl: Duration,
     dns_only_passing: bool,
+    dns_limits: ResponseLimits,
+    check_tls: CheckTls,
     recursors: Vec<SocketAddr>,
 }
 
@@ -102,6 +107,8 @@ impl ServingSettings {
             datacenter: text(DATACENTER).unwrap_or_default(),
             dns_ttl,
             dns_only_passing: config.bool(DNS_ONLY_PASSING),
+            dns_limits: dns_limits(config)?,
+            check_tls: check_tls(config)?,
             recursors,
         })
     }
@@ -129,11 +136,13 @@ impl ServingSettings {
             .clone()
     }
 
-    fn dns(&self, agent: &Agent) -> thane_dns::Settings {
-        thane_dns::Settings {
+    fn dns(&self, agent: &Agent) -> anyhow::Result<Zone> {
+        let settings = thane_dns::Settings {
             datacenter: self.datacenter(agent),
             ..self.dns_of(agent.node.name())
-        }
+        };
+        let zone = Zone::new(settings).map_err(|reason| anyhow!("Error starting DNS: {reason}"))?;
+        Ok(zone.with_limits(self.dns_limits))
     }
 
     /// The settings of the DNS server for a node that is not in a cell.
@@ -161,11 +170,15 @@ impl ServingSettings {
         Ok(listeners)
     }
 
-    /// Reads the certificate and the key for HTTPS, if the agent serves it.
+    /// Reads the certificate and the key for HTTPS, if the agent serves it. Also validates the files
+    /// for checks.
     ///
     /// # Errors
     /// A message for the user.
     pub(super) fn read_tls(&self) -> anyhow::Result<Option<Tls>> {
+        self.check_tls
+            .validate()
+            .map_err(|reason| anyhow!("Error loading the certificates for checks: {reason}"))?;
         let files = self.tls.as_ref().filter(|_| self.serves_http());
         let tls = files.map(|(certificate, key)| Tls::read(certificate, key));
         tls.transpose()
@@ -188,6 +201,33 @@ impl ServingSettings {
     fn serves_http(&self) -> bool {
         !self.http_addrs.is_empty()
     }
+}
+
+fn dns_limits(config: &Layer) -> anyhow::Result<ResponseLimits> {
+    let [all, small] = [DNS_ADDRESS_LIMIT, DNS_SMALL_UDP_ADDRESS_LIMIT].map(|key| {
+        usize::try_from(config.int(key)).map_err(|_negative| {
+            anyhow!(
+                "Invalid {}: the value is negative; use 0 for no limit",
+                key.name
+            )
+        })
+    });
+    let mut limits = ResponseLimits::default();
+    limits.omits_truncation = config.bool(DNS_OMIT_TRUNCATION);
+    limits.addresses = NonZeroUsize::new(all?);
+    limits.small_udp_addresses = NonZeroUsize::new(small?);
+    Ok(limits)
+}
+
+fn check_tls(config: &Layer) -> anyhow::Result<CheckTls> {
+    let mut tls = CheckTls::default();
+    tls.authorities = config.text(CHECK_CA_FILE).map(PathBuf::from);
+    tls.identity = match (config.text(CHECK_CERT_FILE), config.text(CHECK_KEY_FILE)) {
+        (Some(cert), Some(key)) => Some((cert.into(), key.into())),
+        (None, None) => None,
+        _ => bail!("A client certificate needs both check_cert_file and check_key_file"),
+    };
+    Ok(tls)
 }
 
 /// Returns the `kv` setting, and the backend of `/v1/kv`, which follows that setting.
@@ -306,7 +346,7 @@ impl Serving {
                 ..Self::default()
             });
         }
-        let registry = Registry::start(&agent.node).await;
+        let registry = Registry::start_with(&agent.node, serving.check_tls.clone()).await;
         let registry = registry.map_err(|reason| anyhow!("Error restoring services: {reason}"))?;
         register(&registry, settings.definitions.clone()).await?;
         agent.set_registry(registry.clone());
@@ -325,6 +365,9 @@ impl Serving {
             });
         }
         let dns = start_dns(serving, agent).await?;
+        if let Some(dns) = &dns {
+            _ = agent.dns_counts.set(dns.counts.clone());
+        }
         let http = thane_http::Settings {
             datacenter: serving.datacenter(agent),
             domain: serving.domain.clone(),
@@ -351,11 +394,8 @@ impl Serving {
         let mut for_cells = Vec::new();
         if let Some(api) = api.as_ref().filter(|_| has_cell) {
             let dns =
-                thane_dns::answer_cells_with(&agent.node, serving.dns(agent), authorizer.clone());
-            for_cells = vec![
-                api.answer_cells(),
-                dns.map_err(|reason| anyhow!("Error starting DNS: {reason}"))?,
-            ];
+                thane_dns::answer_cells_in(&agent.node, serving.dns(agent)?, authorizer.clone());
+            for_cells = vec![api.answer_cells(), dns];
         }
         let tls = serving.read_tls()?;
         if let Some((metrics, tls)) = agent.metrics.as_ref().zip(tls.as_ref()) {
@@ -443,7 +483,7 @@ async fn start_dns(serving: &ServingSettings, agent: &Agent) -> anyhow::Result<O
     }
     let node = agent.node.clone();
     let authorizer = agent.authorizer.clone();
-    let started = DnsThread::start(addr, others, serving.dns(agent), node, authorizer).await;
+    let started = DnsThread::start(addr, others, serving.dns(agent)?, node, authorizer).await;
     started.map(Some).map_err(|reason| {
         anyhow!(
             "Error starting DNS on {}: {reason}",

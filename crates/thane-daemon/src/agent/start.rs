@@ -26,6 +26,7 @@ use crate::events::hub::Timing;
 use crate::events::kv::Watched;
 use crate::events::topics::Followed;
 use crate::handlers::{HandlerSpec, Handlers, reap_orphans};
+use crate::history::Recording;
 use crate::logging::{Console, Log};
 use crate::mdns::{self, MdnsConfig, MdnsHandle};
 use crate::metrics::Metrics;
@@ -69,6 +70,7 @@ pub(super) struct Running {
     pub(super) watched: Watched,
     /// The HTTP and DNS servers. They stop when dropped.
     pub(super) serving: Serving,
+    pub(super) history: Recording,
     /// The RPC's address, unless it is a Unix socket.
     pub(super) rpc_addr: Option<SocketAddr>,
     /// An exclusive claim on the tags file, so that no other agent writes it.
@@ -137,6 +139,7 @@ pub(super) async fn start(
         ))
     };
     let (discovery, server, serving) = or_shut_down(&agent.node, listening.await).await?;
+    let history = Recording::start(&agent.node, &agent.journal, settings.data_dir.as_deref()).await;
     console.output(&format!("Starting {title} RPC..."));
     let mut lanes = JoinSet::new();
     let handlers = Arc::new(Handlers::start(
@@ -210,6 +213,7 @@ pub(super) async fn start(
         followed,
         watched,
         serving,
+        history,
         rpc_addr,
         _tags_claim: tags_claim,
     })
@@ -461,6 +465,7 @@ async fn start_node(
         .services(settings.has_services());
     builder = builder.configure(move |config| {
         config.broadcast_timeout = broadcast_timeout;
+        thane::failures::enable(config);
         tuning.apply(config);
     });
     let started = builder.start_with_events().await;

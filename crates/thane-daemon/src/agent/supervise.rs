@@ -635,6 +635,7 @@ impl Supervisor<'_> {
             order,
             followed,
             watched,
+            history,
             ..
         } = self.running;
         // Stop joining, and stop passing events to handlers.
@@ -661,6 +662,7 @@ impl Supervisor<'_> {
         }
         server.shutdown().await;
         access.stop().await;
+        history.finish().await;
         // These tasks finish promptly, and the log should include the node's last events.
         while events.join_next().await.is_some() {}
         // If the leave was cut short, exit immediately.

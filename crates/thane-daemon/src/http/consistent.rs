@@ -18,13 +18,13 @@ use thane_wire::rpc::{
 use super::Context;
 use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
-use super::response::{Reply, document, done, raw, streamed};
+use super::response::{Reply, deleted, document, raw, streamed, with_stale_age};
 use super::routes::{Route, Routes};
 use super::store::{CAS, key_in_body, replace};
 use super::watch::{self, Markers};
 use crate::events::kv::PairUpdate;
 use crate::operations::Caller;
-use crate::operations::consistent::{self, ListConsistentKeys};
+use crate::operations::consistent::{self, DeleteConsistentKey, ListConsistentKeys};
 
 pub(super) fn routes(api: &mut Routes) {
     api.group(
@@ -104,7 +104,7 @@ pub(super) fn routes(api: &mut Routes) {
         .errors("conflict too-large in-doubt");
     api.delete(key, "Delete a key", remove)
         .rpc("consistent-write")
-        .details("Deleting a key that does not exist succeeds, even with `cas`.")
+        .details("Deleting a key that does not exist succeeds, even with `cas`. The header `X-Thane-Deleted` is then `false`.")
         .query(
             "cas",
             integer(),
@@ -124,6 +124,7 @@ pub(super) fn routes(api: &mut Routes) {
 
 fn can_watch(route: &mut Route) {
     watch::declare(route, "ConsistentKeyChange");
+    route.stream_query("age", boolean(), "Also send `stale_ms`: at the start, every second while the replica is stale, and 0 afterward.");
 }
 
 fn key_event(markers: &Markers, update: &PairUpdate) -> Option<Event> {
@@ -174,7 +175,10 @@ async fn list_keys(State(context): State<Context>, mut caller: Caller, request: 
         .into_iter()
         .chain(lines)
         .chain([Ok("]\n".to_owned())]);
-    Ok(streamed(stream::iter(parts)))
+    Ok(with_stale_age(
+        Ok(streamed(stream::iter(parts))),
+        caller.stale_age(),
+    ))
 }
 
 async fn read(
@@ -197,12 +201,12 @@ async fn read(
         is_stale,
     };
     let found = caller.call(read).await?.pop();
-    let found = found.ok_or_else(|| Error::not_found(format!("There is no key '{key}'.")))?;
-    if is_raw {
-        Ok(raw(found.value))
-    } else {
-        document(&ConsistentKeyDocument::of(found))
-    }
+    let reply = match found {
+        None => Err(Error::not_found(format!("There is no key '{key}'.")).into()),
+        Some(found) if is_raw => Ok(raw(found.value)),
+        Some(found) => document(&ConsistentKeyDocument::of(found)),
+    };
+    Ok(with_stale_age(reply, caller.stale_age()))
 }
 
 async fn write(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
@@ -223,12 +227,15 @@ async fn write(mut caller: Caller, Path(key): Path<String>, request: Request) ->
 }
 
 async fn remove(mut caller: Caller, Path(key): Path<String>, request: Request) -> Reply {
-    caller
-        .call(WriteConsistentKeys {
-            edits: vec![edit(&request, key, EditAction::Delete)?],
-        })
-        .await?;
-    done()
+    let expects = request.expected_version()?;
+    Ok(deleted(
+        caller
+            .call(DeleteConsistentKey {
+                key: key.into(),
+                expects,
+            })
+            .await?,
+    ))
 }
 
 fn edit(request: &Request, key: String, action: EditAction) -> Result<ConsistentEdit, Error> {
@@ -258,7 +265,9 @@ fn schemas(api: &mut Document) {
     api.schema("WrittenKey", versioned_key());
     api.schema(
         "ConsistentKeyChange",
-        named("ConsistentKey").or(gone("key")),
+        named("ConsistentKey")
+            .or(gone("key"))
+            .or(object().field("stale_ms", integer(), "")),
     );
     api.schema(
         "ConsistentKey",
@@ -272,7 +281,7 @@ fn schemas(api: &mut Document) {
             .field("key", string(), "")
             .field(
                 "action",
-                one_of("put delete delete-tree acquire release"),
+                one_of("put delete delete-tree check check-lock acquire release"),
                 "",
             )
             .optional("value", string(), "")
@@ -281,11 +290,15 @@ fn schemas(api: &mut Document) {
                 base64(),
                 "A binary value. Takes precedence over `value`.",
             )
-            .optional("session", string(), "For `acquire` and `release`.")
+            .optional(
+                "session",
+                string(),
+                "For `acquire`, `release` and `check-lock`, whose `key` is a lock's name.",
+            )
             .optional(
                 "cas",
                 string(),
-                "For `put` and `delete`: the `version` that the key must have.",
+                "For `put`, `delete` and `check`: the `version` that the key must have.",
             ),
     );
 }

@@ -28,7 +28,7 @@ const COMMON: [&str; 2] = ["pretty", "token"];
 
 /// Parameters, headers and body.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(crate) struct Request {
     params: Params,
     headers: HeaderMap,
     body: Bytes,

@@ -57,6 +57,15 @@ pub(super) fn done() -> Reply {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
+/// Responds to a deletion, with whether the key existed.
+pub(super) fn deleted(existed: bool) -> Response {
+    (
+        StatusCode::NO_CONTENT,
+        [("x-thane-deleted", existed.to_string())],
+    )
+        .into_response()
+}
+
 /// An error as a response: the status of its kind, the kind and the code in headers, and the
 /// message as plain text.
 #[derive(Debug)]

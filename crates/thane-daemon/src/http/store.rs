@@ -7,6 +7,7 @@ use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use futures_util::stream::unfold;
 use serde_json::{Map, Value};
+use thane::access::{Kind, Level};
 use thane::{Error, milliseconds};
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
@@ -24,7 +25,7 @@ use thane_wire::rpc::{
 use super::Context;
 use super::openapi::{BYTES, TEXT, common};
 use super::request::Request;
-use super::response::{Reply, document, done, raw, streamed, with_stale_age};
+use super::response::{Reply, deleted, document, done, raw, streamed, with_stale_age};
 use super::routes::{Route, Routes};
 use super::stream::Source;
 use super::watch::{self, Markers};
@@ -369,10 +370,22 @@ async fn remove(
             EditAction::Remove,
         ],
     )?;
+    let read = ReadKeys {
+        prefix: edit.key.clone(),
+        is_whole: true,
+        ..ReadKeys::default()
+    };
+    // The write reports any error.
+    let may_read = caller.principal()?.may(Kind::Key, &edit.key, Level::Read);
+    let existed = may_read
+        && caller
+            .call_on(context.store, read)
+            .await
+            .is_ok_and(|found| !found.is_empty());
     caller
         .call_on(context.store, WriteKeys { edits: vec![edit] })
         .await?;
-    done()
+    Ok(deleted(existed))
 }
 
 /// Applies several edits atomically.

@@ -1,16 +1,19 @@
 //! Watches as streams: the current entries, then `{"complete":true}`, then each change.
 
+use std::time::Duration;
+
 use axum::response::sse::Event;
 use futures_util::FutureExt as _;
 use serde::Serialize;
 use thane::Error;
 use thane_http::openapi::schema::{boolean, named};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::Context;
 use super::request::Request;
-use super::response::Reply;
+use super::response::{Reply, with_stale_age};
 use super::routes::Route;
-use super::stream::{Source, event_with_id, failure};
+use super::stream::{Source, event, event_with_id, failure};
 use crate::events::kv::{PairUpdate, PairWatch};
 use crate::operations::Caller;
 use crate::operations::consistent::OpenWatch;
@@ -20,6 +23,7 @@ const SEEN: &str = "seen";
 /// Maximum number of events in a batch, and its approximate maximum size.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES: usize = 64 << 10;
+const AGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Declares that a route can stream entries with this schema.
 pub(super) fn declare(route: &mut Route, entry: &str) {
@@ -106,11 +110,48 @@ impl Context {
                 is_stale,
             })
             .await?;
-        self.stream(Pairs {
+        let pairs = Pairs {
             watch: Some(watch),
             markers,
             describe,
-        })
+        };
+        if request.flag("age")? {
+            let mut ticks = interval(AGE_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            return self.stream(WithAge {
+                pairs,
+                caller,
+                ticks,
+                sent: None,
+            });
+        }
+        Ok(with_stale_age(self.stream(pairs), caller.stale_age()))
+    }
+}
+
+/// A watch that also reports how long its replica has been stale.
+struct WithAge {
+    pairs: Pairs,
+    caller: Caller,
+    ticks: Interval,
+    sent: Option<u64>,
+}
+
+impl Source for WithAge {
+    async fn next(&mut self) -> Option<Vec<Event>> {
+        loop {
+            if self.sent.is_some() {
+                tokio::select! {
+                    biased;
+                    _ = self.ticks.tick() => {}
+                    events = self.pairs.next() => return events,
+                }
+            }
+            let age = self.caller.stale_age().map_or(0, thane::milliseconds);
+            if self.sent.replace(age) != Some(age) {
+                return Some(vec![event(&serde_json::json!({ "stale_ms": age }))]);
+            }
+        }
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) use self::operations::{
 };
 use super::identity::Roster;
 use crate::events::hub::Hub;
+use crate::history::Journal;
 use crate::logging::Log;
 use crate::metrics::Metrics;
 
@@ -102,7 +103,9 @@ pub(crate) struct Agent {
     pub(crate) has_switched_space: AtomicBool,
     /// Where the data of former Raft logs goes, if there is a data directory.
     pub(crate) replaced_directory: OnceLock<std::path::PathBuf>,
+    pub(crate) dns_counts: OnceLock<thane_dns::RequestCounts>,
     pub(crate) roster: Roster,
+    pub(crate) journal: Arc<Mutex<Journal>>,
     pub(crate) host_token: OnceLock<HostToken>,
     /// The settings that decide who can reach this agent. A reload replaces them.
     pub(crate) surface: watch::Sender<Surface>,
@@ -161,7 +164,9 @@ impl Agent {
             key_space: None,
             has_switched_space: AtomicBool::new(false),
             replaced_directory: OnceLock::new(),
+            dns_counts: OnceLock::new(),
             roster: Roster::default(),
+            journal: Arc::new(Mutex::new(Journal::new(thane_term::local_time::unix_ms()))),
             host_token: OnceLock::new(),
             surface: watch::Sender::default(),
         }

@@ -3,11 +3,13 @@
 mod overview;
 mod watch;
 
+use std::sync::Arc;
+
 use futures_util::FutureExt as _;
 use thane::access::{Kind, Need};
 use thane::consistent::limits::STEPS_MAX;
-use thane::consistent::{Pair, SessionId, Step};
-use thane::{Error, Node};
+use thane::consistent::{Check, ConsistentError, Pair, SessionId, Step, Why, lock_key};
+use thane::{Error, ErrorKind, Node};
 use thane_api::key_space::check_size;
 use thane_wire::rpc::{
     ConsistentEdit, ConsistentKey, DELETE_TREE, ReadConsistentKeys, WriteConsistentKeys,
@@ -109,13 +111,52 @@ impl Operation for WriteConsistentKeys {
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         self.edits
             .iter()
-            .map(|edit| need_to_write(Kind::Key, &edit.key, &edit.action))
+            .map(|edit| match edit.action.as_str() {
+                "check" => Need::read(Kind::Key, &edit.key),
+                "check-lock" => Need::read(Kind::Key, lock_key(&edit.key).to_string()),
+                action => need_to_write(Kind::Key, &edit.key, action),
+            })
             .collect()
     }
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let steps = checked_steps(self.edits, &cx).await?;
-        Ok(transact(cx.node(), steps).await?.iter().map(key).collect())
+        let written = cx.node().consistent_kv().await?.transact(steps).await;
+        Ok(written.map_err(failed_edit)?.iter().map(key).collect())
+    }
+}
+
+/// Only a check fails because its key is missing, and that is a conflict like any other.
+fn failed_edit(error: ConsistentError) -> Error {
+    match error.refusal() {
+        Some(Why::Missing) => Error::from(error).with_kind(ErrorKind::Conflict),
+        _ => doubtful_if_stopped(error),
+    }
+}
+
+/// Deletes a key, and returns whether it existed.
+#[derive(Debug)]
+pub(crate) struct DeleteConsistentKey {
+    pub(crate) key: Arc<str>,
+    pub(crate) expects: Option<u64>,
+}
+
+impl Operation for DeleteConsistentKey {
+    type Output = bool;
+    const VIEW: View = View::ConsistentKeys;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::write(Kind::Key, &*self.key)]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
+        let Self { key, expects } = self;
+        let steps = vec![Step::Get(Arc::clone(&key)), Step::Delete { key, expects }];
+        match cx.node().consistent_kv().await?.transact(steps).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.refusal() == Some(Why::Missing) => Ok(false),
+            Err(error) => Err(doubtful_if_stopped(error)),
+        }
     }
 }
 
@@ -134,13 +175,8 @@ impl Pipelined for WriteConsistentKeys {
     async fn start(self, cx: Context<'_>) -> Result<Started<Self::Output>, Error> {
         let steps = checked_steps(self.edits, &cx).await?;
         let kv = cx.node().consistent_kv().await?;
-        let keys = |pairs: Result<Vec<Pair>, _>| {
-            Ok(pairs
-                .map_err(doubtful_if_stopped)?
-                .iter()
-                .map(key)
-                .collect())
-        };
+        let keys =
+            |pairs: Result<Vec<Pair>, _>| Ok(pairs.map_err(failed_edit)?.iter().map(key).collect());
         Ok(match kv.enqueue(&steps) {
             Some(queued) => Started::queued(queued.map(keys)),
             None => Started::deferred(async move { keys(kv.transact(steps).await) }),
@@ -190,7 +226,7 @@ fn step(
     if action != "delete" && action != DELETE_TREE {
         check_size(&key, &value)?;
     }
-    let key = key.into();
+    let key: Arc<str> = key.into();
     let value = value.into();
     match action.as_str() {
         "put" => Ok(Step::Put {
@@ -202,6 +238,23 @@ fn step(
         "delete" => Ok(Step::Delete { key, expects }),
         DELETE_TREE if expects.is_some() => Err(Error::invalid("delete-tree takes no version")),
         DELETE_TREE => Ok(Step::DeleteTree(key)),
+        "check" => match expects {
+            None => Err(Error::invalid(
+                "check needs a version; use 0 for a key that must not exist",
+            )),
+            Some(0) => Ok(Step::Check {
+                key,
+                is: Check::Missing,
+            }),
+            Some(version) => Ok(Step::Check {
+                key,
+                is: Check::Modified(version),
+            }),
+        },
+        "check-lock" => Ok(Step::Check {
+            key: lock_key(&key),
+            is: Check::HeldBy(session_id(&session)?),
+        }),
         "acquire" => Ok(Step::Acquire {
             key,
             value,
@@ -216,7 +269,7 @@ fn step(
         }),
         other => Err(Error::invalid(format!(
             "unknown action {other:?} for consistent keys: expected put, delete, delete-tree, \
-             acquire or release"
+             check, check-lock, acquire or release"
         ))),
     }
 }

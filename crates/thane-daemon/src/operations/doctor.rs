@@ -27,7 +27,7 @@ pub(super) use self::diagnosis::Diagnostics;
 pub(crate) use self::diagnosis::{AskForKeys, add_silences};
 pub(crate) use self::hidden_keys::warn_of_hidden_keys;
 pub(super) use self::history::SAMPLE_INTERVAL;
-pub(crate) use self::remote::respond_to_examinations;
+pub(crate) use self::remote::{call_failed, respond_to_examinations};
 pub(crate) use self::replaced::keep_displaced_keys;
 pub(crate) use self::survey::{SURVEYED_MAX, absent_elsewhere, respond_to_surveys, some_peers};
 use super::explain::explain;

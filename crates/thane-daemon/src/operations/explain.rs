@@ -127,6 +127,16 @@ impl Known {
                 .push(record(piece, before, &member_names, clock));
             before = Some(piece.state);
         }
+        if let [
+            Evidence {
+                cause: Cause::FailedEarlier { before, .. },
+                ..
+            },
+        ] = &evidence[..]
+        {
+            explanation.evidence[0].at_ns -= signed_nanoseconds(*before);
+            explanation.since_ns = explanation.evidence[0].at_ns;
+        }
         let is_marked = explanation.unreachable_since_ns().is_some();
         explanation.advice = advice::behind_nat(member, evidence, *joined_from)
             .unwrap_or_else(|| advice::advice(member, evidence, *health, agent));
@@ -228,7 +238,9 @@ fn kind(cause: &Cause, before: Option<State>) -> &'static str {
         Cause::Unsteady { .. } => "unsteady",
         Cause::Steady { .. } => "steady-again",
         Cause::Rerouted { .. } => "rerouted",
-        Cause::DeclaredDead { .. } | Cause::Crashed { .. } => "declared-dead",
+        Cause::FailedEarlier { .. } | Cause::DeclaredDead { .. } | Cause::Crashed { .. } => {
+            "declared-dead"
+        }
         Cause::Silent { .. } => "silent",
         Cause::Stopping => "stopping",
         Cause::MarkExpired => "mark-expired",

@@ -247,7 +247,7 @@ impl Operation for MaintainService {
 }
 
 /// Without a registry, the gate refuses the request.
-fn needs_to_change(agent: &Agent, id: &str) -> Vec<Need<'static>> {
+pub(super) fn needs_to_change(agent: &Agent, id: &str) -> Vec<Need<'static>> {
     agent
         .registry()
         .iter()

@@ -12,7 +12,8 @@ use thane::{Error, Event, Events, Node};
 use thane_api::places::Measured;
 use thane_http::BoxFuture;
 use thane_wire::rpc::{
-    Explain, Explanation, ListIdentities, ListTopics, MemberIdentity, ReadKeySpaces,
+    Explain, Explanation, History, ListIdentities, ListTopics, MemberIdentity, ReadHistory,
+    ReadKeySpaces,
 };
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
@@ -122,6 +123,7 @@ impl Source for AgentSource {
                 clock,
                 members,
                 unreachable: node.unreachable_members().await,
+                inherited: node.inherited_failures().await,
                 measured,
             }
         })
@@ -169,6 +171,14 @@ impl Source for AgentSource {
 
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
         Box::pin(self.call(Principal::internal(), Explain { node: name }))
+    }
+
+    fn history(
+        &self,
+        viewer: Principal,
+        request: ReadHistory,
+    ) -> BoxFuture<'_, Result<History, Error>> {
+        Box::pin(self.call(viewer, request))
     }
 
     fn identity(&self, name: String) -> BoxFuture<'_, Option<MemberIdentity>> {

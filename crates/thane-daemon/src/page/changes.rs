@@ -52,7 +52,6 @@ pub(crate) enum Kind {
     Deregistered,
     Check,
     // Cluster-wide state.
-    Leader,
     Event,
     Key,
 }
@@ -85,9 +84,7 @@ pub(crate) enum What {
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         quiet: bool,
     },
-    Leader {
-        member: String,
-    },
+
     Event {
         name: String,
         payload: String,

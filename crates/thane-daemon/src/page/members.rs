@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thane::recording::MemberChange;
-use thane::{Cause, Change, CollectExt, Event, Member, State, Status};
+use thane::{Change, CollectExt, Event, Member, State, Status};
 use thane_api::places::Spot;
 
 use super::changes::{Batch, ChangeLog, Kind, MemberEntry, What};
+use crate::history::{accusers, reason};
 use crate::operations::explain::Clock;
 
 const UNREACHABLE: &str = "unreachable";
@@ -82,17 +83,15 @@ pub(super) fn member_change(event: &Event) -> Option<(Kind, &Change)> {
     })
 }
 
-impl From<MemberChange> for Kind {
-    fn from(what: MemberChange) -> Self {
-        match what {
-            MemberChange::Joined => Self::Joined,
-            MemberChange::Left => Self::Left,
-            MemberChange::Failed => Self::Failed,
-            MemberChange::Updated => Self::Updated,
-            MemberChange::Reaped => Self::Forgotten,
-            MemberChange::Suspected => Self::Suspect,
-            MemberChange::Refuted => Self::Cleared,
-        }
+pub(super) fn member_event(what: MemberChange, change: Change) -> Event {
+    match what {
+        MemberChange::Joined => Event::Joined(change),
+        MemberChange::Left => Event::Left(change),
+        MemberChange::Failed => Event::Failed(change),
+        MemberChange::Updated => Event::Updated(change),
+        MemberChange::Reaped => Event::Reaped(change),
+        MemberChange::Suspected => Event::Suspected(change),
+        MemberChange::Refuted => Event::Refuted(change),
     }
 }
 
@@ -170,7 +169,10 @@ impl Follower {
         });
         let what = Batch {
             members: vec![Arc::clone(&member.name)],
-            why: reason(kind, cause),
+            why: match reason(cause) {
+                "" if matches!(kind, Kind::Back | Kind::Reachable) => "responding again",
+                reason => reason,
+            },
             by: accusers(cause).iter().cloned().collect_set(),
             present: present.into_iter().collect(),
         };
@@ -178,47 +180,9 @@ impl Follower {
     }
 }
 
-fn accusers(cause: &Cause) -> &[Arc<str>] {
-    match cause {
-        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => {
-            std::slice::from_ref(by)
-        }
-        Cause::SuspicionExpired { accusers, .. } | Cause::Refused { accusers, .. } => accusers,
-        Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => by,
-        _ => &[],
-    }
-}
-
-/// Describes the cause in a few words. `thane explain` has the full sentence.
-fn reason(kind: Kind, cause: &Cause) -> &'static str {
-    match cause {
-        Cause::Refused { .. } | Cause::Crashed { .. } => {
-            "connection refused: the host is up, but the agent is not running"
-        }
-        Cause::SuspicionExpired { .. } => "no response to probes from any member",
-        Cause::Silent { .. } => "its observers get no response from its host",
-        Cause::Stopping => "it announced its shutdown",
-        Cause::MarkExpired => "no member has confirmed the silence",
-        Cause::Unsteady { .. } => "most pings to it are lost",
-        Cause::DeclaredDead { .. } => "reported by other members",
-        Cause::ProbeFailed(_) | Cause::Accused { .. } => "no response to a probe",
-        Cause::Steady { .. } => "responding again",
-        Cause::Announced { .. } | Cause::JoinIntent { .. }
-            if matches!(kind, Kind::Back | Kind::Reachable) =>
-        {
-            "responding again"
-        }
-        Cause::SaidGoodbye { .. } => "left gracefully",
-        Cause::LeaveIntent { .. } => "removed with force-leave",
-        Cause::Pruned => "removed with force-leave -prune",
-        Cause::Revoked => "revoked by the operator",
-        Cause::TimedOut { .. } => "expired after a long absence",
-        _ => "",
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use thane::Cause;
     use thane::{Path, Time};
 
     use super::*;

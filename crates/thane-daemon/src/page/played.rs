@@ -3,24 +3,27 @@
 //! The node lives on the thread of its [`Player`]. The page sends it requests, which the player
 //! serves between steps.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use thane::access::Principal;
 use thane::recording::{Happening, Node};
 use thane::sync::lock;
-use thane::{CollectExt, Error, Evidence, LastAnswer, Member, State, Time};
+use thane::{CollectExt, Error, Event, Evidence, LastAnswer, Member, State, Time};
 use thane_api::doctor::diagnosis::Diagnosis;
 use thane_api::doctor::{Report, View as DoctorView};
 use thane_api::places::{Measured, Places};
 use thane_http::BoxFuture;
-use thane_wire::rpc::Explanation;
+use thane_wire::rpc::{Explanation, History, ReadHistory};
 use tokio::sync::oneshot;
 
 use super::changes::{ChangeLog, Kind, What};
-use super::members::{Follower, millis};
+use super::members::{Follower, member_change, member_event, millis};
 use super::{About, Page, Snapshot, Source, Summary};
 use crate::events::event::rpc_member;
+use crate::history::Journal;
 use crate::operations::doctor::add_silences;
 use crate::operations::explain::{Clock, Known};
 
@@ -122,6 +125,7 @@ type Question = Box<dyn FnOnce(&dyn View, &About, Clock) + Send>;
 #[derive(Debug)]
 pub struct Played {
     log: Arc<ChangeLog>,
+    journal: Arc<Mutex<Journal>>,
     places: Arc<Mutex<Places>>,
     questions: Sender<Question>,
 }
@@ -130,6 +134,7 @@ pub struct Played {
 pub struct Player {
     about: About,
     log: Arc<ChangeLog>,
+    journal: Arc<Mutex<Journal>>,
     places: Arc<Mutex<Places>>,
     questions: Receiver<Question>,
     follower: Follower,
@@ -142,8 +147,10 @@ impl Played {
         let (sender, questions) = mpsc::channel();
         let log = Arc::new(ChangeLog::new(now));
         let places = Arc::default();
+        let journal = Arc::new(Mutex::new(Journal::new(now)));
         let played = Self {
             log: Arc::clone(&log),
+            journal: Arc::clone(&journal),
             places: Arc::clone(&places),
             questions: sender,
         };
@@ -153,6 +160,7 @@ impl Played {
             Player {
                 about,
                 log,
+                journal,
                 places,
                 questions,
                 follower: Follower::default(),
@@ -189,6 +197,7 @@ impl Source for Played {
             clock,
             members: view.members(),
             unreachable: view.unreachable(),
+            inherited: BTreeMap::new(),
             measured: view.measured(),
         })
     }
@@ -225,6 +234,18 @@ impl Source for Played {
         })
     }
 
+    fn history(
+        &self,
+        viewer: Principal,
+        request: ReadHistory,
+    ) -> BoxFuture<'_, Result<History, Error>> {
+        let journal = Arc::clone(&self.journal);
+        self.ask(move |_, about, clock| {
+            let excerpt = lock(&journal).excerpt(&about.name, &request, millis(clock.unix_now_ns));
+            Ok(excerpt.tell(&request, &viewer))
+        })
+    }
+
     fn explain(&self, name: String) -> BoxFuture<'_, Result<Explanation, Error>> {
         self.ask(move |view, about, clock| explain(view, &about.name, clock, &name))
     }
@@ -237,6 +258,7 @@ impl Player {
             name.clone_into(&mut self.about.name);
             self.follower.catch_up(&view.members(), &view.unreachable());
             self.log.begin_anew(millis(clock.unix_now_ns));
+            *lock(&self.journal) = Journal::new(millis(clock.unix_now_ns));
         }
     }
 
@@ -246,19 +268,23 @@ impl Player {
     }
 
     pub fn take(&mut self, happening: &Happening, clock: Clock) {
-        let (kind, change) = match happening {
-            Happening::Member { what, change } => ((*what).into(), change),
+        let event = match happening.clone() {
+            Happening::Member { what, change } => member_event(what, change),
             Happening::Reachability {
                 is_reachable: true,
                 change,
-            } => (Kind::Reachable, change),
+            } => Event::Reachable(change),
             Happening::Reachability {
                 is_reachable: false,
                 change,
-            } => (Kind::Unreachable, change),
-            Happening::UserEvent { name, .. } => return self.note(name, "", clock),
+            } => Event::Unreachable(change),
+            Happening::UserEvent { name, .. } => return self.note(&name, "", clock),
             _ => return,
         };
+        let Some((kind, change)) = member_change(&event) else {
+            return;
+        };
+        lock(&self.journal).record(&event, millis(clock.unix_now_ns));
         let spot = lock(&self.places).spot(&change.member.name);
         self.follower
             .take(kind, change, &self.log, &clock, |_name| spot);

@@ -1,6 +1,8 @@
 //! The initial state that a page receives.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use thane::access::Principal;
@@ -24,6 +26,8 @@ pub(crate) struct Snapshot {
     pub(crate) members: Vec<Member>,
     /// The names of the unreachable members, in order.
     pub(crate) unreachable: Vec<Arc<str>>,
+    /// The time since each failure that this member did not see.
+    pub(crate) inherited: BTreeMap<Arc<str>, Duration>,
     pub(crate) measured: Measured,
 }
 
@@ -71,6 +75,7 @@ impl Page {
             clock,
             members,
             unreachable,
+            inherited,
             ..
         } = self.source().snapshot().await;
         let (mut history, known_since) = self.source().log().history(HISTORY_MAX);
@@ -81,13 +86,18 @@ impl Page {
         let members = members.iter();
         let members = members
             .map(|member| {
-                entry(
+                let mut entry = entry(
                     member,
                     &unreachable,
                     places.spot(&member.name),
                     tags.number(member),
                     &clock,
-                )
+                );
+                if let Some(age) = inherited.get(&member.name) {
+                    entry.since =
+                        millis(clock.unix_now_ns).saturating_sub(thane::milliseconds(*age));
+                }
+                entry
             })
             .collect();
         let everything = Everything {

@@ -12,13 +12,12 @@ use thane::{CollectExt, Freshness};
 use thane_api::doctor::FindingEntry;
 use thane_api::quorum::Outlook;
 use thane_term::format::json_line;
-use thane_term::local_time::unix_ms;
-use thane_wire::rpc::{OrderVoter, Topic, VoterState};
+
+use thane_wire::rpc::{OrderVoter, Topic};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Page;
-use super::changes::{Kind, What};
 
 /// The interval between summaries: normally, and while members are changing.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -263,7 +262,6 @@ impl Parts {
 pub(super) struct Summaries {
     latest: watch::Sender<Option<Arc<Parts>>>,
     is_running: Mutex<bool>,
-    leader: Mutex<Option<String>>,
 }
 
 impl Page {
@@ -291,7 +289,7 @@ impl Page {
             self.locate().await;
             changes.mark_unchanged();
             let summary = self.source().summary().await;
-            self.follow_leader(&summary.voters);
+
             let parts = summary.parts();
             latest.send_if_modified(|known| {
                 let is_new = known.as_deref() != Some(&parts);
@@ -308,21 +306,6 @@ impl Page {
                 *is_running = false;
                 return;
             }
-        }
-    }
-
-    /// Logs a change of Raft leader. The leader is tracked only while a page is open.
-    fn follow_leader(&self, voters: &[OrderVoter]) {
-        let Some(leader) = voters.iter().find(|voter| voter.state == VoterState::Leads) else {
-            return;
-        };
-        let mut known = lock(&self.0.summaries.leader);
-        let former = known.replace(leader.member.clone());
-        if former.is_some_and(|former| former != leader.member) {
-            let what = What::Leader {
-                member: leader.member.clone(),
-            };
-            self.source().log().add(unix_ms(), Kind::Leader, what);
         }
     }
 }

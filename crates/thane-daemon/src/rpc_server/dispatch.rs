@@ -1,10 +1,12 @@
 //! Dispatches Thane-specific commands to the API layer.
 
 use thane::Error;
-use thane_wire::rpc::{AskCells, CellAnswers, RpcCommand, Service};
+use thane_services::Owner;
+use thane_wire::rpc::{AskCells, CellAnswers, HeldService, HoldService, RpcCommand, Service};
 
 use super::backup::Transfers;
 use super::cells::FanOut;
+use crate::operations::registrations::{self, ClaimService, Lifeline, ReleaseService};
 use crate::operations::{Caller, Operation};
 
 /// The state that a connection keeps between commands.
@@ -13,6 +15,7 @@ pub(super) struct Dispatcher {
     pub(super) caller: Caller,
     /// The `ask-cells` command whose responses are still arriving.
     fan_out: Option<FanOut>,
+    lifeline: Option<Box<Lifeline>>,
     pub(super) transfers: Option<Box<Transfers>>,
 }
 
@@ -21,6 +24,7 @@ impl Dispatcher {
         Self {
             caller,
             fan_out: None,
+            lifeline: None,
             transfers: None,
         }
     }
@@ -49,5 +53,33 @@ impl Service<AskCells> for Dispatcher {
         let answers = fan_out.poll().await;
         self.fan_out = (!answers.is_done).then_some(fan_out);
         Ok(answers)
+    }
+}
+
+impl Service<HoldService> for Dispatcher {
+    async fn call(&mut self, request: HoldService) -> Result<HeldService, Error> {
+        let spec = registrations::parse(&request.definition)?;
+        let owner = request.owner.map(Owner);
+        if request.releases {
+            let owner = owner.ok_or_else(|| Error::invalid("Release requires Owner"))?;
+            self.caller
+                .call(ReleaseService {
+                    id: spec.id(),
+                    owner,
+                })
+                .await?;
+            return Ok(HeldService::default());
+        }
+
+        let mut lifeline = Box::pin(self.caller.call(ClaimService { spec, owner })).await?;
+        let claim = lifeline.claim;
+        if request.attaches && self.lifeline.is_none() {
+            lifeline.attach();
+            self.lifeline = Some(Box::new(lifeline));
+        }
+        Ok(HeldService {
+            owner: claim.owner.0,
+            is_active: claim.is_active,
+        })
     }
 }

@@ -21,8 +21,30 @@ impl Translation<'_> {
                 &["dns_config.only_passing"],
             );
         }
+        self.response_limits()?;
         self.recursors()?;
         self.ttl()
+    }
+
+    /// Consul's defaults differ from Thane's, and clients may depend on them.
+    fn response_limits(&mut self) -> Result<(), InvalidInput> {
+        const TRUNCATE: &str = "dns_config.enable_truncate";
+        const UDP_LIMIT: &str = "dns_config.udp_answer_limit";
+        const LIMIT: &str = "dns_config.a_record_limit";
+
+        // With the flag, Consul's clients fetch the remaining records over TCP.
+        let is_partial = self.source.bool(TRUNCATE)? != Some(true);
+        self.set("dns_omit_truncation", is_partial, &[TRUNCATE]);
+        let limit = if is_partial {
+            self.source.int(UDP_LIMIT)?.unwrap_or(3)
+        } else {
+            0
+        };
+        self.set("dns_small_udp_address_limit", limit, &[UDP_LIMIT]);
+        if let Some(limit) = self.source.int(LIMIT)? {
+            self.set("dns_address_limit", limit, &[LIMIT]);
+        }
+        Ok(())
     }
 
     fn recursors(&mut self) -> Result<(), InvalidInput> {

@@ -86,12 +86,6 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     // TLS
     (
-        Unsupported,
-        "enable_agent_tls_for_checks",
-        "Checks present no client certificate. To trust Consul's CA, set SSL_CERT_FILE in the \
-         agent's environment.",
-    ),
-    (
         NotNeeded,
         "tls_min_version tls_cipher_suites tls_prefer_server_cipher_suites tls.*.tls_min_version \
          tls.*.tls_cipher_suites",
@@ -208,10 +202,9 @@ const ADVICE: &[(Verdict, &str, &str)] = &[
     ),
     (
         Unsupported,
-        "dns_config.a_record_limit dns_config.udp_answer_limit dns_config.soa \
+        "dns_config.soa \
          dns_config.recursor_strategy dns_config.recursor_timeout dns_config.disable_compression \
-         dns_config.prefer_namespace dns_config.enable_additional_node_meta_txt \
-         dns_config.enable_truncate",
+         dns_config.prefer_namespace dns_config.enable_additional_node_meta_txt",
         "This part of DNS is not configurable.",
     ),
     // HTTP

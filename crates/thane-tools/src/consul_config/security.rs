@@ -38,6 +38,7 @@ impl<'a> Translation<'a> {
         let has_acls = self.has_acls()?;
         self.gossip_key(has_acls)?;
         self.certificate(http)?;
+        self.certificates_for_checks()?;
         let client_certificates = self
             .verifies_incoming("tls.https.verify_incoming", "verify_incoming_https")?
             .filter(|_| http.uses_tls);
@@ -245,6 +246,53 @@ impl<'a> Translation<'a> {
         );
         if let Some((name, "tls13" | "TLSv1_3")) = self.first_text(TLS_VERSION)? {
             self.lose(name, "HTTPS also accepts TLS 1.2.", "");
+        }
+        Ok(())
+    }
+
+    fn certificates_for_checks(&mut self) -> Result<(), InvalidInput> {
+        const NAME: &str = "enable_agent_tls_for_checks";
+        if self.source.bool(NAME)? != Some(true) {
+            self.explain(
+                &[NAME],
+                Outcome::NotNeeded,
+                "Checks present no client certificate by default.",
+            );
+            return Ok(());
+        }
+        for (key, names) in [
+            (
+                "check_cert_file",
+                [
+                    "tls.internal_rpc.cert_file",
+                    "tls.defaults.cert_file",
+                    "cert_file",
+                ],
+            ),
+            (
+                "check_key_file",
+                [
+                    "tls.internal_rpc.key_file",
+                    "tls.defaults.key_file",
+                    "key_file",
+                ],
+            ),
+            (
+                "check_ca_file",
+                [
+                    "tls.internal_rpc.ca_file",
+                    "tls.defaults.ca_file",
+                    "ca_file",
+                ],
+            ),
+        ] {
+            match self.first_text(&names)? {
+                Some((name, path)) => self.set(key, path, &[NAME, name]),
+                None => self.report.warn(format!(
+                    "The files name no {} for checks. If checks need one, set {key}.",
+                    names[2]
+                )),
+            }
         }
         Ok(())
     }

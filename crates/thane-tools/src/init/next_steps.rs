@@ -83,7 +83,7 @@ pub(super) fn describe(
             started.map_or("HOST", |host| &host.name)
         ),
         format!(
-            "     . {} && export THANE_RPC_ADDR=127.0.0.1:17373",
+            "     . {} && export THANE_RPC_ADDR=127.0.0.1:17373 THANE_HTTP_ADDR=127.0.0.1:18500",
             path(ENV_FILE)
         ),
     ]);
@@ -92,7 +92,7 @@ pub(super) fn describe(
         .filter(|host| host.kind == Kind::Voter && !cluster.voters.contains(&host.name));
     lines.extend(joining.map(|host| format!("     thane voters add {}", host.name)));
     lines.push("     thane doctor".to_owned());
-    lines.push("\n   The web UI is then at http://127.0.0.1:18500/ui/".to_owned());
+    lines.push("\n   Then 'thane ui' opens the web UI.".to_owned());
     if cluster.seeds.is_empty() {
         lines.push(
             "\nThese files have no seeds. Set retry_join in them, or run 'thane join \

@@ -48,7 +48,7 @@ pub struct ConsistentEdit {
     /// The key.
     pub key: String,
     /// `put`, `delete` or `delete-tree`, or `acquire` or `release` to use the key as a lock in a
-    /// session.
+    /// session. `check` requires a version, and `check-lock` that the session holds the named lock.
     pub action: String,
     /// The value, unless the key is deleted.
     pub value: Vec<u8>,

@@ -120,7 +120,32 @@ pub struct MaintainService {
     pub reason: String,
 }
 
+/// Registers a service that belongs to the calling process, renews it, or releases it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HoldService {
+    /// The service in Consul's JSON, with at least one TTL check.
+    pub definition: Vec<u8>,
+    /// The number from the first response, or `None` for a new registration.
+    pub owner: Option<u64>,
+    /// Whether the instance becomes critical when this connection closes. A connection holds one
+    /// service.
+    pub attaches: bool,
+    /// Whether to remove the service instead, unless a newer process owns it.
+    pub releases: bool,
+}
+
+/// The response to [`HoldService`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HeldService {
+    /// Identifies the process in later requests.
+    pub owner: u64,
+    /// False while a newer process has the ID.
+    pub is_active: bool,
+}
+
 wire! {
+    map HoldService { attaches: "Attach", definition: "Definition", owner: "Owner" if set, releases: "Release" }
+    map HeldService { is_active: "Active", owner: "Owner" }
     map ListServices { name: "Name" }
     map ListTagged { name: "Name", tag: "Tag" }
     map ServiceEntry {

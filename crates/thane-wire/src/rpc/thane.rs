@@ -16,6 +16,7 @@ use super::consistent::{
 };
 use super::error_text::UNSUPPORTED_COMMAND;
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
+use super::history::{History, ReadHistory};
 use super::identity::{IdentityList, ListIdentities, ListIdentityRecords};
 use super::kv::{
     FindKeys, KeyEntry, KeySpaces, KeyUpdates, KeysStatus, ReadKeySpaces, ReadKeys, SelectKeys,
@@ -35,8 +36,8 @@ use super::page::PageAddress;
 use super::ready::CheckReady;
 use super::reload::{Reload, Reloaded};
 use super::services::{
-    CheckEntry, DeregisterService, ListChecks, ListServices, ListTagged, MaintainService,
-    RegisterServices, ServiceEntry, ServicesChanged, WaitForServices,
+    CheckEntry, DeregisterService, HeldService, HoldService, ListChecks, ListServices, ListTagged,
+    MaintainService, RegisterServices, ServiceEntry, ServicesChanged, WaitForServices,
 };
 use super::topics::{
     CreateTopic, DeleteTopic, ListTopics, Payloads, Publish, Published, ReadPayloads, ReadTopic,
@@ -315,6 +316,8 @@ commands! {
     @later
     "read-payloads"       ReadPayloads      -> Payloads, Long;
     "select-keys"         SelectKeys        -> KeyUpdates, Long;
+    "history"             ReadHistory       -> History, Long;
+    "hold-service"        HoldService       -> HeldService, Long;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

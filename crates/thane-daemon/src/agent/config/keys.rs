@@ -440,6 +440,19 @@ keys! {
         "How long clients may cache a DNS response.";
     DNS_ONLY_PASSING: Bool = "dns_only_passing", flag(Services, "dns-only-passing") =>
         "Omit services in the warning state from DNS responses.";
+    DNS_OMIT_TRUNCATION: Bool = "dns_omit_truncation", flag(Services, "dns-omit-truncation") =>
+        "Omit the truncation flag if some records fit, for clients that never retry over TCP.";
+    DNS_ADDRESS_LIMIT: Int = "dns_address_limit", flag(Services, "dns-address-limit") =>
+        "Maximum number of addresses in a DNS response. 0 means no limit.";
+    DNS_SMALL_UDP_ADDRESS_LIMIT: Int = "dns_small_udp_address_limit" =>
+        "Like dns_address_limit, but only for UDP clients that accept at most 512 bytes.";
+    CHECK_CERT_FILE: Text = "check_cert_file" =>
+        "PEM file with the client certificate that health checks present.";
+    CHECK_KEY_FILE: Text = "check_key_file" =>
+        "PEM file with that certificate's private key.";
+    CHECK_CA_FILE: Text = "check_ca_file" =>
+        "PEM file with the certificate authorities that health checks trust, instead of the \
+         system's.";
     ENABLE_SERVICES: Bool = "enable_services", flag(Services, "services") =>
         "Publish this member's services and track other members' services, even without HTTP or \
          DNS.";

@@ -37,6 +37,14 @@ pub(super) fn describe(api: &mut Document) {
     .returns(named("Explanation"))
     .errors("not-found");
     api.get(
+        "/v1/thane/ui/history",
+        "Like `/v1/thane/history`, but also for simulations",
+    )
+    .query("since", string(), "")
+    .query("about", string(), "")
+    .query("all", boolean(), "")
+    .returns(named("History"));
+    api.get(
         "/v1/thane/ui/keys",
         "List the keys and directories under a prefix",
     )

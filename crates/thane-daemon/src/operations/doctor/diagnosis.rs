@@ -99,6 +99,10 @@ impl Backend {
                 remedy,
             })
             .collect();
+        let window = node.now().since_start().min(super::history::WINDOW);
+        diagnosis.flapping = lock(&agent.journal).flapping(
+            thane_term::local_time::unix_ms().saturating_sub(thane::milliseconds(window)),
+        );
         add_services(agent, &mut diagnosis);
         add_cells(node, &mut diagnosis).await;
         let members = node.members().await;
@@ -305,6 +309,10 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
             )
         });
     diagnosis.checks_failing = failing.collect_map();
+    diagnosis.services.dns_truncations = agent
+        .dns_counts
+        .get()
+        .and_then(|it| it.unretried_truncations(super::history::WINDOW));
     diagnosis.services.lost_at_restart = Some(agent.loses_services.load(Ordering::Relaxed));
     let services = agent.node.services();
     // A partial copy could make a healthy service look as if all its instances were failing.

@@ -11,6 +11,7 @@ pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum number of readings kept, which is also the length of the window in intervals.
 const READINGS_MAX: usize = 10;
+pub(super) const WINDOW: Duration = SAMPLE_INTERVAL.saturating_mul(READINGS_MAX as u32);
 
 /// All counters by name.
 pub(super) type Readings = BTreeMap<&'static str, u64>;

@@ -12,6 +12,7 @@ use thane_wire::rpc::{ExamineMember, MemberFindings};
 use thane_wire::wire;
 
 use super::AskForKeys;
+use crate::history;
 use crate::operations::{Backend, Context, Operation, View};
 
 /// A diagnosis may wait 30 s for the gossip keys of paused members.
@@ -39,21 +40,26 @@ impl Operation for ExamineMember {
             Ok(response) => {
                 wire::decode(&response).map_err(|error| Error::internal(error.to_string()))
             }
-            Err(CallError::NoService(_)) => Err(Error::disabled(format!(
-                "{} runs an earlier release, or requires a token although its gossip is \
-                 unencrypted; run 'thane doctor' on its host",
-                self.member
-            ))),
-            Err(CallError::NotSent(_)) => Err(Error::not_found(format!(
-                "{:?} is not a live Thane member of this cell; check the name with 'thane members'",
-                self.member
-            ))),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(call_failed(error, &self.member, "doctor")),
         }
     }
 }
 
-/// Sends this agent's findings to the members that ask for them, until the node stops.
+/// Explains why `thane COMMAND -member` has failed.
+pub(crate) fn call_failed(error: CallError, member: &str, command: &str) -> Error {
+    match error {
+        CallError::NoService(_) => Error::disabled(format!(
+            "{member} runs an earlier release, or requires a token although its gossip is \
+             unencrypted; run 'thane {command}' on its host"
+        )),
+        CallError::NotSent(_) => Error::not_found(format!(
+            "{member:?} is not a live Thane member of this cell; check the name with 'thane members'"
+        )),
+        error => error.into(),
+    }
+}
+
+/// Sends this agent's findings and history to the members that ask, until the node stops.
 pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
     let node = &backend.agent.node;
     // Any host could otherwise become a member, and bypass the token.
@@ -63,6 +69,10 @@ pub(crate) async fn respond_to_examinations(backend: Arc<Backend>) {
     {
         return;
     }
+    tokio::spawn(history::remote::serve(
+        node.clone(),
+        Arc::clone(&backend.agent.journal),
+    ));
     let mut calls = node.answer_calls(DIAGNOSIS_SERVICE);
     while let Some(call) = calls.next().await {
         if let Ok(width) = wire::decode(&call.body) {

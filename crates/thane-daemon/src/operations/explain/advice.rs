@@ -34,7 +34,7 @@ pub(super) fn advice(
     if health > 0 {
         advice.push(format!(
             "{own} is itself unhealthy (health score {health}), so the problem may be on this \
-             host. Use -rpc-addr to compare with another agent."
+             host. Compare with 'thane history -member=OTHER'."
         ));
     }
     advice
@@ -108,8 +108,7 @@ fn unreachable(member: &Member, evidence: &[Evidence], own: &str) -> Vec<String>
     match (probe, accuser) {
         (Some(failure), _) => by_probe(failure, name, &addr),
         (None, Some(by)) => vec![format!(
-            "{own} learned of this from {by}. To see the probe results, run 'thane explain {name}' \
-             with -rpc-addr set to the agent on {by}."
+            "{own} learned of this from {by}. For its view, run 'thane history -member={by} -all {name}'."
         )],
         (None, None) => {
             vec![format!(

@@ -1,0 +1,69 @@
+//! `thane explain` for a service.
+
+use serde::Serialize;
+use thane_api::client::Client;
+use thane_term::format::plural;
+use thane_term::output::{CommandResult, Failure, Output};
+use thane_wire::rpc::{CheckEntry, ListChecks, ListServices, ServiceEntry};
+
+use crate::connection::failed;
+use crate::{checks, services};
+
+/// The current state of a service.
+pub(super) struct Service {
+    name: String,
+    pub(super) instances: Vec<ServiceEntry>,
+    failing: Vec<CheckEntry>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Document<'a> {
+    service: &'a str,
+    instances: Vec<services::Entry<'a>>,
+    failing_checks: Vec<checks::Entry<'a>>,
+}
+
+impl Service {
+    pub(super) fn read(client: &mut Client, name: &str) -> Result<Self, Failure> {
+        let unread = |error| failed(&format!("explaining '{name}'"), &error);
+        let instances = client
+            .call(&ListServices {
+                name: name.to_owned(),
+            })
+            .map_err(unread)?;
+        let mut failing = client
+            .call(&ListChecks {
+                service: name.to_owned(),
+                node: String::new(),
+            })
+            .map_err(unread)?;
+        failing.retain(|check| check.health != "passing");
+        Ok(Self {
+            name: name.to_owned(),
+            instances,
+            failing,
+        })
+    }
+
+    pub(super) fn document(&self) -> Document<'_> {
+        Document {
+            service: &self.name,
+            instances: self.instances.iter().map(services::Entry::of).collect(),
+            failing_checks: self.failing.iter().map(checks::Entry::of).collect(),
+        }
+    }
+
+    pub(super) fn print(&self, output: &mut Output) -> CommandResult {
+        let passing = self
+            .instances
+            .iter()
+            .filter(|it| it.health == "passing")
+            .count();
+        let all = plural(self.instances.len() as u64, "instance");
+        output.line(&format!(
+            "Service {}: {passing} of {all} passing.",
+            self.name
+        ))?;
+        checks::print(&self.failing, output)
+    }
+}

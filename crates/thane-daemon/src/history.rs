@@ -1,0 +1,20 @@
+//! The journal of what this agent has seen, which `thane history`, `thane explain` and the web UI
+//! read. Each agent sees nearly everything, so the journal is not replicated.
+//!
+//! [`journal`] folds and bounds the entries without any IO, [`recorder`] feeds it, [`mod@file`] persists
+//! it, and [`story`] turns it into sentences.
+
+mod entry;
+mod file;
+mod journal;
+mod members;
+mod recorder;
+pub(crate) mod remote;
+mod services;
+mod story;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::journal::Journal;
+pub(crate) use self::members::{accusers, reason};
+pub(crate) use self::recorder::Recording;

@@ -1,0 +1,195 @@
+//! The entries of the journal. Their JSON form is stored on disk, and sent to other members.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use thane::access::{self, Level, Principal};
+
+/// Maximum length of a cause, in characters.
+const CAUSE_MAX: usize = 300;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Kind {
+    // This agent.
+    Started,
+    AgentDown,
+    Stalled,
+    CutOff,
+    // Members.
+    Joined,
+    Left,
+    Failed,
+    /// The member has announced its shutdown.
+    Restarted,
+    Unreachable,
+    Suspected,
+    Updated,
+    Forgotten,
+    // Instances, and the checks of nodes.
+    CheckCritical,
+    CheckWarning,
+    Maintenance,
+    Registered,
+    Deregistered,
+    Changed,
+    /// Only the story has this kind, for a mix of the last three.
+    Deployed,
+    // Raft.
+    Leader,
+    NoLeader,
+    Voters,
+    SessionLost,
+    /// An entry of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Kind {
+    pub(super) const ABSENCES: [Self; 4] = [
+        Self::Failed,
+        Self::Restarted,
+        Self::Unreachable,
+        Self::Suspected,
+    ];
+    pub(super) const ILLNESSES: [Self; 3] =
+        [Self::CheckCritical, Self::CheckWarning, Self::Maintenance];
+
+    pub(super) fn is_about_agent(self) -> bool {
+        self <= Self::CutOff
+    }
+
+    pub(super) fn is_about_raft(self) -> bool {
+        (Self::Leader..=Self::SessionLost).contains(&self)
+    }
+
+    pub(super) fn is_about_member(self) -> bool {
+        (Self::Joined..=Self::Forgotten).contains(&self)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Subject {
+    pub(super) member: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) service: String,
+    /// An instance's ID, a lock's key, the list of voters, or the cell in which the agent started.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) part: String,
+}
+
+impl Subject {
+    pub(super) fn member(name: &str) -> Self {
+        Self::part(name, "")
+    }
+
+    pub(super) fn part(member: &str, part: &str) -> Self {
+        Self {
+            member: member.to_owned(),
+            service: String::new(),
+            part: part.to_owned(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum State {
+    /// An event without a duration, or periods that were merged to save space.
+    Noted,
+    Open,
+    Recovered,
+    /// The period ended because its subject was removed.
+    Removed,
+}
+
+/// An event or a period, with its repeats. Times are Unix milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) id: u64,
+    pub(super) kind: Kind,
+    pub(super) state: State,
+    pub(super) at: u64,
+    /// The latest start or end.
+    pub(super) until: u64,
+    pub(super) count: u32,
+    /// One subject, unless entries were merged. The cause belongs to the first.
+    pub(super) subjects: Vec<Subject>,
+    pub(super) cause: String,
+    /// The address of a failed member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) addr: Option<SocketAddr>,
+    /// The services that a failed or unreachable member had.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) affects: Vec<String>,
+}
+
+impl Entry {
+    pub(super) fn set_cause(&mut self, cause: &str) {
+        self.cause = cause.trim().chars().take(CAUSE_MAX).collect();
+    }
+
+    /// The approximate size of the JSON form.
+    pub(super) fn bytes(&self) -> usize {
+        let subjects = self
+            .subjects
+            .iter()
+            .map(|it| 36 + it.member.len() + it.service.len() + it.part.len());
+        160 + self.cause.len()
+            + subjects
+                .chain(self.affects.iter().map(String::len))
+                .sum::<usize>()
+    }
+
+    pub(super) fn absorb(&mut self, other: Self) {
+        self.at = self.at.min(other.at);
+        self.until = self.until.max(other.until);
+        self.count = self.count.saturating_add(other.count);
+        self.subjects.extend(other.subjects);
+        self.affects.extend(other.affects);
+    }
+
+    /// Keeps the matching subjects, and returns whether any remain.
+    pub(super) fn narrow(&mut self, matches: impl Fn(&Subject) -> bool) -> bool {
+        if !self.subjects.first().is_some_and(&matches) {
+            self.cause.clear();
+        }
+        let before = self.subjects.len();
+        self.subjects.retain(matches);
+        if self.subjects.len() < before {
+            self.count = self.subjects.len() as u32;
+        }
+        !self.subjects.is_empty()
+    }
+
+    /// Removes whatever the reader may not see, and returns whether anything remains.
+    pub(super) fn redact(&mut self, reader: &Principal) -> bool {
+        use access::Kind::{Key, Node, Operator, Service, Session};
+
+        let kind = self.kind;
+        let is_operator = reader.may(Operator, "", Level::Read);
+        if kind.is_about_member() && !is_operator {
+            // The cause names other members.
+            self.cause.clear();
+        }
+        self.affects.retain(|service| reader.sees(Service, service));
+        self.narrow(
+            |Subject {
+                 member,
+                 service,
+                 part,
+             }| match kind {
+                Kind::SessionLost => {
+                    reader.sees(Session, member) && (part.is_empty() || reader.sees(Key, part))
+                }
+                _ if kind.is_about_raft() => reader.sees(Operator, ""),
+                _ if is_operator && (kind.is_about_member() || kind.is_about_agent()) => true,
+                _ => {
+                    reader.sees(Node, member)
+                        && (service.is_empty() || reader.sees(Service, service))
+                }
+            },
+        )
+    }
+}

@@ -1,0 +1,165 @@
+//! Records changes of members.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thane::failures::Failure;
+use thane::{Cause, Change, CollectExt, Event, Member};
+use thane_term::format::some_of;
+
+use super::entry::{Kind, State, Subject};
+use super::journal::{Journal, MINUTE};
+
+/// A member that leaves and joins again within this time has restarted.
+const RESTART_MAX: u64 = 10 * MINUTE;
+
+impl Journal {
+    /// Records a member event. Other events are ignored.
+    pub(crate) fn record(&mut self, event: &Event, at: u64) {
+        let (kind, Change { member, cause }) = match event {
+            Event::Failed(change) => return self.member_failed(&change.member, &change.cause, at),
+            Event::Joined(change) => {
+                return self.member_joined(&Subject::member(&change.member.name), at);
+            }
+            Event::Refuted(change) | Event::Reachable(change) => {
+                self.end(
+                    &Kind::ABSENCES,
+                    &Subject::member(&change.member.name),
+                    at,
+                    State::Recovered,
+                );
+                return;
+            }
+            Event::Unreachable(change) if change.cause == Cause::Stopping => {
+                (Kind::Restarted, change)
+            }
+            Event::Unreachable(change) => (Kind::Unreachable, change),
+            Event::Suspected(change) => (Kind::Suspected, change),
+            Event::Updated(change) => (Kind::Updated, change),
+            Event::Left(change) => (Kind::Left, change),
+            Event::Reaped(change) => (Kind::Forgotten, change),
+            _ => return,
+        };
+
+        let subject = Subject::member(&member.name);
+        if Kind::ABSENCES.contains(&kind) {
+            return self.begin(kind, &subject, at, &describe(cause));
+        }
+        if kind != Kind::Updated {
+            self.end(&Kind::ABSENCES, &subject, at, State::Removed);
+        }
+        self.note(kind, &subject, at, &describe(cause));
+    }
+
+    fn member_joined(&mut self, subject: &Subject, at: u64) {
+        if self.end(&Kind::ABSENCES, subject, at, State::Recovered) {
+            return;
+        }
+        if self
+            .latest(Kind::Left, subject)
+            .is_none_or(|left| at.abs_diff(left.until) > RESTART_MAX)
+        {
+            return self.note(Kind::Joined, subject, at, "");
+        }
+        self.amend(Kind::Left, subject, |entry| {
+            entry.kind = Kind::Restarted;
+            entry.state = State::Recovered;
+            entry.until = at;
+        });
+    }
+
+    pub(super) fn member_failed(&mut self, member: &Member, cause: &Cause, at: u64) {
+        let subject = Subject::member(&member.name);
+        // The mark shows when the outage began, and usually says more than the verdict.
+        let (began, cause) = match self.open(Kind::Unreachable, &subject) {
+            Some(mark) if !cause.is_proof() => (mark.until, mark.cause.clone()),
+            _ => (at, describe(cause)),
+        };
+        self.end(
+            &[Kind::Unreachable, Kind::Suspected],
+            &subject,
+            at,
+            State::Removed,
+        );
+
+        let kind = self
+            .open(Kind::Restarted, &subject)
+            .map_or(Kind::Failed, |stop| stop.kind);
+        self.begin(kind, &subject, began, &cause);
+        self.amend(kind, &subject, |entry| entry.addr = Some(member.addr));
+    }
+
+    /// The members that have failed and not returned.
+    pub(super) fn failures(&self, now: u64) -> Vec<Failure> {
+        let open = self
+            .entries
+            .values()
+            .filter(|entry| entry.state == State::Open);
+        open.filter_map(|entry| {
+            let age = Duration::from_millis(now.saturating_sub(entry.until));
+            Some(Failure::new(
+                &entry.subjects.first()?.member,
+                entry.addr?,
+                age,
+                &entry.cause,
+            ))
+        })
+        .collect()
+    }
+
+    /// The members that have failed without notice and returned since this time, and how often.
+    pub(crate) fn flapping(&self, since: u64) -> BTreeMap<String, u64> {
+        let returns = self.entries.values().filter(|it| {
+            it.kind == Kind::Failed && it.state == State::Recovered && it.until >= since
+        });
+        returns
+            .filter(|it| it.count > 1 || it.until.saturating_sub(it.at) < MINUTE)
+            .filter_map(|it| Some((it.subjects.first()?.member.clone(), it.count.into())))
+            .collect_map()
+    }
+}
+
+fn describe(cause: &Cause) -> String {
+    let names: Vec<_> = accusers(cause).iter().map(ToString::to_string).collect();
+    match cause {
+        Cause::FailedEarlier { .. } => cause.to_string(),
+        _ if names.is_empty() => reason(cause).to_owned(),
+        _ => format!("{} (seen by {})", reason(cause), some_of(&names, 3)),
+    }
+}
+
+pub(crate) fn accusers(cause: &Cause) -> &[Arc<str>] {
+    match cause {
+        Cause::Accused { by, .. } | Cause::DeclaredDead { by, .. } | Cause::Crashed { by, .. } => {
+            std::slice::from_ref(by)
+        }
+        Cause::SuspicionExpired { accusers, .. } | Cause::Refused { accusers, .. } => accusers,
+        Cause::Unsteady { by } | Cause::Silent { observers: by, .. } => by,
+        _ => &[],
+    }
+}
+
+/// Describes the cause in a few words. `thane explain` has the full sentence.
+pub(crate) fn reason(cause: &Cause) -> &'static str {
+    match cause {
+        Cause::Refused { .. } | Cause::Crashed { .. } => {
+            "connection refused: the host is up, but the agent is not running"
+        }
+        Cause::SuspicionExpired { .. } | Cause::DeclaredDead { .. } => {
+            "no response to probes from any member"
+        }
+        Cause::Silent { .. } => "its observers get no response from its host",
+        Cause::Stopping => "it announced its shutdown",
+        Cause::MarkExpired => "no member has confirmed the silence",
+        Cause::Unsteady { .. } => "most pings to it are lost",
+        Cause::ProbeFailed(_) | Cause::Accused { .. } => "no response to a probe",
+        Cause::Steady { .. } => "responding again",
+        Cause::SaidGoodbye { .. } => "left gracefully",
+        Cause::LeaveIntent { .. } => "removed with force-leave",
+        Cause::Pruned => "removed with force-leave -prune",
+        Cause::Revoked => "revoked by the operator",
+        Cause::TimedOut { .. } => "expired after a long absence",
+        _ => "",
+    }
+}

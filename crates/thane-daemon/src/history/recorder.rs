@@ -1,0 +1,499 @@
+//! The task that feeds the journal from a running node.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thane::consistent::EndedSession;
+use thane::describe::span;
+use thane::services::{self, Catalog, Health, InstanceEvent};
+use thane::sync::lock;
+use thane::{Event, Freshness, Node, Status, failures, milliseconds, suspension};
+use thane_term::local_time::unix_ms;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tracing::warn;
+
+use super::entry::{Kind, State, Subject};
+use super::file::{self, Writer};
+use super::journal::Journal;
+use super::remote;
+use super::services::failing;
+
+const TICK: Duration = Duration::from_secs(1);
+/// The number of ticks between two reviews of the state that has no events, and between two writes
+/// of a flapping entry. Every tick of the first such period has a review.
+const SLOW_TICKS: u64 = 10;
+/// An entry with more repeats than this is flapping.
+const REPEATS_MAX: u32 = 3;
+/// Milliseconds within which a new member's services arrive, and a peer's list of members.
+const ARRIVAL: u64 = 1500;
+/// Milliseconds within which a check is expected to have its first result or its output.
+const FIRST_RESULT: u64 = 5000;
+/// Maximum number of failed members that a review adds.
+const REVIEWED_MAX: usize = 128;
+/// Maximum time that a stopping agent waits for the disk.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The task, which ends with the node.
+pub(crate) struct Recording(JoinHandle<()>);
+
+impl Recording {
+    /// Loads the journal, lists the failures of the previous run, and starts recording.
+    pub(crate) async fn start(
+        node: &Node,
+        journal: &Arc<Mutex<Journal>>,
+        directory: Option<&Path>,
+    ) -> Self {
+        let path = directory.map(|directory| directory.join(file::NAME));
+        let writer = path.and_then(|path| {
+            open(&path, journal).inspect_err(|error| warn!(target: "agent", "cannot use {}: {error}; the history stays in memory", path.display())).ok()
+        });
+        let mut recorder = Recorder {
+            node: node.clone(),
+            catalog: node.services().catalog().clone(),
+            own: Subject::member(node.name()),
+            journal: Arc::clone(journal),
+            writer,
+            undated_crash: None,
+            first_peer: None,
+            arrivals: BTreeMap::new(),
+            unsettled: BTreeMap::new(),
+            checks_seen: None,
+            has_replica: false,
+        };
+
+        let earlier = recorder.record_start(unix_ms());
+        if !earlier.is_empty() {
+            // This fails only if the node has stopped.
+            _ = node
+                .command_layer(failures::NUMBER, failures::restore(&earlier))
+                .await;
+        }
+        Self(tokio::spawn(recorder.run()))
+    }
+
+    /// Waits until the stop is on disk.
+    pub(crate) async fn finish(self) {
+        _ = timeout(STOP_TIMEOUT, self.0).await;
+    }
+}
+
+fn open(path: &Path, journal: &Arc<Mutex<Journal>>) -> anyhow::Result<Writer> {
+    *lock(journal) = file::read(path, unix_ms())?;
+    let writer = Writer::start(path.to_owned(), Arc::clone(journal))?;
+    lock(journal).is_persistent = true;
+    Ok(writer)
+}
+
+struct Recorder {
+    node: Node,
+    catalog: Catalog,
+    own: Subject,
+    journal: Arc<Mutex<Journal>>,
+    writer: Option<Writer>,
+    /// The previous run's last sign of life, until a peer has been asked for the time of the crash.
+    undated_crash: Option<u64>,
+    first_peer: Option<u64>,
+    /// The members that are new to this process, and when they joined.
+    arrivals: BTreeMap<Arc<str>, u64>,
+    /// The instances whose failing checks have no output yet, and since when.
+    unsettled: BTreeMap<Subject, u64>,
+    /// The catalog's last change of a check at the last review. `None` if events were missed.
+    checks_seen: Option<u64>,
+    has_replica: bool,
+}
+
+impl Recorder {
+    /// Returns the failures of the previous run that still apply.
+    fn record_start(&mut self, now: u64) -> Vec<failures::Failure> {
+        let mut journal = lock(&self.journal);
+        let start = Subject::part(
+            self.node.name(),
+            self.node.cells().own().map_or("", |cell| &cell.name),
+        );
+        let previous = journal
+            .last_of(Kind::Started)
+            .filter(|it| it.subjects.last() == Some(&start));
+        let is_same_member = previous.is_some();
+        let has_left =
+            journal.latest(Kind::Left, &self.own).map(|it| it.until) > previous.map(|it| it.at);
+        let last_entry = journal
+            .entries
+            .values()
+            .map(|it| it.until.min(now))
+            .max()
+            .unwrap_or(now);
+
+        if is_same_member && journal.open(Kind::AgentDown, &self.own).is_none() {
+            journal.begin(
+                Kind::AgentDown,
+                &self.own,
+                last_entry,
+                "it crashed or lost power at some time in this period",
+            );
+            self.undated_crash = Some(last_entry);
+        }
+        for subject in journal.open_subjects(&[Kind::AgentDown, Kind::CutOff]) {
+            journal.end(&[Kind::CutOff], &subject, last_entry, State::Recovered);
+            journal.end(&[Kind::AgentDown], &subject, now, State::Recovered);
+        }
+        journal.note(
+            Kind::Started,
+            &start,
+            now,
+            concat!("version ", env!("CARGO_PKG_VERSION")),
+        );
+        if is_same_member && !has_left {
+            journal.failures(now)
+        } else {
+            Vec::new()
+        }
+    }
+
+    async fn run(mut self) {
+        let mut events = self.node.events();
+        let mut instances = self.catalog.events();
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_tick = Instant::now() + suspension::total();
+        let mut count = 0;
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    let earlier = std::mem::replace(&mut last_tick, Instant::now() + suspension::total());
+                    self.record_stall(last_tick - earlier);
+                    self.tick(count).await;
+                    count += 1;
+                }
+                event = events.next() => match event {
+                    Some(event) => self.record_member(&event, unix_ms()),
+                    None => break,
+                },
+                event = instances.recv() => match event {
+                    Ok(event) => self.record_instance(&event, unix_ms()),
+                    Err(RecvError::Lagged(_)) => self.checks_seen = None,
+                    Err(RecvError::Closed) => break,
+                },
+            }
+        }
+
+        lock(&self.journal).begin(Kind::AgentDown, &self.own, unix_ms(), "it was stopped");
+        if let Some(writer) = self.writer {
+            writer.finish().await;
+        }
+    }
+
+    fn record_member(&mut self, event: &Event, now: u64) {
+        let mut journal = lock(&self.journal);
+        if let Event::Joined(change) = event {
+            let name = &change.member.name;
+            if **name == self.own.member
+                || journal.end(
+                    &Kind::ABSENCES,
+                    &Subject::member(name),
+                    now,
+                    State::Recovered,
+                )
+            {
+                return;
+            }
+            self.arrivals.insert(Arc::clone(name), now);
+            // After a restart, it is this agent that joins.
+            if now.abs_diff(*self.first_peer.get_or_insert(now)) < ARRIVAL
+                && journal.latest(Kind::AgentDown, &self.own).is_some()
+            {
+                return;
+            }
+        }
+        journal.record(event, now);
+        if let Event::Failed(change) | Event::Unreachable(change) = event {
+            journal.record_affected(&change.member.name, &self.catalog.read());
+        }
+    }
+
+    fn record_instance(&mut self, event: &InstanceEvent, now: u64) {
+        let (kind, instance) = match event {
+            InstanceEvent::Registered(it) if it.created == it.changed => {
+                (Some(Kind::Registered), it)
+            }
+            InstanceEvent::Registered(it) => (Some(Kind::Changed), it),
+            InstanceEvent::Deregistered(it) => (Some(Kind::Deregistered), it),
+            InstanceEvent::HealthChanged(it) => (None, it),
+            _ => return,
+        };
+        let subject = Subject::instance(instance);
+        let mut journal = lock(&self.journal);
+        // Instances that come or go with their member need no entry.
+        let is_with_member = instance.node.is_member()
+            && (self.arrivals.contains_key(&instance.node.name)
+                || self.catalog.read().node(&subject.member).is_none());
+        if let Some(kind) = kind
+            && !is_with_member
+            && !instance.service.is_agent_api()
+            && self.first_peer.is_none_or(|at| now.abs_diff(at) > ARRIVAL)
+            && self.catalog.freshness().is_loaded()
+        {
+            journal.note(kind, &subject, now, "");
+        }
+
+        let checks = &instance.service.checks;
+        let lacks_output = failing(checks).any(|check| check.output.is_empty());
+        if kind == Some(Kind::Deregistered) {
+            journal.end(&Kind::ILLNESSES, &subject, now, State::Removed);
+        } else if kind.is_none() || !lacks_output {
+            // A new check is critical until its first result.
+            journal.record_checks(&subject, checks, now);
+        }
+        if lacks_output {
+            self.unsettled.insert(subject, now);
+        } else {
+            self.unsettled.remove(&subject);
+        }
+    }
+
+    fn record_stall(&self, since_last_tick: Duration) {
+        if since_last_tick >= 2 * TICK {
+            let length = since_last_tick.saturating_sub(TICK);
+            let cause = format!(
+                "it was paused or starved of CPU for at least {}",
+                span(length)
+            );
+            let now = unix_ms();
+            let mut journal = lock(&self.journal);
+            journal.begin(
+                Kind::Stalled,
+                &self.own,
+                now.saturating_sub(milliseconds(length)),
+                &cause,
+            );
+            journal.end(&[Kind::Stalled], &self.own, now, State::Recovered);
+        }
+    }
+
+    async fn tick(&mut self, count: u64) {
+        let now = unix_ms();
+        let is_slow_tick = count.is_multiple_of(SLOW_TICKS);
+        self.arrivals.retain(|_, at| now.abs_diff(*at) < ARRIVAL);
+        if is_slow_tick || count < SLOW_TICKS {
+            self.review_members(now).await;
+            self.review_voters(now).await;
+        }
+        self.review_checks(now);
+        self.review_freshness(now);
+        if let Some(last_entry) = self
+            .undated_crash
+            .take_if(|_| self.first_peer.is_some_and(|at| at < now))
+        {
+            tokio::spawn(remote::date_crash(
+                self.node.clone(),
+                Arc::clone(&self.journal),
+                last_entry,
+            ));
+        }
+
+        let journal = lock(&self.journal);
+        let is_due = match &journal.unsaved {
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| journal.entries.get(id))
+                .any(|it| is_slow_tick || it.count <= REPEATS_MAX),
+            None => is_slow_tick,
+        };
+        if let Some(writer) = self.writer.as_ref().filter(|_| is_due) {
+            writer.save_soon();
+        }
+    }
+
+    /// Catches up with the changes that happened while this agent was down, or that it has missed.
+    async fn review_members(&mut self, now: u64) {
+        let node = &self.node;
+        let stats = node.stats().await;
+        if stats.live > 1 {
+            self.first_peer.get_or_insert(now);
+        }
+        let absent = lock(&self.journal).open_subjects(&Kind::ABSENCES);
+        if absent.is_empty() && stats.failed == 0 {
+            return;
+        }
+
+        let members = node.members().await;
+        let marked = node.unreachable_members().await;
+        for subject in absent {
+            let found = members.binary_search_by(|it| (*it.name).cmp(&subject.member));
+            let state = match found.map(|at| &members[at]) {
+                Ok(it)
+                    if it.status == Status::Alive
+                        && it.state == thane::State::Alive
+                        && !marked.contains(&it.name) =>
+                {
+                    State::Recovered
+                }
+                Err(_)
+                    if self
+                        .first_peer
+                        .is_some_and(|at| now.abs_diff(at) > FIRST_RESULT) =>
+                {
+                    State::Removed
+                }
+                Ok(it) if it.status == Status::Left => State::Removed,
+                _ => continue,
+            };
+            lock(&self.journal).end(&Kind::ABSENCES, &subject, now, state);
+        }
+
+        let inherited = node.inherited_failures().await;
+        // Entries of a larger outage are merged, and would be added again on each review.
+        for member in members
+            .iter()
+            .filter(|it| it.status == Status::Failed)
+            .take(REVIEWED_MAX)
+        {
+            let age = inherited
+                .get(&member.name)
+                .copied()
+                .unwrap_or_else(|| node.now().since(member.state_since));
+            if age > TICK
+                && let Some(evidence) = node.evidence(&member.name).await.pop()
+            {
+                let mut journal = lock(&self.journal);
+                journal.member_failed(
+                    member,
+                    &evidence.cause,
+                    now.saturating_sub(milliseconds(age)),
+                );
+                journal.record_affected(&member.name, &self.catalog.read());
+            }
+        }
+    }
+
+    /// Records the checks of nodes, which have no events, and the instances that events have missed.
+    fn review_checks(&mut self, now: u64) {
+        let Ok(index) = self.catalog.read_loaded() else {
+            return;
+        };
+        let mut journal = lock(&self.journal);
+        self.unsettled.retain(|subject, at| {
+            let is_due = now.abs_diff(*at) > FIRST_RESULT;
+            if is_due {
+                journal.review_checks(subject, &index, *at);
+            }
+            !is_due
+        });
+
+        let changed = index.changed(&services::Subject::Checks);
+        let seen = self.checks_seen.replace(changed);
+        if seen == Some(changed) {
+            return;
+        }
+        if seen.is_none() {
+            let unwell = index
+                .instances()
+                .filter(|it| failing(&it.service.checks).next().is_some());
+            let subjects = unwell
+                .map(Subject::instance)
+                .chain(journal.open_subjects(&Kind::ILLNESSES));
+            self.unsettled
+                .extend(subjects.map(|subject| (subject, now)));
+        }
+        for node in index.nodes().filter(|node| Some(node.changed) > seen) {
+            journal.record_checks(&Subject::member(&node.name), &node.checks, now);
+        }
+    }
+
+    async fn review_voters(&self, now: u64) {
+        if self.has_replica
+            && let Ok(Some(card)) = self.node.authority().await
+        {
+            let mut voters = card.voters;
+            voters.sort_unstable();
+            self.record_if_new(Kind::Voters, &Subject::part("", &voters.join(", ")), now);
+        }
+    }
+
+    fn record_if_new(&self, kind: Kind, subject: &Subject, now: u64) {
+        let mut journal = lock(&self.journal);
+        let former = journal
+            .last_of(kind)
+            .and_then(|entry| entry.subjects.last());
+        if former != Some(subject) {
+            let cause = former.map(|it| format!("previously {}{}", it.member, it.part));
+            journal.note(kind, subject, now, &cause.unwrap_or_default());
+        }
+    }
+
+    fn review_freshness(&mut self, now: u64) {
+        let node = &self.node;
+        let views = [self.catalog.freshness(), node.topics_freshness()];
+        self.record_staleness(
+            Kind::CutOff,
+            &self.own,
+            views.into_iter().max_by_key(|it| it.age()),
+            now,
+        );
+        self.record_staleness(
+            Kind::NoLeader,
+            &Subject::default(),
+            node.consistent_freshness(),
+            now,
+        );
+
+        let ended = node.take_ended_sessions();
+        // A voter replays its log before it is current.
+        if self.has_replica {
+            for session in &ended {
+                self.record_session(session, now);
+            }
+        }
+        if let Some(leader) = node.consistent_leader() {
+            self.has_replica = true;
+            self.record_if_new(Kind::Leader, &Subject::member(&leader), now);
+        }
+    }
+
+    fn record_staleness(
+        &self,
+        kind: Kind,
+        subject: &Subject,
+        freshness: Option<Freshness>,
+        now: u64,
+    ) {
+        let mut journal = lock(&self.journal);
+        match freshness {
+            Some(Freshness::Stale { age }) if age > 2 * TICK => {
+                journal.begin(kind, subject, now.saturating_sub(milliseconds(age)), "");
+            }
+            Some(Freshness::Current) | None => {
+                journal.end(&[kind], subject, now, State::Recovered);
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn record_session(&self, ended: &EndedSession, now: u64) {
+        let session = &ended.session;
+        let index = self.catalog.read();
+        let mut checks = index.node(&session.member).into_iter().flat_map(|node| {
+            node.checks
+                .iter()
+                .chain(index.on_node(node).flat_map(|it| &it.service.checks))
+        });
+        let cause = if ended.has_expired {
+            format!(
+                "its lease of {} was not renewed",
+                span(Duration::from_millis(session.lease_ms))
+            )
+        } else if let Some(check) =
+            checks.find(|it| it.health == Health::Critical && session.checks.contains(&it.id))
+        {
+            format!("its check {} was critical", check.id)
+        } else {
+            return;
+        };
+        let subject = Subject::part(&session.member, ended.lock.as_deref().unwrap_or_default());
+        lock(&self.journal).note(Kind::SessionLost, &subject, now, &cause);
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads other members' journals over the gossip port. The agent that received the client's request
+//! applies its token.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use thane::calls::{CallError, HISTORY_SERVICE};
+use thane::sync::lock;
+use thane::{Error, Node, Status};
+use thane_term::local_time::unix_ms;
+use thane_wire::rpc::ReadHistory;
+use thane_wire::wire;
+
+use super::entry::{Kind, Subject};
+use super::journal::Journal;
+use super::story::Excerpt;
+
+/// How long a request that only adds details waits for each peer.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
+const PEERS_MAX: usize = 3;
+
+pub(crate) async fn fetch(
+    node: &Node,
+    member: &str,
+    request: &ReadHistory,
+    timeout: Duration,
+) -> Result<Excerpt, CallError> {
+    let response = node
+        .call(member, HISTORY_SERVICE, wire::encode(request), timeout)
+        .await?;
+    serde_json::from_slice(&response)
+        .map_err(|error| CallError::Failed(Error::internal(error.to_string())))
+}
+
+/// Responds to other members until the node stops.
+pub(crate) async fn serve(node: Node, journal: Arc<Mutex<Journal>>) {
+    let mut calls = node.answer_calls(HISTORY_SERVICE);
+    while let Some(call) = calls.next().await {
+        let Ok(request) = wire::decode(&call.body) else {
+            continue;
+        };
+        let mut excerpt = lock(&journal).excerpt(node.name(), &request, unix_ms());
+        // The caller may lack the role that consistent keys require.
+        for entry in excerpt
+            .entries
+            .iter_mut()
+            .filter(|it| it.kind == Kind::SessionLost)
+        {
+            entry
+                .subjects
+                .iter_mut()
+                .for_each(|subject| subject.part.clear());
+        }
+        call.answer(serde_json::to_vec(&excerpt).unwrap_or_default());
+    }
+}
+
+/// Takes the entries about Raft from a voter, unless the excerpt is a voter's. Other members see the
+/// leader only while they use consistent keys.
+pub(crate) async fn add_raft(node: &Node, request: &ReadHistory, excerpt: &mut Excerpt) {
+    let voters = node
+        .authority()
+        .await
+        .ok()
+        .flatten()
+        .map(|card| card.voters)
+        .unwrap_or_default();
+    if voters.contains(&excerpt.agent) {
+        return;
+    }
+    for voter in voters.iter().take(PEERS_MAX) {
+        let Ok(theirs) = fetch(node, voter, request, DETAILS_TIMEOUT).await else {
+            continue;
+        };
+        excerpt.entries.retain(|entry| !entry.kind.is_about_raft());
+        for mut entry in theirs
+            .entries
+            .into_iter()
+            .filter(|entry| entry.kind.is_about_raft())
+        {
+            entry.at = on_local_clock(entry.at, theirs.now, excerpt.now);
+            entry.until = on_local_clock(entry.until, theirs.now, excerpt.now);
+            excerpt.entries.push(entry);
+        }
+        return;
+    }
+}
+
+/// Finds out from a peer when and how this agent's previous run ended. Saving the time regularly
+/// would keep an idle disk busy.
+pub(super) async fn date_crash(node: Node, journal: Arc<Mutex<Journal>>, last_entry: u64) {
+    let own = Subject::member(node.name());
+    let request = ReadHistory {
+        since_ms: unix_ms().saturating_sub(last_entry),
+        about: own.member.clone(),
+        ..ReadHistory::default()
+    };
+    let peers = node
+        .members()
+        .await
+        .into_iter()
+        .filter(|it| it.status == Status::Alive && *it.name != *node.name());
+    let peers: Vec<_> = peers.take(PEERS_MAX).collect();
+    for peer in peers {
+        let Ok(theirs) = fetch(&node, &peer.name, &request, DETAILS_TIMEOUT).await else {
+            continue;
+        };
+        let Some(failure) = theirs.entries.iter().rfind(|it| it.kind == Kind::Failed) else {
+            continue;
+        };
+        lock(&journal).amend(Kind::AgentDown, &own, |entry| {
+            entry.at = on_local_clock(failure.at, theirs.now, unix_ms())
+                .max(entry.at)
+                .min(entry.until);
+            entry.set_cause("it crashed or lost power");
+        });
+        return;
+    }
+}
+
+fn on_local_clock(at: u64, their_now: u64, now: u64) -> u64 {
+    now.saturating_sub(their_now.saturating_sub(at))
+}

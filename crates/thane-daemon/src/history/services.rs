@@ -1,0 +1,96 @@
+//! Records registrations and failing checks.
+
+use thane::CollectExt;
+use thane::services::{Check, Health, Index, Instance, MEMBER_CHECK};
+
+use super::entry::{Kind, State, Subject};
+use super::journal::Journal;
+
+/// Maximum number of services that are recorded with a member's outage.
+const AFFECTED_MAX: usize = 32;
+
+impl Subject {
+    pub(super) fn instance(instance: &Instance) -> Self {
+        Self {
+            service: instance.service.name.clone(),
+            ..Self::part(&instance.node.name, &instance.service.id)
+        }
+    }
+
+    /// Returns the current checks of this instance or node, or `None` if it is gone.
+    fn checks<'a>(&self, index: &'a Index) -> Option<&'a [Check]> {
+        let node = index.node(&self.member)?;
+        if self.service.is_empty() {
+            return Some(&node.checks);
+        }
+        Some(&index.instance(node, &self.part)?.service.checks)
+    }
+}
+
+/// Returns the checks that are not passing. A member's own state has separate entries.
+pub(super) fn failing(checks: &[Check]) -> impl Iterator<Item = &Check> {
+    checks
+        .iter()
+        .filter(|check| check.health != Health::Passing && check.id != MEMBER_CHECK)
+}
+
+fn kind_of(check: &Check) -> Kind {
+    match check.health {
+        _ if check.kind == "maintenance" => Kind::Maintenance,
+        Health::Critical => Kind::CheckCritical,
+        _ => Kind::CheckWarning,
+    }
+}
+
+fn describe(check: &Check) -> String {
+    match check.output.trim() {
+        _ if kind_of(check) == Kind::Maintenance => check.notes.clone(),
+        "" => format!("check {} has no output", check.id),
+        output => format!("{output} (check {})", check.id),
+    }
+}
+
+impl Journal {
+    pub(super) fn record_checks(&mut self, subject: &Subject, checks: &[Check], at: u64) {
+        for kind in Kind::ILLNESSES {
+            let causes: Vec<_> = failing(checks)
+                .filter(|check| kind_of(check) == kind)
+                .map(describe)
+                .collect();
+            if causes.is_empty() {
+                self.end(&[kind], subject, at, State::Recovered);
+            } else {
+                self.begin(kind, subject, at, "");
+                self.amend(kind, subject, |entry| entry.set_cause(&causes.join("; ")));
+            }
+        }
+    }
+
+    /// Brings a subject's entries in line with the catalog.
+    pub(super) fn review_checks(&mut self, subject: &Subject, index: &Index, at: u64) {
+        match subject.checks(index) {
+            Some(checks) => self.record_checks(subject, checks, at),
+            None => _ = self.end(&Kind::ILLNESSES, subject, at, State::Removed),
+        }
+    }
+
+    /// Adds a member's services to its open outage, so that their history includes it.
+    pub(super) fn record_affected(&mut self, member: &str, index: &Index) {
+        let subject = Subject::member(member);
+        let instances = index
+            .node(member)
+            .into_iter()
+            .flat_map(|node| index.on_node(node));
+        let names = instances
+            .filter(|it| !it.service.is_agent_api())
+            .map(|it| it.service.name.clone())
+            .collect_set();
+        for kind in Kind::ABSENCES {
+            if !names.is_empty() && self.open(kind, &subject).is_some() {
+                self.amend(kind, &subject, |entry| {
+                    entry.affects = names.iter().take(AFFECTED_MAX).cloned().collect();
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! Turns entries into a short story, in which related entries share a line.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use thane::CollectExt;
+use thane::access::Principal;
+use thane::describe::span;
+use thane_term::format::{plural, some_of};
+use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
+
+use super::entry::{Entry, Kind, State, Subject};
+use super::journal::{Journal, MINUTE};
+
+/// A longer story groups its routine entries more coarsely.
+const LINES_WANTED: usize = 17;
+/// Maximum number of names in a sentence.
+const NAMES_MAX: usize = 5;
+
+/// The entries that a request selects.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Excerpt {
+    pub(super) agent: String,
+    pub(super) now: u64,
+    begins: u64,
+    is_persistent: bool,
+    pub(super) entries: Vec<Entry>,
+}
+
+impl Journal {
+    pub(crate) fn excerpt(&self, agent: &str, request: &ReadHistory, now: u64) -> Excerpt {
+        let since = now.saturating_sub(request.since_ms);
+        let recent = self
+            .entries
+            .values()
+            .filter(|it| it.state == State::Open || it.until >= since);
+        let mut entries: Vec<_> = recent.cloned().collect();
+        entries.retain_mut(|entry| entry.narrow_to(&request.about));
+        Excerpt {
+            agent: agent.to_owned(),
+            now,
+            begins: self.begins,
+            is_persistent: self.is_persistent,
+            entries,
+        }
+    }
+}
+
+impl Excerpt {
+    pub(crate) fn tell(mut self, request: &ReadHistory, reader: &Principal) -> History {
+        reader.take_hidden();
+        self.entries.retain_mut(|entry| {
+            entry.kind != Kind::Unknown
+                && (request.all || !entry.is_minor(&self.agent))
+                && entry.redact(reader)
+                && entry.narrow_to(&request.about)
+        });
+        self.entries.sort_by_key(|entry| entry.at);
+
+        let mut lines = Vec::new();
+        if request.all {
+            lines = self.entries.iter().map(|entry| vec![entry]).collect();
+        } else {
+            for minutes in [1, 10, 60, 360] {
+                lines = group(&self.entries, minutes * MINUTE);
+                if lines.len() <= LINES_WANTED {
+                    break;
+                }
+            }
+        }
+        History {
+            entries: lines.iter().map(|line| describe(line)).collect(),
+            agent: self.agent,
+            now: self.now,
+            begins: self.begins,
+            is_persistent: self.is_persistent,
+            is_filtered: reader.take_hidden(),
+        }
+    }
+}
+
+impl Entry {
+    /// Keeps what concerns a member or a service, which includes the gaps in this agent's knowledge.
+    fn narrow_to(&mut self, name: &str) -> bool {
+        name.is_empty()
+            || matches!(self.kind, Kind::AgentDown | Kind::CutOff)
+            || self
+                .affects
+                .iter()
+                .any(|service| service.eq_ignore_ascii_case(name))
+            || self.narrow(|it| it.member == name || it.service.eq_ignore_ascii_case(name))
+    }
+
+    fn is_minor(&self, agent: &str) -> bool {
+        match self.kind {
+            Kind::Started | Kind::Suspected | Kind::Updated | Kind::Forgotten => true,
+            // These became a failure, or a period in which this agent was down.
+            Kind::Unreachable => self.state == State::Removed && self.count == 1,
+            Kind::Left => self.subjects == [Subject::member(agent)],
+            Kind::Leader | Kind::Voters => self.cause.is_empty(),
+            _ => false,
+        }
+    }
+
+    fn level(&self) -> &'static str {
+        match self.kind {
+            Kind::Failed | Kind::CheckCritical | Kind::NoLeader | Kind::CutOff => "error",
+            Kind::Restarted if self.state == State::Open && self.addr.is_some() => "error",
+            Kind::Unreachable
+            | Kind::Suspected
+            | Kind::CheckWarning
+            | Kind::Stalled
+            | Kind::SessionLost => "warning",
+            _ => "info",
+        }
+    }
+}
+
+/// Groups the entries of one kind that follow each other closely. Routine entries may be up to
+/// `routine_gap` apart.
+fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
+    let mut lines: Vec<Vec<&Entry>> = Vec::new();
+    let mut latest = BTreeMap::new();
+    for entry in entries {
+        let is_routine = entry.level() == "info";
+        let (kind, gap) = match entry.kind {
+            Kind::Registered | Kind::Deregistered | Kind::Changed => (Kind::Deployed, routine_gap),
+            Kind::Restarted if is_routine => (entry.kind, routine_gap.max(10 * MINUTE)),
+            kind => (kind, if is_routine { routine_gap } else { MINUTE }),
+        };
+        let service = entry
+            .subjects
+            .first()
+            .map(|it| &it.service)
+            .filter(|_| gap == MINUTE);
+        // A crash and a power cut in the same minute are two stories.
+        let cause = entry
+            .cause
+            .split(" (")
+            .next()
+            .filter(|_| matches!(kind, Kind::Failed | Kind::AgentDown));
+
+        let (line, at) = latest
+            .entry((kind, entry.state, is_routine, service, cause))
+            .or_insert((lines.len(), entry.at));
+        if entry.at - std::mem::replace(at, entry.at) > gap {
+            *line = lines.len();
+        }
+        match lines.get_mut(*line) {
+            Some(line) => line.push(entry),
+            None => lines.push(vec![entry]),
+        }
+    }
+    lines
+}
+
+fn describe(line: &[&Entry]) -> HistoryEntry {
+    let mut all = line[0].clone();
+    for entry in &line[1..] {
+        all.absorb((*entry).clone());
+    }
+    if line.iter().any(|entry| entry.kind != all.kind) {
+        all.kind = Kind::Deployed;
+    }
+
+    let members = distinct(all.subjects.iter().map(|it| &it.member));
+    let services = distinct(
+        all.subjects
+            .iter()
+            .map(|it| &it.service)
+            .chain(&all.affects),
+    );
+    let text = sentence(
+        &all,
+        line,
+        &some_of(&members, NAMES_MAX),
+        &some_of(&services, NAMES_MAX),
+    );
+    let is_obvious = all.kind == Kind::Restarted && all.state == State::Recovered;
+    HistoryEntry {
+        at: all.at,
+        until: all.until,
+        is_ongoing: all.state == State::Open,
+        kind: serde_json::json!(all.kind)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+        level: all.level().to_owned(),
+        count: all.count.into(),
+        members,
+        services,
+        text,
+        cause: if is_obvious { String::new() } else { all.cause },
+    }
+}
+
+fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
+    names
+        .filter(|name| !name.is_empty())
+        .collect_set()
+        .into_iter()
+        .cloned()
+        .collect()
+}
+
+fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> String {
+    let last = all.subjects.last().cloned().unwrap_or_default();
+    let who = if last.service.is_empty() {
+        members.to_owned()
+    } else {
+        format!("{services} on {members}")
+    };
+    let times = match all.count {
+        count if count as usize > all.subjects.iter().collect_set().len() => {
+            format!(" {count} times in {}", length(all))
+        }
+        _ => String::new(),
+    };
+
+    let (verb, condition) = match all.kind {
+        Kind::Leader if all.count == 1 => return format!("{who} was elected Raft leader"),
+        Kind::Leader => {
+            return format!(
+                "{} was elected Raft leader, after {} elections in {}",
+                last.member,
+                all.count,
+                length(all)
+            );
+        }
+        Kind::Voters => return format!("The voters became {}", last.part),
+        Kind::SessionLost if last.part.is_empty() => return format!("{who} lost a session{times}"),
+        Kind::SessionLost => {
+            let locks = distinct(all.subjects.iter().map(|it| &it.part));
+            return format!(
+                "{who} lost a session{times}, and with it the lock {}",
+                some_of(&locks, NAMES_MAX)
+            );
+        }
+        Kind::Registered | Kind::Deregistered | Kind::Changed | Kind::Deployed => {
+            return format!("{who} had {}", registrations(line));
+        }
+        Kind::Started => (" started", ""),
+        Kind::AgentDown => (" was down", "saw nothing"),
+        Kind::Stalled => (" stalled", ""),
+        Kind::CutOff => (" lost contact with most members", "cut off"),
+        Kind::Joined => (" joined", ""),
+        Kind::Left => (" left", ""),
+        Kind::Failed => (" failed", "down"),
+        Kind::Restarted if all.state == State::Recovered => (" restarted", "down"),
+        Kind::Restarted => (" stopped", "down"),
+        Kind::Unreachable => (" stopped responding", "unreachable"),
+        Kind::Suspected => (" missed a probe", "suspect"),
+        Kind::Updated | Kind::Unknown => (" changed tags or versions", ""),
+        Kind::Forgotten => (" dropped off the member list", ""),
+        Kind::CheckCritical => (" failed a check", "critical"),
+        Kind::CheckWarning => (" got a warning from a check", "warning"),
+        Kind::Maintenance => (" entered maintenance", "out of service"),
+        Kind::NoLeader => ("No Raft leader with a quorum was reachable", "unavailable"),
+    };
+
+    let longest = line
+        .iter()
+        .max_by_key(|it| it.until.saturating_sub(it.at))
+        .map(|it| length(it))
+        .unwrap_or_default();
+    let outcome = match all.state {
+        _ if condition.is_empty() => String::new(),
+        State::Noted => String::new(),
+        State::Open => format!(" (still {condition})"),
+        State::Removed if all.kind == Kind::Unreachable || all.kind == Kind::Suspected => {
+            String::new()
+        }
+        State::Removed => format!(" ({condition} until removed after {longest})"),
+        State::Recovered if line.iter().any(|it| it.count > 1) => {
+            format!(" (no longer {condition})")
+        }
+        State::Recovered if line.len() > 1 => format!(" ({condition} for up to {longest})"),
+        State::Recovered => format!(" ({condition} for {longest})"),
+    };
+    let affected = if all.affects.is_empty() || all.level() == "info" {
+        String::new()
+    } else {
+        format!(", affecting {services}")
+    };
+    format!("{who}{verb}{times}{outcome}{affected}")
+}
+
+fn registrations(line: &[&Entry]) -> String {
+    let verbs = [
+        (Kind::Registered, "registered"),
+        (Kind::Changed, "changed"),
+        (Kind::Deregistered, "deregistered"),
+    ];
+    let parts = verbs.into_iter().filter_map(|(kind, verb)| {
+        let count = line
+            .iter()
+            .filter(|it| it.kind == kind)
+            .map(|it| u64::from(it.count))
+            .sum();
+        (count > 0).then(|| format!("{} {verb}", plural(count, "instance")))
+    });
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+fn length(entry: &Entry) -> String {
+    span(Duration::from_millis(entry.until.saturating_sub(entry.at)))
+}

@@ -1,0 +1,122 @@
+use std::sync::{Arc, Mutex};
+
+use thane::access::Principal;
+use thane::sync::lock;
+use thane_wire::rpc::ReadHistory;
+
+use super::entry::{Entry, Kind, State, Subject};
+use super::file::{self, Writer};
+use super::journal::{BYTES_MAX, Journal, MINUTE};
+
+const HOUR: u64 = 60 * MINUTE;
+
+fn story(journal: &Journal, about: &str) -> Vec<String> {
+    let request = ReadHistory {
+        since_ms: u64::MAX,
+        about: about.to_owned(),
+        ..ReadHistory::default()
+    };
+    let history = journal
+        .excerpt("a", &request, 0)
+        .tell(&request, &Principal::internal());
+    history
+        .entries
+        .into_iter()
+        .map(|entry| entry.text)
+        .collect()
+}
+
+fn instance(member: &str, service: &str) -> Subject {
+    Subject {
+        service: service.to_owned(),
+        ..Subject::part(member, service)
+    }
+}
+
+#[test]
+fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    for at in (0..8 * HOUR).step_by(2000) {
+        journal.begin(Kind::CheckCritical, &web, at, "refused");
+        journal.end(&Kind::ILLNESSES, &web, at + 2000, State::Recovered);
+    }
+    for (name, minute) in [("b", 600), ("c", 605), ("d", 610)] {
+        journal.begin(Kind::Restarted, &Subject::member(name), minute * MINUTE, "");
+        journal.end(
+            &Kind::ABSENCES,
+            &Subject::member(name),
+            minute * MINUTE + 1500,
+            State::Recovered,
+        );
+    }
+    assert_eq!(
+        story(&journal, ""),
+        [
+            "web on b failed a check 14400 times in 8h (no longer critical)",
+            "b, c, d restarted (down for up to 1.5s)"
+        ]
+    );
+    assert_eq!(story(&journal, "c"), ["c restarted (down for 1.5s)"]);
+}
+
+#[test]
+fn a_mass_failure_and_days_of_churn_do_not_push_out_the_night() {
+    let mut journal = Journal::default();
+    journal.begin(Kind::Failed, &Subject::member("web-3"), 0, "power cut");
+    for number in 0..20_000 {
+        journal.begin(
+            Kind::Failed,
+            &Subject::member(&format!("m{number}")),
+            2 * HOUR,
+            "silent",
+        );
+    }
+    for number in 0..50_000 {
+        journal.note(
+            Kind::Registered,
+            &instance("b", &format!("job-{number}")),
+            3 * HOUR + number * 10_000,
+            "",
+        );
+    }
+
+    assert!(journal.entries.values().map(Entry::bytes).sum::<usize>() < BYTES_MAX + 1000);
+    assert_eq!(story(&journal, "web-3"), ["web-3 failed (still down)"]);
+    assert_eq!(
+        journal.entries.values().map(|it| it.count).sum::<u32>(),
+        70_001
+    );
+    assert!(story(&journal, "").len() < 20);
+}
+
+#[test]
+fn a_file_of_version_1_opens_despite_a_torn_line() {
+    let bytes = [include_bytes!("history-1.jsonl"), &b"{\"id\":99,\"ki"[..]].concat();
+    let journal = file::decode(&bytes, 0).unwrap();
+    assert!(
+        story(&journal, "web").contains(&"web-3 failed (still down), affecting web".to_owned())
+    );
+    assert_eq!(journal.failures(0).len(), 1);
+    assert!(file::decode(br#"{"version":2}"#, 0).is_err());
+}
+
+#[tokio::test]
+async fn entries_are_written_once_the_disk_works_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("later").join(file::NAME);
+    let journal = Arc::new(Mutex::new(Journal::new(7)));
+    for (name, is_writable) in [("b", false), ("c", true), ("d", true)] {
+        lock(&journal).note(Kind::Joined, &Subject::member(name), 9, "");
+        Writer::start(path.clone(), Arc::clone(&journal))
+            .unwrap()
+            .finish()
+            .await;
+        assert_eq!(lock(&journal).is_persistent, is_writable);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+    }
+    assert_eq!(
+        story(&file::read(&path, 0).unwrap(), ""),
+        ["b, c, d joined"]
+    );
+}

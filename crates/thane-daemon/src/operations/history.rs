@@ -1,0 +1,52 @@
+//! The history of this agent or of another member.
+
+use std::time::Duration;
+
+use thane::Error;
+use thane::access::{Kind, Level, Need};
+use thane::sync::lock;
+use thane_term::local_time::unix_ms;
+use thane_wire::rpc::{History, ReadHistory};
+
+use super::{Agent, Context, Operation, View, doctor};
+use crate::history::remote;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Operation for ReadHistory {
+    type Output = History;
+    const VIEW: View = View::Cluster;
+    const IS_FOR_HOST: bool = true;
+
+    fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![Need::list(Kind::Node, "")]
+    }
+
+    async fn run(self, cx: Context<'_>) -> Result<History, Error> {
+        let node = cx.node();
+        let reader = cx.principal;
+        // An empty history would suggest a quiet night.
+        let may_read_subject = self.about.is_empty()
+            || [Kind::Node, Kind::Service]
+                .iter()
+                .any(|kind| reader.may(*kind, &self.about, Level::Read));
+        if !may_read_subject || !reader.may_some(Kind::Node, Level::Read) {
+            reader.require(Need::read(Kind::Operator, ""))?;
+        }
+
+        let mut excerpt = if self.member.is_empty() || self.member == node.name() {
+            lock(&cx.agent().journal).excerpt(node.name(), &self, unix_ms())
+        } else if reader.is_host() {
+            return Err(Error::denied(
+                "Permission denied: the host token only reads its own agent's history",
+            ));
+        } else {
+            let fetched = remote::fetch(node, &self.member, &self, TIMEOUT).await;
+            fetched.map_err(|error| doctor::call_failed(error, &self.member, "history"))?
+        };
+        if self.about.is_empty() {
+            remote::add_raft(node, &self, &mut excerpt).await;
+        }
+        Ok(excerpt.tell(&self, reader))
+    }
+}
