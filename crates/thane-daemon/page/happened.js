@@ -16,6 +16,8 @@ const SHOWN = 500;
 /** Maximum number of user events, and of key changes, so that they cannot bury the journal. */
 const LIVE_SHOWN = 10;
 const NAMES_SHOWN = 60;
+/** Entries of other kinds list services only because their member runs them. */
+const SERVICE_KINDS = /^check-|maintenance|registered|changed|deployed/;
 const LEVELS = { error: 'bad', warning: 'warn', info: 'ok' };
 
 /** @param {import('./app.js').App} app */
@@ -106,10 +108,10 @@ export function happened(app) {
   }
 
   /** Links to the item's subject, or lists the names if it is about several members. */
-  function headline({ text, members, services, key }) {
+  function headline({ kind, text, members, services, key }) {
     const link = (show, label) => h('a', { href: app.href({ show }) }, label);
     if (key) return link(`key/${key}`, text);
-    if (services?.length === 1) return link(`service/${services[0]}`, text);
+    if (SERVICE_KINDS.test(kind) && services?.length === 1) return link(`service/${services[0]}`, text);
     if (members.length === 1) return link(`member/${members[0]}`, text);
     if (!members.length) return h('span', {}, text);
     return h(
@@ -125,9 +127,13 @@ export function happened(app) {
   function drawBars(items, start) {
     const columns = Array.from({ length: COLUMNS }, () => ({ ok: 0, warn: 0, bad: 0, note: 0, gone: 0 }));
     const columnOf = (at) => Math.max(0, Math.min(COLUMNS - 1, Math.floor(((at - start) / (model.now() - start)) * COLUMNS)));
-    for (const { at, until, level, members } of items) {
-      const last = columnOf(level === 'gone' ? until : at);
-      for (let index = columnOf(at); index <= last; index++) columns[index][level] += members.length || 1;
+    for (const item of items) {
+      const first = columnOf(item.at);
+      columns[first][item.level] += item.members.length || 1;
+      if (item.level !== 'gone') continue;
+      const last = columnOf(item.until);
+      // If an entry folds several periods, only its two ends are certain.
+      for (let index = item.count > 1 ? last : first; index <= last; index++) columns[index].gone++;
     }
     say(begin, clock(start));
     bars.replaceChildren(...columns.map(bar));

@@ -8,16 +8,17 @@ use crate::support::wait_for;
 const NAMES: [&str; 4] = ["web-1", "web-2", "web-3", "db-1"];
 const FIRST_HOST: u8 = 131;
 
-const POWER_CUT: &str = "db-1 failed, and is still down";
+const POWER_CUT: &str = "db-1 failed (still down)";
 const FAILED_CHECK: &str = "refused";
-const DEPLOY: &str = "v2";
-const ELECTION: &str = "web-2 became the Raft leader";
+const DEPLOY: &str = "3 instances changed";
+const ELECTION: &str = "was elected Raft leader";
 const NIGHT: [&str; 5] = [POWER_CUT, FAILED_CHECK, DEPLOY, ELECTION, "restarted"];
 
 fn start(folder: &Folder, index: u8) -> Agent {
     let name = NAMES[usize::from(index)];
     let flags = [
         "-order-voters=web-1,web-2,web-3",
+        "-http-kv=order",
         &format!("-node={name}"),
         &format!("-data-dir={}/{name}", folder.path().display()),
         &format!("-retry-join={}", own_host(FIRST_HOST)),
@@ -67,8 +68,13 @@ fn every_member_tells_the_night_after_a_rolling_restart() {
     for agent in &agents {
         agent.run("services register -name=api -tag=v2");
     }
-    agents[0].run("voters transfer web-2");
-    all_print(&agents, "history", ELECTION);
+    all_print(&agents, "history api", DEPLOY);
+
+    // One of the two may be the leader already.
+    for name in ["web-3", "web-2"] {
+        agents[0].run(&format!("voters transfer {name}"));
+        all_print(&agents, "history -all", &format!("{name} {ELECTION}"));
+    }
 
     for (index, agent) in (0..).zip(&mut agents) {
         agent.signal("-TERM");
