@@ -137,7 +137,6 @@ fn the_web_ui_shows_what_happens_and_why() {
 
     let site = Site::start(104, "web");
     a.register_web("web-1", &site);
-    says(&mut browser, STORY, "web on web-1");
     for id in ["-id=api-1", "-id=api-2"] {
         thane(
             &["services", "register", "-name=api", "-tag=canary", id],
@@ -145,7 +144,6 @@ fn the_web_ui_shows_what_happens_and_why() {
         );
     }
     says(&mut browser, MAIN, "2 of 2");
-    says(&mut browser, STORY, "api on web-1");
     check_service_panel(&mut browser);
     thane(&["event", "deploy", "v42"], &a.env());
     says(&mut browser, SIDE, "deploy v42");
@@ -157,6 +155,7 @@ fn the_web_ui_shows_what_happens_and_why() {
 
     drop(site);
     says(&mut browser, SIDE, "web is unhealthy on web-1");
+    says(&mut browser, STORY, "web on web-1 failed a check");
     browser.js("location.hash = '#/members'");
     says(
         &mut browser,
