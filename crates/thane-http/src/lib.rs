@@ -41,8 +41,8 @@ pub use self::consul::{
 pub use self::error::{ApiError, ERROR_KIND};
 pub use self::params::Params;
 pub use self::server::{
-    Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener, Observer, Refusal,
-    Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all, upgrade,
+    Attached, Declaration, DeclaredRoute, Drain, EVENT_STREAM, InFlight, Limits, Listener,
+    Observer, Refusal, Responded, Silence, Site, Socket, Tls, Upgraded, serve, serve_all, upgrade,
 };
 
 /// The media type of most responses.

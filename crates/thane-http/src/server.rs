@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use self::connection::{Connection, Transport};
 pub use self::declarations::{Declaration, DeclaredRoute};
 pub use self::drain::{Drain, InFlight};
-pub use self::exchange::{EVENT_STREAM, Silence};
+pub use self::exchange::{Attached, EVENT_STREAM, Silence};
 use self::exchange::{Exchange, Phase};
 use self::guard::Caller;
 pub use self::observer::{Observer, Responded};

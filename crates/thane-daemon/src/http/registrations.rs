@@ -69,10 +69,12 @@ async fn claim(State(context): State<Context>, mut caller: Caller, request: Requ
     }
     // Across a network, a closed connection says nothing about the process.
     let lifeline = request.silence.is_none().then_some(lifeline);
-    context.stream(Registered {
+    let mut response = context.stream(Registered {
         result: Some(event(&result)),
         lifeline,
-    })
+    })?;
+    response.extensions_mut().insert(thane_http::Attached);
+    Ok(response)
 }
 
 async fn release(mut caller: Caller, Path(id): Path<String>, request: Request) -> Reply {

@@ -96,7 +96,7 @@ impl<T: Transport> Connection<T> {
     /// cancel the request.
     fn poll_end_of_input(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let phase = self.exchange.phase();
-        if phase == Phase::Idle || !self.framing.is_between_requests() {
+        if matches!(phase, Phase::Idle | Phase::Attached) || !self.framing.is_between_requests() {
             return Poll::Ready(Ok(()));
         }
         let delay = if phase == Phase::WaitingToWrite {

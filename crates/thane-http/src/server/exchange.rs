@@ -28,6 +28,8 @@ pub(super) enum Phase {
     Sending,
     /// hyper is reading an event stream, which may never end.
     Streaming,
+    /// Like `Streaming`, for a response that is [`Attached`].
+    Attached,
     /// The rest of the response is in hyper's buffer.
     Flushing,
 }
@@ -58,7 +60,9 @@ impl Exchange {
     pub(super) fn respond(&self, response: Response<Body>) -> Response<Outgoing> {
         let is_stream =
             response.body().size_hint().exact().is_none() && is_event_stream(response.headers());
-        *lock(&self.0) = if is_stream {
+        *lock(&self.0) = if is_stream && response.extensions().get::<Attached>().is_some() {
+            Phase::Attached
+        } else if is_stream {
             Phase::Streaming
         } else {
             Phase::Sending
@@ -79,6 +83,10 @@ impl Exchange {
         is_complete
     }
 }
+
+/// A response extension for an event stream that ends as soon as the client closes its sending side.
+#[derive(Debug, Clone, Copy)]
+pub struct Attached;
 
 /// Whether a client stopped responding, rather than closing its connection. It is an extension of
 /// each request from another machine that both writes and asks for an event stream.
