@@ -447,3 +447,24 @@ fn a_directory_of_the_first_version_is_still_extended_and_started() {
         assert!(list.contains("\nadmin "), "{list}");
     }
 }
+
+#[test]
+fn the_environment_follows_a_copy_of_its_directory() {
+    let directory = Directory::new("copy");
+    directory.init(&["-voters=a"]);
+    for shell in ["sh", "bash"] {
+        let script = r#"cp -r "$1" "$0" && . "./$0/env" && printenv THANE_OPERATOR_KEY"#;
+        let output = Command::new(shell)
+            .args(["-c", script, shell])
+            .arg(directory.file(""))
+            .current_dir(&directory.0)
+            .output()
+            .unwrap();
+        assert!(
+            output
+                .stdout
+                .ends_with(format!("/{shell}/operator.key\n").as_bytes()),
+            "{output:?}"
+        );
+    }
+}

@@ -36,6 +36,7 @@ const ELSEWHERE: [&str; 6] = [
 const SHELL: &str = r#"
 set -e
 agents=0
+export THANE_HTTP_ADDR=$HOST:8500
 thane() {
     case $1 in
         # The addresses of -dev are not in the example, so they have not been rewritten.

@@ -226,7 +226,10 @@ pub fn sentence(record: &EvidenceRecord) -> String {
 }
 
 fn last_answer(why: &Explanation, clock: &impl Fn(i64) -> String) -> Option<String> {
-    if why.name == why.agent {
+    // An agent that has only learned of a failure has never probed the member.
+    let is_inherited =
+        matches!(&why.evidence[..], [only] if only.state == "dead" && only.path.is_empty());
+    if why.name == why.agent || is_inherited {
         return None;
     }
     let agent = &why.agent;

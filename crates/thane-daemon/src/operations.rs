@@ -95,6 +95,10 @@ impl Backend {
         &self.agent.admission
     }
 
+    pub(crate) fn journal(&self) -> &Mutex<crate::history::Journal> {
+        &self.agent.journal
+    }
+
     pub(crate) fn drain(&self) -> &thane_http::Drain {
         &self.agent.drain
     }

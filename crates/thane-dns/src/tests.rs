@@ -631,3 +631,79 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_large_service_rotates_within_the_limits() {
+    let services = (1..=40).map(|at| service(&at.to_string(), "web", &format!("10.0.0.{at}"), at));
+    let index = Index::of([node("a", "10.0.1.1", services.collect())]);
+    let respond = |limits, rtype, edns, turn| {
+        let zone = zone(Settings::default()).with_limits(limits);
+        let response = answer(
+            &question("web.service.consul", rtype, edns),
+            &index,
+            &zone,
+            Transport::Udp,
+            turn,
+        );
+        Message::from_octets(response.unwrap()).unwrap()
+    };
+
+    let none = ResponseLimits::default();
+    let three = std::num::NonZeroUsize::new(3);
+    for (limits, edns, expected) in [
+        (none, None, (29, true)),
+        (
+            ResponseLimits {
+                omits_truncation: true,
+                ..none
+            },
+            None,
+            (29, false),
+        ),
+        (
+            ResponseLimits {
+                addresses: three,
+                ..none
+            },
+            Some(4096),
+            (3, false),
+        ),
+        (
+            ResponseLimits {
+                small_udp_addresses: three,
+                ..none
+            },
+            None,
+            (3, false),
+        ),
+        (
+            ResponseLimits {
+                small_udp_addresses: three,
+                ..none
+            },
+            Some(4096),
+            (40, false),
+        ),
+    ] {
+        let response = respond(limits, Rtype::A, edns, 0);
+        assert_eq!(
+            (response.header_counts().ancount(), response.header().tc()),
+            expected,
+            "{limits:?}"
+        );
+    }
+
+    let first_ports = (0..40).map(|turn| {
+        let response = respond(none, Rtype::SRV, None, turn);
+        response
+            .answer()
+            .unwrap()
+            .limit_to::<Srv<_>>()
+            .next()
+            .unwrap()
+            .unwrap()
+            .data()
+            .port()
+    });
+    assert_eq!(first_ports.collect::<BTreeSet<_>>().len(), 40);
+}

@@ -74,6 +74,9 @@ pub(crate) trait Member: Clone + Send + Sync + std::fmt::Debug + 'static {
     /// Starts this member's view of the consistent keys, which mirrors this voter's replica.
     fn mirror_consistent_keys(&self, replica: &Replica);
 
+    /// Reports a new leader, for the agent's history.
+    fn report_leader(&self, _name: &str) {}
+
     /// Returns the given members that are not alive, each with the reason.
     fn lost(
         &self,
@@ -286,6 +289,10 @@ impl Member for Node {
 
     fn mirror_consistent_keys(&self, replica: &Replica) {
         Self::mirror_consistent_keys(self, replica);
+    }
+
+    fn report_leader(&self, name: &str) {
+        Self::report_leader(self, name);
     }
 
     async fn lost(&self, members: BTreeSet<String>) -> BTreeMap<String, Absence> {

@@ -8,6 +8,7 @@ mod file_limit;
 mod freshness;
 mod locks;
 mod overload;
+mod registrations;
 mod servers;
 mod streams;
 mod topic_stream;

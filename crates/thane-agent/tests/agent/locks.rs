@@ -471,3 +471,37 @@ fn keys_move_from_the_store_to_the_voters_and_outlive_them() {
         (true, "100\n".to_owned())
     );
 }
+
+#[test]
+fn a_job_runs_once_per_interval_and_can_try_its_lock() {
+    let folders = Folders::new();
+    let a = voter(&folders);
+    let code = |flag| {
+        output_of(&a, &["lock", flag, "backup", "sh", "-c", "exit 7"])
+            .status
+            .code()
+    };
+    assert_eq!(
+        [
+            "-min-interval=23h",
+            "-min-interval=23h",
+            "-min-interval=1ms",
+            "-try"
+        ]
+        .map(code),
+        [7, 0, 7, 7].map(Some)
+    );
+
+    let (mut holder, _) = hold(&a, ":");
+    assert_eq!(code("-try"), Some(75));
+    holder.kill().unwrap();
+    holder.wait().unwrap();
+    wait_for("the lost session", || {
+        let (_, history) = said(&a, &["history"]);
+        ensure!(
+            history.contains("the lock locks/backup: its lease of 4.0s was not renewed"),
+            "{history}"
+        );
+        Ok(())
+    });
+}

@@ -269,6 +269,8 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
            200 DELETE /v1/thane/members/gone?prune
            200 GET /v1/thane/explain/b
            404 GET /v1/thane/explain/nobody
+           200 GET /v1/thane/history?since=1h&all
+           404 GET /v1/thane/history?member=nobody
            200 GET /v1/thane/coordinates/a
            200 GET /v1/thane/rtt/a?to=a
            404 GET /v1/thane/rtt/nobody
@@ -404,6 +406,8 @@ fn consul_services(client: &mut Client, agent: &Served) {
         agent,
         r#"200 PUT /v1/agent/service/register {"Name": "web", "Port": 80, "Address": "127.0.0.1", "Tags": ["v1"], "Check": {"TTL": "1h"}}
            200 PUT /v1/agent/check/register {"ID": "disk", "Name": "disk", "TTL": "1h", "Status": "passing"}
+           200 PUT /v1/thane/registrations?owner=1 {"Name": "job", "Check": {"TTL": "1h"}}
+           204 DELETE /v1/thane/registrations/job?owner=1
            503 GET /v1/agent/health/service/id/web
            200 PUT /v1/agent/check/fail/service:web
            200 PUT /v1/agent/check/warn/service:web?note=slow
@@ -523,6 +527,7 @@ fn cluster(client: &mut Client, agent: &Served) {
                     200 PUT /v1/thane/keyring OLD_KEY
                     200 DELETE /v1/thane/keyring NEW_KEY
                     200 GET /v1/thane/ui/explain/b
+           200 GET /v1/thane/ui/history?about=b
                     200 PUT /v1/thane/consistent/shown 1
                     204 POST /v1/thane/replace-keys {"space": "consistent", "keys": [{"key": "new", "value": "1", "flags": "7", "cas": "0"}]}
                     409 POST /v1/thane/replace-keys {"space": "consistent", "keys": [{"key": "new", "value": "2", "cas": "0"}]}

@@ -23,6 +23,7 @@ wire_form! {
         lamport_jumps_refused: u64,
         member_flaps: u64,
         member_leaves: u64,
+        member_restarts: u64,
         members_refused: u64,
         merges_refused: u64,
         name_conflicts: u64,

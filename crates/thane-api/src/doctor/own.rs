@@ -344,10 +344,10 @@ fn flapping(view: &View) -> Option<Finding> {
         "Check for crashes and for packet loss. Run 'thane history {}' for the causes.",
         names.first()?
     );
-    let what = format!(
-        "returned shortly after failing, {} in all",
-        thane_term::format::plural(view.diagnosis.flapping.values().sum(), "time")
-    );
+    let what = match view.diagnosis.flapping.values().sum::<u64>() {
+        1 => "failed, and returned shortly afterward".to_owned(),
+        times => format!("failed and returned {times} times"),
+    };
     let subject = thane_term::format::some_of(&names, 3);
     let headline = format!("{subject} {what}");
     Some(
@@ -789,7 +789,10 @@ fn streams(view: &View) -> Option<Finding> {
         .iter()
         .filter(|member| member.status == MemberStatus::Failed)
         .count();
-    let gone = failed as u64 + view.recent.member_flaps + view.recent.member_leaves;
+    let gone = failed as u64
+        + view.recent.member_flaps
+        + view.recent.member_leaves
+        + view.recent.member_restarts;
     if gone > 0 {
         // Connections break when a member stops, and failed members are retried repeatedly.
         what = format!("{what}; members that failed, left or restarted ({gone}) may be the cause");

@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
-use thane_core::{Config, Event, Status, StopReason};
+use thane_core::cluster_log::LogCommand;
+use thane_core::snapshot::{Peer, Restored};
+use thane_core::{Config, Event, ExtendedInput, Status, StopReason};
 use thane_wire::gossip::NodeStateKind;
 
 use super::net::{Net, lan};
@@ -280,4 +282,40 @@ fn a_leave_message_and_a_new_address_must_arrive_together() {
     );
     bench.push(false, &list);
     assert_eq!(bench.take_events(), [""; 0], "a duplicate emits no event");
+}
+
+/// A copy that keeps restarting reaches each member of a rolling restart before its peers do.
+#[test]
+fn a_restarted_node_does_not_take_a_copy_for_the_original() {
+    for original_runs in [true, false] {
+        let log = LogCommand::Confirm {
+            raft: 7,
+            is_used: true,
+        };
+        let mut bench = Bench::new(Config {
+            topics: true,
+            ..lan(0)
+        });
+        bench.node.handle(bench.now, ExtendedInput::Log(log).into());
+        let former = vec![Peer {
+            name: "db".into(),
+            addr: addr_of(50),
+        }];
+        bench.node.restore(
+            bench.now,
+            Restored {
+                alive: former,
+                ..Restored::default()
+            },
+        );
+
+        bench.tell_from(addr_of(51), &alive("db", 9, addr_of(51)));
+        assert!(bench.node.member("db").is_none());
+        if original_runs {
+            bench.tell_from(addr_of(50), &alive("db", 2, addr_of(50)));
+        }
+        bench.run(ms(1100));
+        let has_dialed_copy = bench.dials.iter().any(|(_, to)| *to == addr_of(51));
+        assert_eq!(has_dialed_copy, !original_runs);
+    }
 }

@@ -3,10 +3,13 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
+use thane::Tags;
 use thane::access::{self, Level, Principal};
 
 /// Maximum length of a cause, in characters.
 const CAUSE_MAX: usize = 300;
+/// The cause of an orderly [`Kind::AgentDown`].
+pub(super) const STOPPED: &str = "it was stopped";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -117,9 +120,11 @@ pub(super) struct Entry {
     /// One subject, unless entries were merged. The cause belongs to the first.
     pub(super) subjects: Vec<Subject>,
     pub(super) cause: String,
-    /// The address of a failed member.
+    /// The address and the tags of a failed member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) addr: Option<SocketAddr>,
+    #[serde(default, skip_serializing_if = "Tags::is_empty")]
+    pub(super) tags: Tags,
     /// The services that a failed or unreachable member had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) affects: Vec<String>,
@@ -136,8 +141,13 @@ impl Entry {
             .subjects
             .iter()
             .map(|it| 36 + it.member.len() + it.service.len() + it.part.len());
+        let tags = self
+            .tags
+            .iter()
+            .map(|(key, value)| 6 + key.len() + value.len());
         160 + self.cause.len()
             + subjects
+                .chain(tags)
                 .chain(self.affects.iter().map(String::len))
                 .sum::<usize>()
     }

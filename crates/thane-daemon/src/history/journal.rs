@@ -120,6 +120,7 @@ impl Journal {
             subjects: vec![subject.clone()],
             cause: String::new(),
             addr: None,
+            tags: thane::Tags::new(),
             affects: Vec::new(),
         };
         entry.set_cause(cause);

@@ -87,7 +87,10 @@ impl Journal {
             .open(Kind::Restarted, &subject)
             .map_or(Kind::Failed, |stop| stop.kind);
         self.begin(kind, &subject, began, &cause);
-        self.amend(kind, &subject, |entry| entry.addr = Some(member.addr));
+        self.amend(kind, &subject, |entry| {
+            entry.addr = Some(member.addr);
+            entry.tags = member.tags();
+        });
     }
 
     /// The members that have failed and not returned.
@@ -98,14 +101,26 @@ impl Journal {
             .filter(|entry| entry.state == State::Open);
         open.filter_map(|entry| {
             let age = Duration::from_millis(now.saturating_sub(entry.until));
-            Some(Failure::new(
-                &entry.subjects.first()?.member,
-                entry.addr?,
-                age,
-                &entry.cause,
-            ))
+            Some(
+                Failure::new(
+                    &entry.subjects.first()?.member,
+                    entry.addr?,
+                    age,
+                    &entry.cause,
+                )
+                .with_tags(&entry.tags),
+            )
         })
         .collect()
+    }
+
+    /// The number of members, including this one, that have stopped or returned since this time.
+    pub(crate) fn restarts(&self, since: u64) -> u64 {
+        let stops = self
+            .entries
+            .values()
+            .filter(|it| matches!(it.kind, Kind::Restarted | Kind::AgentDown) && it.until >= since);
+        stops.count() as u64
     }
 
     /// The members that have failed without notice and returned since this time, and how often.

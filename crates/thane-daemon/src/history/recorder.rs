@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tracing::warn;
 
-use super::entry::{Kind, State, Subject};
+use super::entry::{Kind, STOPPED, State, Subject};
 use super::file::{self, Writer};
 use super::journal::Journal;
 use super::remote;
@@ -29,7 +29,7 @@ const SLOW_TICKS: u64 = 10;
 /// An entry with more repeats than this is flapping.
 const REPEATS_MAX: u32 = 3;
 /// Milliseconds within which a new member's services arrive, and a peer's list of members.
-const ARRIVAL: u64 = 1500;
+const ARRIVAL: u64 = 700;
 /// Milliseconds within which a check is expected to have its first result or its output.
 const FIRST_RESULT: u64 = 5000;
 /// Maximum number of failed members that a review adds.
@@ -59,7 +59,7 @@ impl Recording {
             writer,
             undated_crash: None,
             first_peer: None,
-            arrivals: BTreeMap::new(),
+            is_loading_slowly: false,
             unsettled: BTreeMap::new(),
             checks_seen: None,
             has_replica: false,
@@ -97,8 +97,7 @@ struct Recorder {
     /// The previous run's last sign of life, until a peer has been asked for the time of the crash.
     undated_crash: Option<u64>,
     first_peer: Option<u64>,
-    /// The members that are new to this process, and when they joined.
-    arrivals: BTreeMap<Arc<str>, u64>,
+    is_loading_slowly: bool,
     /// The instances whose failing checks have no output yet, and since when.
     unsettled: BTreeMap<Subject, u64>,
     /// The catalog's last change of a check at the last review. `None` if events were missed.
@@ -181,7 +180,7 @@ impl Recorder {
             }
         }
 
-        lock(&self.journal).begin(Kind::AgentDown, &self.own, unix_ms(), "it was stopped");
+        lock(&self.journal).begin(Kind::AgentDown, &self.own, unix_ms(), STOPPED);
         if let Some(writer) = self.writer {
             writer.finish().await;
         }
@@ -201,11 +200,10 @@ impl Recorder {
             {
                 return;
             }
-            self.arrivals.insert(Arc::clone(name), now);
+
             // After a restart, it is this agent that joins.
-            if now.abs_diff(*self.first_peer.get_or_insert(now)) < ARRIVAL
-                && journal.latest(Kind::AgentDown, &self.own).is_some()
-            {
+            let is_returning = journal.latest(Kind::AgentDown, &self.own).is_some();
+            if now.abs_diff(*self.first_peer.get_or_insert(now)) < ARRIVAL && is_returning {
                 return;
             }
         }
@@ -228,16 +226,27 @@ impl Recorder {
         let subject = Subject::instance(instance);
         let mut journal = lock(&self.journal);
         // Instances that come or go with their member need no entry.
-        let is_with_member = instance.node.is_member()
-            && (self.arrivals.contains_key(&instance.node.name)
-                || self.catalog.read().node(&subject.member).is_none());
+        let is_with_member = match kind {
+            Some(Kind::Registered) if subject.member != self.own.member => {
+                self.is_loading_slowly
+                    || !self.catalog.freshness().is_loaded()
+                    || instance.node.is_member()
+                        && instance.created.saturating_sub(instance.node.created) < ARRIVAL
+            }
+            Some(Kind::Deregistered) => {
+                instance.node.is_member() && self.catalog.read().node(&subject.member).is_none()
+            }
+            _ => false,
+        };
+        let service = &instance.service;
         if let Some(kind) = kind
             && !is_with_member
-            && !instance.service.is_agent_api()
-            && self.first_peer.is_none_or(|at| now.abs_diff(at) > ARRIVAL)
-            && self.catalog.freshness().is_loaded()
+            && !service.is_agent_api()
         {
-            journal.note(kind, &subject, now, "");
+            let details = [format!("port {}", service.port)]
+                .into_iter()
+                .chain(service.tags.iter().map(|tag| format!("tag {tag}")));
+            journal.note(kind, &subject, now, &details.collect::<Vec<_>>().join(", "));
         }
 
         let checks = &instance.service.checks;
@@ -277,7 +286,7 @@ impl Recorder {
     async fn tick(&mut self, count: u64) {
         let now = unix_ms();
         let is_slow_tick = count.is_multiple_of(SLOW_TICKS);
-        self.arrivals.retain(|_, at| now.abs_diff(*at) < ARRIVAL);
+        self.is_loading_slowly = count > 0 && !self.catalog.freshness().is_loaded();
         if is_slow_tick || count < SLOW_TICKS {
             self.review_members(now).await;
             self.review_voters(now).await;
@@ -405,7 +414,7 @@ impl Recorder {
     }
 
     async fn review_voters(&self, now: u64) {
-        if self.has_replica
+        if self.node.last_known_leader().is_some()
             && let Ok(Some(card)) = self.node.authority().await
         {
             let mut voters = card.voters;
@@ -448,8 +457,8 @@ impl Recorder {
                 self.record_session(session, now);
             }
         }
-        if let Some(leader) = node.consistent_leader() {
-            self.has_replica = true;
+        self.has_replica |= node.consistent_freshness() == Some(Freshness::Current);
+        if let Some(leader) = node.last_known_leader() {
             self.record_if_new(Kind::Leader, &Subject::member(&leader), now);
         }
     }

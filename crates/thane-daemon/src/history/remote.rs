@@ -72,11 +72,15 @@ pub(crate) async fn add_raft(node: &Node, request: &ReadHistory, excerpt: &mut E
         let Ok(theirs) = fetch(node, voter, request, DETAILS_TIMEOUT).await else {
             continue;
         };
-        excerpt.entries.retain(|entry| !entry.kind.is_about_raft());
+        // Only the local entries name the lost locks.
+        let has_sessions = lost_sessions(excerpt) >= lost_sessions(&theirs);
+        let is_replaced =
+            |kind: Kind| kind.is_about_raft() && !(has_sessions && kind == Kind::SessionLost);
+        excerpt.entries.retain(|entry| !is_replaced(entry.kind));
         for mut entry in theirs
             .entries
             .into_iter()
-            .filter(|entry| entry.kind.is_about_raft())
+            .filter(|entry| is_replaced(entry.kind))
         {
             entry.at = on_local_clock(entry.at, theirs.now, excerpt.now);
             entry.until = on_local_clock(entry.until, theirs.now, excerpt.now);
@@ -116,6 +120,14 @@ pub(super) async fn date_crash(node: Node, journal: Arc<Mutex<Journal>>, last_en
         });
         return;
     }
+}
+
+fn lost_sessions(excerpt: &Excerpt) -> usize {
+    excerpt
+        .entries
+        .iter()
+        .filter(|it| it.kind == Kind::SessionLost)
+        .count()
 }
 
 fn on_local_clock(at: u64, their_now: u64, now: u64) -> u64 {

@@ -74,6 +74,15 @@ impl Journal {
         }
     }
 
+    /// When an instance became unhealthy. The catalog only knows when this process learned of it.
+    pub(crate) fn unwell_since(&self, instance: &Instance) -> u64 {
+        let subject = Subject::instance(instance);
+        let entry = Kind::ILLNESSES
+            .into_iter()
+            .find_map(|kind| self.open(kind, &subject));
+        entry.map_or(instance.changed, |entry| entry.until)
+    }
+
     /// Adds a member's services to its open outage, so that their history includes it.
     pub(super) fn record_affected(&mut self, member: &str, index: &Index) {
         let subject = Subject::member(member);

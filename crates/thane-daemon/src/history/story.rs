@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use thane::CollectExt;
 use thane::access::Principal;
 use thane::describe::span;
-use thane_term::format::{plural, some_of};
+use thane_term::format::some_of;
 use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
 
-use super::entry::{Entry, Kind, State, Subject};
+use super::entry::{Entry, Kind, STOPPED, State, Subject};
 use super::journal::{Journal, MINUTE};
 
 /// A longer story groups its routine entries more coarsely.
@@ -112,6 +112,7 @@ impl Entry {
             | Kind::CheckWarning
             | Kind::Stalled
             | Kind::SessionLost => "warning",
+            Kind::AgentDown if self.cause != STOPPED => "warning",
             _ => "info",
         }
     }
@@ -126,6 +127,7 @@ fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
         let is_routine = entry.level() == "info";
         let (kind, gap) = match entry.kind {
             Kind::Registered | Kind::Deregistered | Kind::Changed => (Kind::Deployed, routine_gap),
+            Kind::AgentDown if routine_gap == MINUTE => (entry.kind, 0),
             Kind::Restarted if is_routine => (entry.kind, routine_gap.max(10 * MINUTE)),
             kind => (kind, if is_routine { routine_gap } else { MINUTE }),
         };
@@ -139,7 +141,7 @@ fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
             .cause
             .split(" (")
             .next()
-            .filter(|_| matches!(kind, Kind::Failed | Kind::AgentDown));
+            .filter(|_| kind == Kind::Failed);
 
         let (line, at) = latest
             .entry((kind, entry.state, is_routine, service, cause))
@@ -162,6 +164,13 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
     }
     if line.iter().any(|entry| entry.kind != all.kind) {
         all.kind = Kind::Deployed;
+    }
+
+    if let Some(latest) = line
+        .iter()
+        .rfind(|it| matches!(it.kind, Kind::Registered | Kind::Changed))
+    {
+        all.cause.clone_from(&latest.cause);
     }
 
     let members = distinct(all.subjects.iter().map(|it| &it.member));
@@ -221,11 +230,13 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
     let (verb, condition) = match all.kind {
         Kind::Leader if all.count == 1 => return format!("{who} was elected Raft leader"),
         Kind::Leader => {
+            let latest = &all.subjects[all.subjects.len().saturating_sub(NAMES_MAX)..];
+            let winners: Vec<_> = latest.iter().map(|it| &*it.member).collect();
             return format!(
-                "{} was elected Raft leader, after {} elections in {}",
-                last.member,
+                "A Raft leader was elected {} times in {} ({})",
                 all.count,
-                length(all)
+                length(all),
+                winners.join(", then ")
             );
         }
         Kind::Voters => return format!("The voters became {}", last.part),
@@ -237,9 +248,10 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
                 some_of(&locks, NAMES_MAX)
             );
         }
-        Kind::Registered | Kind::Deregistered | Kind::Changed | Kind::Deployed => {
-            return format!("{who} had {}", registrations(line));
-        }
+        Kind::Registered => (" registered", ""),
+        Kind::Deregistered => (" deregistered", ""),
+        Kind::Changed => (" changed", ""),
+        Kind::Deployed => return format!("{who} deployed ({})", registrations(line)),
         Kind::Started => (" started", ""),
         Kind::AgentDown => (" was down", "saw nothing"),
         Kind::Stalled => (" stalled", ""),
@@ -273,7 +285,7 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
         }
         State::Removed => format!(" ({condition} until removed after {longest})"),
         State::Recovered if line.iter().any(|it| it.count > 1) => {
-            format!(" (no longer {condition})")
+            format!(" ({condition} for a while each time)")
         }
         State::Recovered if line.len() > 1 => format!(" ({condition} for up to {longest})"),
         State::Recovered => format!(" ({condition} for {longest})"),
@@ -297,8 +309,8 @@ fn registrations(line: &[&Entry]) -> String {
             .iter()
             .filter(|it| it.kind == kind)
             .map(|it| u64::from(it.count))
-            .sum();
-        (count > 0).then(|| format!("{} {verb}", plural(count, "instance")))
+            .sum::<u64>();
+        (count > 0).then(|| format!("{count} {verb}"))
     });
     parts.collect::<Vec<_>>().join(", ")
 }

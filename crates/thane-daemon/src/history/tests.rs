@@ -53,7 +53,7 @@ fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
     assert_eq!(
         story(&journal, ""),
         [
-            "web on b failed a check 14400 times in 8h (no longer critical)",
+            "web on b failed a check 14400 times in 8h (critical for a while each time)",
             "b, c, d restarted (down for up to 1.5s)"
         ]
     );

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use thane::Error;
-use thane::access::{Kind, Level, Need};
+use thane::access::{Kind, Level, Need, Principal};
 use thane::sync::lock;
 use thane_term::local_time::unix_ms;
 use thane_wire::rpc::{History, ReadHistory};
@@ -47,6 +47,8 @@ impl Operation for ReadHistory {
         if self.about.is_empty() {
             remote::add_raft(node, &self, &mut excerpt).await;
         }
-        Ok(excerpt.tell(&self, reader))
+        // The host token comes from the directory that also has the journal.
+        let root = Principal::internal();
+        Ok(excerpt.tell(&self, if reader.is_host() { &root } else { reader }))
     }
 }

@@ -33,6 +33,7 @@ fn entry(instance: &Instance) -> ServiceEntry {
 
 impl Operation for ListServices {
     type Output = Vec<ServiceEntry>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::Catalog;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -82,6 +83,7 @@ impl Operation for ListTagged {
 
 impl Operation for ListChecks {
     type Output = Vec<CheckEntry>;
+    const IS_FOR_HOST: bool = true;
     const VIEW: View = View::Catalog;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {

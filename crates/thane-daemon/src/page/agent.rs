@@ -130,7 +130,10 @@ impl Source for AgentSource {
     }
 
     fn services(&self) -> Vec<ServiceEntry> {
-        services::all(&self.node.services().catalog().read())
+        services::all(
+            &self.node.services().catalog().read(),
+            &lock(self.backend.journal()),
+        )
     }
 
     fn summary(&self) -> BoxFuture<'_, Summary> {

@@ -217,14 +217,14 @@ mod tests {
             via,
         };
         for (what, change) in [
-            (MemberChange::Joined, announced()),
-            (MemberChange::Joined, announced()),
-            (MemberChange::Failed, of(Status::Failed, died)),
-            (MemberChange::Joined, announced()),
-            (MemberChange::Reaped, of(Status::Failed, Cause::Pruned)),
-            (MemberChange::Joined, announced()),
+            (Kind::Joined, announced()),
+            (Kind::Joined, announced()),
+            (Kind::Failed, of(Status::Failed, died)),
+            (Kind::Joined, announced()),
+            (Kind::Forgotten, of(Status::Failed, Cause::Pruned)),
+            (Kind::Joined, announced()),
         ] {
-            follower.take(what.into(), &change, &log, &clock, |_name| Spot::default());
+            follower.take(what, &change, &log, &clock, |_name| Spot::default());
         }
         let (changes, _) = log.after(start).unwrap();
         let kinds: Vec<_> = changes.iter().map(|change| change.kind).collect();
@@ -240,7 +240,7 @@ mod tests {
         );
         let failed = serde_json::to_value(&changes[1]).unwrap();
         let wanted = serde_json::json!({
-            "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "reported by other members", "by": ["c"],
+            "number": 2, "at": 7, "kind": "failed", "members": ["b"], "why": "no response to probes from any member", "by": ["c"],
         });
         assert_eq!(failed, wanted);
     }

@@ -8,6 +8,7 @@ use thane::access::{self, Level, Principal};
 use thane::services::{self, Health, Index, InstanceEvent};
 
 use super::changes::{ChangeLog, Instance, Kind, What};
+use crate::history::Journal;
 
 /// Maximum number of characters of a check's output that a page receives.
 const OUTPUT_MAX: usize = 400;
@@ -111,10 +112,10 @@ fn instance(found: &services::Instance) -> Instance {
 }
 
 /// Lists all services with their instances.
-pub(super) fn all(index: &Index) -> Vec<ServiceEntry> {
+pub(super) fn all(index: &Index, journal: &Journal) -> Vec<ServiceEntry> {
     let entry = |found: &services::Instance| {
         let instance = instance(found);
-        let since = instance.state.map(|_| found.changed);
+        let since = instance.state.map(|_| journal.unwell_since(found));
         InstanceEntry {
             member: Arc::clone(&found.node.name),
             since,

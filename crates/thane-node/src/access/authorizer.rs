@@ -194,6 +194,7 @@ impl Authorizer {
         } else if host_token.is_some_and(|token| is_same_secret(token, secret)) {
             let grants = [
                 (Kind::Node, Grant::Read),
+                (Kind::Service, Grant::Read),
                 (Kind::Operator, Grant::Read),
                 (Kind::Agent, Grant::Write),
             ];

@@ -28,6 +28,8 @@ const UPGRADE_NOTICED: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     view: OnceLock<View>,
+    /// The last leader that the local voter knew.
+    voters_leader: RwLock<Option<String>>,
     displaced: watch::Sender<Option<super::ConsistentStore>>,
     /// See [`Node::provide_replica`].
     provided: RwLock<Option<Replica>>,
@@ -105,6 +107,22 @@ impl Node {
     /// this node has no replica.
     pub fn consistent_leader(&self) -> Option<String> {
         self.feature::<Replicas>().view.get()?.leader()
+    }
+
+    /// Records the leader that the local voter follows.
+    #[doc(hidden)]
+    pub fn report_leader(&self, name: &str) {
+        *write_lock(&self.feature::<Replicas>().voters_leader) = Some(name.to_owned());
+    }
+
+    /// Like [`Node::consistent_leader`], but also works on a voter before the keys are first used.
+    #[doc(hidden)]
+    pub fn last_known_leader(&self) -> Option<String> {
+        let replicas = self.feature::<Replicas>();
+        replicas
+            .view
+            .get()
+            .map_or_else(|| read_lock(&replicas.voters_leader).clone(), View::leader)
     }
 
     /// Returns the sessions that this node's replica has seen end since the last call.

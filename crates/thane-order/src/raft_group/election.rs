@@ -15,13 +15,14 @@ use super::{
     RaftGroup, TICK, stopped,
 };
 use crate::member::Member;
-use crate::types::{ANY_DISK, LogId, TypeConfig, Vote};
+use crate::types::{ANY_DISK, DiskId, LogId, TypeConfig, Vote};
 
 /// The state that was last logged, so that only changes are logged.
 #[derive(Debug, Default)]
 struct LoggedState {
     leads: bool,
     is_cut_off: bool,
+    leader: Option<DiskId>,
 }
 
 impl<M: Member> RaftGroup<M> {
@@ -100,6 +101,20 @@ impl<M: Member> RaftGroup<M> {
             && !has_leader
             && reached <= voters / 2
             && self.since.elapsed() > REACHABLE_FOR;
+        let leader = self
+            .leader(metrics)
+            .filter(|_| self.group == 0 && !is_cut_off && (leads || has_leader));
+        if std::mem::replace(&mut logged.leader, leader) != leader {
+            match self
+                .others(metrics)
+                .into_iter()
+                .find(|(id, _)| Some(*id) == leader)
+            {
+                Some((_, name)) => self.member.report_leader(&name),
+                None if leader == Some(self.own) => self.member.report_leader(&self.member.name()),
+                None => {}
+            }
+        }
         if std::mem::replace(&mut logged.is_cut_off, is_cut_off) != is_cut_off {
             if is_cut_off {
                 tracing::warn!(target: "thane::order", kind = "order_no_quorum", "no quorum, so this voter cannot order writes: {reached} of {voters} \

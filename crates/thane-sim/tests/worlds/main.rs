@@ -18,6 +18,7 @@ mod byzantine;
 mod checkers;
 mod crash_detection;
 mod disks;
+mod failures;
 mod fleet;
 mod gate;
 mod healing;

@@ -151,6 +151,7 @@ impl<'a> Fixture<'a> {
             "register-services" => {
                 json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# })
             }
+            "hold-service" => json!({ "Definition": r#"{"Name": "a"}"# }),
             "kv-find" => json!({ "Space": "consistent" }),
             "monitor" => json!({ "LogLevel": "err" }),
             "ask-cells" => {
@@ -203,7 +204,10 @@ impl<'a> Fixture<'a> {
             _ if is_about("/v1/catalog/") => {
                 r#" {"Node": "outside", "Address": "10.0.0.1"}"#.to_owned()
             }
-            (_, "/v1/agent/service/register") => r#" {"Name": "a"}"#.to_owned(),
+            ("DELETE", _) if is_about("/registrations/") => "?owner=1".to_owned(),
+            (_, "/v1/agent/service/register" | "/v1/thane/registrations") => {
+                r#" {"Name": "a"}"#.to_owned()
+            }
             (_, "/v1/agent/check/register") => r#" {"Name": "a", "TTL": "1h"}"#.to_owned(),
             _ if is_about("/check/update/") => r#" {"Status": "passing"}"#.to_owned(),
             _ if is_about("/maintenance") => "?enable=false".to_owned(),

@@ -68,3 +68,29 @@ fn a_query_names_only_the_members_that_the_token_may_read() {
         }
     }
 }
+
+#[test]
+fn the_history_shows_only_what_a_token_may_read() {
+    let operator = Operator::new();
+    let a = operator.start("a", 164, &json!({}));
+    let token = a.token(
+        "web",
+        r#"service "web" { policy = "read" } node "a" { policy = "read" }"#,
+    );
+    a.as_root("services register -name=payroll");
+    a.as_root("services register -name=web");
+    super::wait_until("both registrations", || {
+        a.as_root("history").contains("web")
+    });
+
+    let history = a.run(&token, "history -all").unwrap();
+    assert!(
+        history.contains("web") && history.contains("may not read") && !history.contains("payroll"),
+        "{history}"
+    );
+    assert!(
+        a.run(&token, "history payroll")
+            .unwrap_err()
+            .contains("Permission denied")
+    );
+}

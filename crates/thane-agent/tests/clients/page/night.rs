@@ -10,8 +10,8 @@ const FIRST_HOST: u8 = 131;
 
 const POWER_CUT: &str = "db-1 failed (still down)";
 const FAILED_CHECK: &str = "refused";
-const DEPLOY: &str = "3 instances changed";
-const ELECTION: &str = "was elected Raft leader";
+const DEPLOY: &str = "3 changed";
+const ELECTION: &str = "was elected";
 const NIGHT: [&str; 5] = [POWER_CUT, FAILED_CHECK, DEPLOY, ELECTION, "restarted"];
 
 fn start(folder: &Folder, index: u8) -> Agent {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use thane_wire::gossip;
 use thane_wire::limits::META_BYTES_MAX;
+use thane_wire::tags::{self, Tags};
 use thane_wire::wire::{Most, wire};
 
 use crate::api::describe::Telling;
+use crate::api::event::Cause;
 use crate::api::member::{Member, State, Status, Versions};
 use crate::config::NAME_BYTES_MAX;
 use crate::context::Context;
@@ -72,6 +74,15 @@ impl Failure {
         }
     }
 
+    /// Adds the member's tags.
+    #[must_use]
+    pub fn with_tags(self, tags: &Tags) -> Self {
+        Self {
+            meta: tags::encode(tags).into(),
+            ..self
+        }
+    }
+
     fn of(member: &Member, age: Duration, reason: &str, is_crash: bool) -> Self {
         Self {
             meta: member.meta.clone(),
@@ -94,7 +105,14 @@ impl Failure {
             ));
         }
         let entry = &cx.table[cx.table.find(name)?];
-        let cause = entry.evidence().pop()?.cause;
+        let evidence = entry.evidence();
+        // A death notice does not say how the member failed.
+        let telling = evidence.iter().rfind(|it| {
+            it.incarnation == entry.incarnation
+                && (it.cause.is_proof()
+                    || matches!(it.cause, Cause::Silent { .. } | Cause::Stopping))
+        });
+        let cause = &telling.or(evidence.last())?.cause;
         let reason = cause.sentence(&Telling {
             own: &cx.config.name,
             ..Telling::default()

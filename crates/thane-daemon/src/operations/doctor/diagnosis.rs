@@ -100,8 +100,11 @@ impl Backend {
             })
             .collect();
         let window = node.now().since_start().min(super::history::WINDOW);
-        diagnosis.flapping = lock(&agent.journal).flapping(
-            thane_term::local_time::unix_ms().saturating_sub(thane::milliseconds(window)),
+        let since = thane_term::local_time::unix_ms().saturating_sub(thane::milliseconds(window));
+        diagnosis.flapping = lock(&agent.journal).flapping(since);
+        diagnosis.recent.insert(
+            "member_restarts".to_owned(),
+            lock(&agent.journal).restarts(since),
         );
         add_services(agent, &mut diagnosis);
         add_cells(node, &mut diagnosis).await;
@@ -324,15 +327,15 @@ fn add_services(agent: &Agent, diagnosis: &mut Diagnosis) {
         .iter()
         .map(ToString::to_string)
         .collect_set();
-    let failing = index
-        .services()
-        .filter_map(|(_, instances)| unhealthy(&instances.collect::<Vec<_>>()));
+    let failing = index.services().filter_map(|(_, instances)| {
+        unhealthy(&instances.collect::<Vec<_>>(), &lock(&agent.journal))
+    });
     diagnosis.service_failing = failing.take(UNHEALTHY_MAX).collect();
 }
 
 /// Describes a service that has instances with failing checks. Instances on failed members are left
 /// out.
-fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
+fn unhealthy(instances: &[&Instance], journal: &crate::history::Journal) -> Option<FailingService> {
     let health = |instance: &Instance| Health::worst(&instance.service.checks);
     let failing: Vec<_> = instances
         .iter()
@@ -357,7 +360,7 @@ fn unhealthy(instances: &[&Instance]) -> Option<FailingService> {
         }
         .clone(),
         output: check.output.lines().next().unwrap_or_default().to_owned(),
-        since_ms: Some(worst.changed),
+        since_ms: Some(journal.unwell_since(worst)),
     })
 }
 

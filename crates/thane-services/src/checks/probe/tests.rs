@@ -828,3 +828,56 @@ async fn a_self_signed_certificate_must_itself_be_trusted() {
         "{output}"
     );
 }
+
+#[tokio::test]
+async fn only_the_agents_setting_adds_a_client_certificate() {
+    use base64::Engine as _;
+
+    let key = include_bytes!("tests/key.der");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let pem = [("CERTIFICATE", SELF_SIGNED), ("PRIVATE KEY", key)].map(|(label, der)| {
+        let encoded = base64::prelude::BASE64_STANDARD.encode(der);
+        format!("-----BEGIN {label}-----\n{encoded}\n-----END {label}-----\n")
+    });
+    std::fs::write(&file, pem.concat()).unwrap();
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(SELF_SIGNED.into()).unwrap();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
+        roots.into(),
+        Arc::clone(&provider),
+    )
+    .build()
+    .unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_client_cert_verifier(verifier);
+    let config = config.with_single_cert(vec![SELF_SIGNED.into()], key[..].try_into().unwrap());
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
+
+    // The server rejects this certificate, because it is marked as a CA.
+    let path = file.path().to_owned();
+    for (identity, verdict) in [
+        (None, "no certificates"),
+        (Some((path.clone(), path.clone())), "CaUsedAsEndEntity"),
+    ] {
+        let probes = Probes::with_tls(tls::CheckTls {
+            identity,
+            authorities: Some(path.clone()),
+        });
+        let (listener, address) = listen().await;
+        let check = spec(&format!(
+            r#""HTTP": "https://{address}/", "TLSServerName": "shop.example""#
+        ));
+        let server = async {
+            acceptor
+                .accept(listener.accept().await.unwrap().0)
+                .await
+                .unwrap_err()
+        };
+        let (error, _) = tokio::join!(server, result(&probes, &check));
+        assert!(error.to_string().contains(verdict), "{error}");
+    }
+}

@@ -1,0 +1,139 @@
+//! Registrations that belong to a process, and what gateways see of a deploy.
+
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::*;
+use crate::voters::{Folders, output_of};
+
+fn definition(tag: &str) -> String {
+    json!({"Name": "web", "Tags": [tag], "Check": {"TTL": "1h"}}).to_string()
+}
+
+impl Served {
+    /// Registers a process with this tag, and returns its stream and its owner.
+    fn attach(&self, tag: &str) -> (EventStream, String) {
+        let socket = self.send(
+            "PUT",
+            "/v1/thane/registrations",
+            "Accept: text/event-stream\r\n",
+            definition(tag),
+        );
+        let mut stream = EventStream {
+            lines: BufReader::new(socket),
+            id: String::new(),
+        };
+        let owner = stream.next().unwrap()["owner"].as_str().unwrap().to_owned();
+        (stream, owner)
+    }
+
+    fn until_shown(&self, words: &[&str], text: &str) {
+        wait_for(text, || {
+            let output = output_of(&self.agent, words);
+            let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            ensure!(shown.contains(text), "{shown}");
+            Ok(())
+        });
+    }
+
+    fn until_web_is(&self, state: &str) {
+        self.until_shown(&["services", "show", "web"], state);
+    }
+}
+
+#[test]
+fn the_newest_living_process_owns_an_id() {
+    let folders = Folders::new();
+    let flags = ["-node=a", &format!("-data-dir={}", folders.of("a"))];
+    let a = Served::start(165, &flags);
+    let (_old_stream, old) = a.attach("old");
+    let (failed_deploy, _) = a.attach("broken");
+    let heartbeat = a.ask(
+        "PUT",
+        &format!("registrations?owner={old}"),
+        &definition("old"),
+    );
+    assert_eq!(heartbeat.json()["active"], false);
+    drop(failed_deploy);
+    a.until_web_is("passing  old");
+
+    let _new = a.attach("new");
+    a.agent.signal("TERM");
+    a.agent.wait();
+    let a = Served::start(165, &flags);
+    a.change("DELETE", &format!("registrations/web?owner={old}"), "");
+    a.until_web_is("passing  new");
+
+    drop(a.attach("killed"));
+    a.until_web_is("critical  killed");
+    a.until_shown(&["history", "web"], "without deregistering");
+}
+
+#[test]
+fn a_command_is_registered_while_it_runs() {
+    let a = Served::start(166, &[]);
+    for (signal, code, state) in [
+        (Signal::USR1, 138, "critical"),
+        (Signal::TERM, 143, "There is no service"),
+    ] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
+        command.args([
+            "services",
+            "run",
+            "-name=web",
+            "-port=80",
+            "--",
+            "cat",
+            "-u",
+        ]);
+        let mut run = command
+            .env("SERF_RPC_ADDR", a.agent.address("RPC addr"))
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let _input = run.stdin.take();
+        a.until_web_is("passing");
+        kill_process(Pid::from_child(&run), signal).unwrap();
+        assert_eq!(run.wait().unwrap().code(), Some(code));
+        a.until_web_is(state);
+    }
+}
+
+#[test]
+fn gateways_wake_for_a_new_port_but_not_for_a_heartbeat() {
+    let a = Served::start(163, &[]);
+    let register = |port: u16, tag: &str| {
+        let tagged = json!({"grpc": {"Address": "grpc://10.0.0.1:9000?isSecure=true"}});
+        let service = json!({"Name": "web", "Port": port, "Tags": [tag], "TaggedAddresses": tagged, "Check": {"TTL": "1h", "Status": "passing"}});
+        a.ask_with(
+            "PUT",
+            "/v1/agent/service/register",
+            "",
+            &service.to_string(),
+        )
+        .status
+    };
+    let index = |path: &str| {
+        let head = a.ask_with("GET", path, "", "").head;
+        head.lines()
+            .find_map(|line| line.strip_prefix("x-consul-index: "))
+            .unwrap()
+            .to_owned()
+    };
+    for path in ["/v1/catalog/services", "/v1/health/state/any"] {
+        assert_eq!(register(80, "v1"), 200);
+        let before = index(path);
+        let blocking = format!("{path}?index={before}&wait=200ms");
+        a.ask_with("PUT", "/v1/agent/check/pass/service:web", "", "");
+        assert_eq!(index(&blocking), before);
+        register(81, "v1");
+        assert_ne!(index(&blocking), before);
+    }
+    assert_eq!(register(80, &"x".repeat(70_000)), 400);
+    assert_eq!(
+        a.ask_with("GET", "/v1/health/service/web?peer=other", "", "")
+            .json(),
+        json!([])
+    );
+}
