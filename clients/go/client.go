@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log"
 	"net/http"
+	"sync/atomic"
 )
 
 // Client talks to one agent. It is safe for concurrent use.
@@ -51,6 +52,6 @@ func New(config Config) (*Client, error) {
 	c.Store = Keys{c, storeSpace}
 	c.Consistent = Keys{c, consistentSpace}
 	c.KV = Keys{c, deprecatedSpace}
-	c.Services = Services{c}
+	c.Services = Services{c, new(atomic.Bool)}
 	return c, nil
 }

@@ -213,7 +213,10 @@ func TestATransactionAppliesAllEditsOrNone(t *testing.T) {
 		equal(t, len(before), 3)
 		equal(t, before[0], thane.Entry{Key: "t/a", Value: []byte("\xff"), Version: versions["t/a"]})
 
-		for _, stale := range []thane.Edit{thane.Put("t/a", nil, thane.IfVersion("0")), thane.Delete("t/a", thane.IfVersion("1"))} {
+		for _, stale := range []thane.Edit{
+			thane.Put("t/a", nil, thane.IfVersion("0")), thane.Delete("t/a", thane.IfVersion("1")),
+			thane.Check("t/a", "0"), thane.Check("t/missing", versions["t/a"]),
+		} {
 			_, err := transact(thane.Delete("t/b"), stale)
 			failsWith(t, err, thane.ErrConflict)
 		}
@@ -223,6 +226,7 @@ func TestATransactionAppliesAllEditsOrNone(t *testing.T) {
 			}
 		}
 		equal(t, list(agent.Consistent, "t/"), before)
+		equal(t, len(must(transact(thane.Check("t/a", versions["t/a"]), thane.Check("t/missing", "0")))), 0)
 		must(transact(thane.Delete("t/a", thane.IfVersion(versions["t/a"])), thane.DeleteTree("t/tree/")))
 		equal(t, list(agent.Consistent, "t/"), before[1:2])
 	}
@@ -244,7 +248,8 @@ func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 			t.Error("an empty version was accepted")
 		}
 		version := must(retryValue(get)).Version
-		check(retry(func() error { return keys.Delete(ctx, key, thane.IfVersion(version)) }))
+		equal(t, must(retryValue(func() (bool, error) { return keys.Remove(ctx, key, thane.IfVersion(version)) })), true)
+		equal(t, must(retryValue(func() (bool, error) { return keys.Remove(ctx, key) })), false)
 		_, err := retryValue(get)
 		failsWith(t, err, thane.ErrNotFound)
 	}
@@ -252,7 +257,8 @@ func TestKeysRoundTripAndCheckVersions(t *testing.T) {
 
 func TestCountersAreJSONAndKeysExpire(t *testing.T) {
 	settle()
-	must(a.run("kv", "count", "-store", "-by=2", "visits"))
+	must(a.Store.Count(ctx, "visits", 3))
+	equal(t, must(a.Store.Count(ctx, "visits", -1)), 2)
 	equal(t, string(list(a.Store, "visits")[0].Value), "2")
 	check(a.Store.Put(ctx, "brief", nil, thane.TTL(50*time.Millisecond)))
 	waitFor("the key to expire", func() bool { return len(list(a.Store, "brief")) == 0 })
@@ -474,4 +480,49 @@ func TestALockIsRenewedAcrossARestartUntilItsKeyIsDeleted(t *testing.T) {
 		}
 	}
 	t.Fatal("the lock was never renewed")
+}
+
+func TestALockCanBeTriedAndGuardsTransactions(t *testing.T) {
+	settle()
+	options := thane.LockOptions{Lease: longLease}
+	held := must(dev.TryLock(ctx, "guard", options))
+	_, err := dev.TryLock(ctx, "guard", options)
+	failsWith(t, err, thane.ErrConflict)
+	equal(t, len(must(held.Transact(ctx, thane.Put("guarded", nil)))), 1)
+
+	check(held.Release(ctx))
+	defer must(dev.TryLock(ctx, "guard", options)).Release(ctx)
+	_, err = held.Transact(ctx, thane.Delete("guarded"))
+	failsWith(t, err, thane.ErrConflict)
+	must(dev.Consistent.Get(ctx, "guarded"))
+}
+
+func TestStaleReadsAndWatchesNeedNoQuorumAndReportTheirAge(t *testing.T) {
+	settle()
+	put(a.Keys, "stale", "1")
+	var seen <-chan string
+	withoutQuorum := func() {
+		waitFor("the age of a missing key", func() bool {
+			_, age, err := a.Keys.GetStale(ctx, "missing")
+			return errors.Is(err, thane.ErrNotFound) && age > 0
+		})
+		entries, age, err := a.Keys.ListStale(ctx, "stale")
+		equal(t, []any{len(entries), age > 0, err}, []any{1, true, nil})
+		_, _, err = a.Store.ListStale(ctx, "stale")
+		check(err)
+		seen, _ = follow(t, func(ctx context.Context, report func(string) error) error {
+			options := thane.WatchOptions{
+				Stale:   true,
+				OnReady: func() { report("ready") },
+				OnAge:   func(age time.Duration) { report(fmt.Sprint("stale: ", age > 0)) },
+			}
+			return a.Keys.WatchWith(ctx, "stale", options, func(change thane.Change) error { return report(string(change.Value)) })
+		})
+		for _, want := range []string{"stale: true", "1", "ready", "stale: true"} {
+			equal(t, receive(t, seen), want)
+		}
+	}
+	b.whileKilled(func() { c.whileKilled(withoutQuorum) })
+	receiveUntil(t, seen, func(event string) bool { return event == "stale: false" })
+	a.whileKilled(func() { receiveUntil(t, seen, func(event string) bool { return event == "stale: true" }) })
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 )
 
 // The classes of errors, for use with [errors.Is].
@@ -15,7 +16,7 @@ var (
 	ErrInDoubt = errors.New("thane: the write may have taken effect")
 	// ErrUnavailable means that the agent is unreachable or overloaded, or that the voters have no quorum. It is safe to retry.
 	ErrUnavailable = errors.New("thane: unavailable")
-	// ErrConflict means that a key has changed, or that a topic exists with other settings.
+	// ErrConflict means that a key has changed, that a lock is held, or that a topic exists with other settings.
 	ErrConflict = errors.New("thane: conflict")
 	// ErrDenied means that the token is missing or invalid, or does not allow the request.
 	ErrDenied = errors.New("thane: denied")
@@ -36,14 +37,20 @@ var classes = map[string]error{
 	"unreachable": ErrUnavailable,
 }
 
+// tooOld is how 0.1.2 rejects the features that have no safe fallback.
+var tooOld = []string{"Unknown parameter 'age'", `unknown action "check"`, `the action "check-lock" does not take "session"`}
+
 // Error is a failed request. It had no effect, unless the error matches [ErrInDoubt].
 type Error struct {
 	// Kind and Code are the stable names in docs/reference/errors.md. Code is empty if the error has none.
 	Kind, Code string
 	Message    string
 
-	class error
-	cause error
+	class  error
+	cause  error
+	status int
+	// age is the age of the replica that lacks a key.
+	age time.Duration
 }
 
 func (e *Error) Error() string { return "thane: " + e.Message }
@@ -98,6 +105,14 @@ func responseError(r request, response *http.Response) *Error {
 		Kind:    firstSet(response.Header.Get("X-Thane-Error"), kindOfStatus(r, response.StatusCode)),
 		Code:    response.Header.Get("X-Thane-Error-Code"),
 		Message: firstSet(strings.TrimSpace(string(text)), response.Status),
+		status:  response.StatusCode,
+		age:     ageOf(response.Header),
+	}
+	for _, prefix := range tooOld {
+		if strings.HasPrefix(err.Message, prefix) {
+			err.Kind = "disabled"
+			err.Message = "the agent is too old for this request; upgrade it: " + err.Message
+		}
 	}
 	return classify(r.method, err)
 }

@@ -103,7 +103,7 @@ func TestPeersKeepWorkingWhileAgentsAreKilled(t *testing.T) {
 	equal(t, strings.Contains(roles, "role: leader role: leader"), false)
 
 	for _, peer := range peers {
-		check(peer.Process.Signal(os.Interrupt))
+		check(peer.Process.Signal(syscall.SIGTERM))
 	}
 	for _, peer := range peers {
 		check(peer.Wait())

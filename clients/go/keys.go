@@ -3,8 +3,10 @@ package thane
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"net/url"
+	"strconv"
 	"time"
 )
 
@@ -37,58 +39,110 @@ func TTL(ttl time.Duration) WriteOption {
 
 // Get reads a key. It fails with [ErrNotFound] if the key does not exist.
 func (k Keys) Get(ctx context.Context, key string) (Entry, error) {
-	path, err := k.path(ctx, key)
-	if err != nil {
-		return Entry{}, err
-	}
-	var document keyDocument
-	err = k.client.call(ctx, request{method: http.MethodGet, path: path}, &document)
-	return document.entry(), err
+	entry, _, err := k.get(ctx, key, nil)
+	return entry, err
+}
+
+// GetStale is like [Keys.Get], but reads the agent's replica, without a quorum. It also returns the time since the replica
+// was last current, or 0 if it is current, even with [ErrNotFound].
+func (k Keys) GetStale(ctx context.Context, key string) (Entry, time.Duration, error) {
+	return k.get(ctx, key, url.Values{"stale": {"true"}})
 }
 
 // List reads all keys with a prefix.
 func (k Keys) List(ctx context.Context, prefix string) ([]Entry, error) {
+	entries, _, err := k.list(ctx, url.Values{"prefix": {prefix}})
+	return entries, err
+}
+
+// ListStale is like [Keys.List], but reads like [Keys.GetStale].
+func (k Keys) ListStale(ctx context.Context, prefix string) ([]Entry, time.Duration, error) {
+	return k.list(ctx, url.Values{"prefix": {prefix}, "stale": {"true"}})
+}
+
+// Put writes a key.
+func (k Keys) Put(ctx context.Context, key string, value []byte, options ...WriteOption) error {
+	_, err := k.write(ctx, http.MethodPut, key, value, options)
+	return err
+}
+
+// Delete deletes a key. Deleting a key that does not exist is not an error.
+func (k Keys) Delete(ctx context.Context, key string, options ...WriteOption) error {
+	_, err := k.write(ctx, http.MethodDelete, key, nil, options)
+	return err
+}
+
+// Remove is like [Keys.Delete], but reports whether this call deleted the key. If the agent is too old to report that, the
+// key is deleted, and the error matches [ErrInDoubt].
+func (k Keys) Remove(ctx context.Context, key string, options ...WriteOption) (bool, error) {
+	header, err := k.write(ctx, http.MethodDelete, key, nil, options)
+	deleted := header.Get("X-Thane-Deleted")
+	if err == nil && deleted == "" {
+		message := "the key is gone, but the agent is too old to report whether it existed; upgrade it"
+		err = &Error{Kind: "in-doubt", Message: message, class: ErrInDoubt}
+	}
+	return deleted == "true", err
+}
+
+// Count adds to a counter, and returns its total on this agent. Only the store has counters.
+func (k Keys) Count(ctx context.Context, key string, by int64) (int64, error) {
 	route, err := k.route(ctx)
 	if err != nil {
-		return nil, err
+		return 0, err
+	} else if route != string(storeSpace) {
+		return 0, invalid("consistent keys have no counters: use Client.Store")
 	}
+	var counted struct{ Counter int64 }
+	query := url.Values{"by": {strconv.FormatInt(by, 10)}}
+	err = k.client.call(ctx, request{method: http.MethodPost, path: route + "/" + url.PathEscape(key), query: query}, &counted)
+	return counted.Counter, err
+}
+
+func (k Keys) get(ctx context.Context, key string, query url.Values) (Entry, time.Duration, error) {
+	var document keyDocument
+	age, err := k.read(ctx, "/"+url.PathEscape(key), query, &document)
+	return document.entry(), age, err
+}
+
+func (k Keys) list(ctx context.Context, query url.Values) ([]Entry, time.Duration, error) {
 	var documents []keyDocument
-	listing := request{method: http.MethodGet, path: route, query: url.Values{"prefix": {prefix}}}
-	if err := k.client.call(ctx, listing, &documents); err != nil {
-		return nil, err
+	age, err := k.read(ctx, "", query, &documents)
+	if err != nil {
+		return nil, 0, err
 	}
 	entries := make([]Entry, len(documents))
 	for i, document := range documents {
 		entries[i] = document.entry()
 	}
-	return entries, nil
+	return entries, age, nil
 }
 
-// Put writes a key.
-func (k Keys) Put(ctx context.Context, key string, value []byte, options ...WriteOption) error {
-	return k.write(ctx, http.MethodPut, key, value, options)
+func (k Keys) read(ctx context.Context, suffix string, query url.Values, result any) (time.Duration, error) {
+	route, err := k.route(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if route == string(storeSpace) {
+		query.Del("stale") // The store always reads its replica.
+	}
+	header, err := k.client.exchange(ctx, request{method: http.MethodGet, path: route + suffix, query: query}, result)
+	var failure *Error
+	if errors.As(err, &failure) {
+		return failure.age, err
+	}
+	return ageOf(header), err
 }
 
-// Delete deletes a key. Deleting a key that does not exist is not an error.
-func (k Keys) Delete(ctx context.Context, key string, options ...WriteOption) error {
-	return k.write(ctx, http.MethodDelete, key, nil, options)
-}
-
-func (k Keys) write(ctx context.Context, method, key string, value []byte, options []WriteOption) error {
+func (k Keys) write(ctx context.Context, method, key string, value []byte, options []WriteOption) (http.Header, error) {
 	query, err := writeQuery(options)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	path, err := k.path(ctx, key)
-	if err != nil {
-		return err
-	}
-	return k.client.call(ctx, request{method: method, path: path, query: query, body: value}, nil)
-}
-
-func (k Keys) path(ctx context.Context, key string) (string, error) {
 	route, err := k.route(ctx)
-	return route + "/" + url.PathEscape(key), err
+	if err != nil {
+		return nil, err
+	}
+	return k.client.exchange(ctx, request{method: method, path: route + "/" + url.PathEscape(key), query: query, body: value}, nil)
 }
 
 func writeQuery(options []WriteOption) (url.Values, error) {
@@ -110,6 +164,7 @@ type keyDocument struct {
 	Base64                []byte
 	Counter, Set, Map     json.RawMessage
 	Gone, Again, Complete bool
+	StaleMs               *int64 `json:"stale_ms"`
 }
 
 func (d keyDocument) entry() Entry {

@@ -30,6 +30,26 @@ type Lock struct {
 // Lock waits in the queue for a lock, and acquires it. The context limits only the wait: the caller must release the lock.
 // If the context ends first, Lock takes up to 5 s more to leave the queue.
 func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	// A waiter keeps its place for 2 s between requests.
+	retry := &backoff{client: c, activity: fmt.Sprintf("the request for the lock %q", name), maximum: time.Second}
+	for {
+		lock, err := c.lock(ctx, name, options, retry)
+		if !isTransient(err) {
+			return lock, err
+		}
+		if err := retry.wait(ctx, err); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// TryLock is like [Client.Lock], but tries once, and fails with [ErrConflict] if the lock is held.
+func (c *Client) TryLock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	return c.lock(ctx, name, options, nil)
+}
+
+// lock acquires a lock with a new session. Without a backoff, it does not wait.
+func (c *Client) lock(ctx context.Context, name string, options LockOptions, retry *backoff) (*Lock, error) {
 	if options.Lease == 0 {
 		options.Lease = 15 * time.Second
 	}
@@ -37,24 +57,22 @@ func (c *Client) Lock(ctx context.Context, name string, options LockOptions) (*L
 		host, _ := os.Hostname()
 		options.Value = fmt.Sprintf("process %d on %s", os.Getpid(), host)
 	}
-	// A waiter keeps its place for 2 s between requests.
-	retry := &backoff{client: c, activity: fmt.Sprintf("the request for the lock %q", name), maximum: time.Second}
-	for {
-		s, err := c.openSession(ctx, name, options.Lease)
-		if err == nil {
-			if err = s.acquire(ctx, options.Value, retry); err == nil {
-				return &Lock{Name: name, Fence: s.heldFence(), session: s}, nil
-			}
-			// An interrupted request may have acquired the lock. If the session cannot be ended, it expires.
-			_ = s.close(context.Background())
-		}
-		if !isTransient(err) {
-			return nil, err
-		}
-		if err := retry.wait(ctx, err); err != nil {
-			return nil, err
-		}
+	s, err := c.openSession(ctx, name, options.Lease)
+	if err != nil {
+		return nil, err
 	}
+	if err := s.acquire(ctx, options.Value, retry); err != nil {
+		// An interrupted request may have acquired the lock. If the session cannot be ended, it expires.
+		_ = s.close(context.Background())
+		return nil, err
+	}
+	return &Lock{Name: name, Fence: s.heldFence(), session: s}, nil
+}
+
+// Transact is like [Client.Transact] with up to 63 edits, but fails with [ErrConflict] unless this lock is still held.
+func (l *Lock) Transact(ctx context.Context, edits ...Edit) (map[string]string, error) {
+	guard := Edit{action: "check-lock", key: l.Name, session: l.session.id}
+	return l.session.client.Transact(ctx, append([]Edit{guard}, edits...)...)
 }
 
 // Context returns a context that is canceled when the lock is lost or released. If renewal fails, a third of the lease
@@ -145,6 +163,9 @@ func (s *session) acquire(ctx context.Context, value string, retry *backoff) err
 		body:    []byte(value),
 		timeout: silenceMax,
 	}
+	if retry == nil {
+		take.query.Set("wait", "0ms")
+	}
 	for {
 		var granted lockDocument
 		switch err := s.client.call(ctx, take, &granted); {
@@ -153,6 +174,8 @@ func (s *session) acquire(ctx context.Context, value string, retry *backoff) err
 		case err == nil:
 			s.hold(granted.Fence)
 			return nil
+		case retry == nil:
+			return err
 		case errors.Is(err, ErrConflict):
 			retry.reset()
 		case isTransient(err):

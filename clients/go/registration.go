@@ -15,6 +15,10 @@ const (
 	ttlMin = time.Second
 	// removeAfter is the time after which the agent removes the critical instance of a process that did not deregister.
 	removeAfter = "10m"
+	// streamInterval is the minimum time between two streams, in case a proxy ends each one immediately.
+	streamInterval = time.Second
+	// streamPause is the time without a stream after the agent has refused one but accepted a heartbeat.
+	streamPause = 30 * time.Second
 )
 
 // Service describes an instance to register. Only the name is required.
@@ -27,8 +31,16 @@ type Service struct {
 	Port    int
 	Tags    []string
 	Meta    map[string]string
-	// TTL is the time after which the instance becomes critical if this process dies: at least 1 s. It defaults to 10 s.
+	// TTL is the time after which the instance becomes critical without a heartbeat: at least 1 s. It defaults to 10 s.
 	TTL time.Duration `json:"-"`
+}
+
+// HealthCheck makes the agent probe an instance three times per TTL.
+type HealthCheck struct {
+	// HTTP is a URL that must return a 2xx status.
+	HTTP string
+	// TCP is a HOST:PORT that must accept connections.
+	TCP string
 }
 
 // Registration is a registered instance. It sends heartbeats, and registers again if the agent has lost it.
@@ -39,8 +51,18 @@ type Registration struct {
 	definition []byte
 	ttl        time.Duration
 	retry      backoff
-	stop       context.CancelFunc
-	stopped    chan struct{}
+	// stop ends the heartbeats after the current one, and abort interrupts that one.
+	stop, abort context.CancelFunc
+	stopped     chan struct{}
+
+	// Until stopped is closed, only the heartbeats use the following fields.
+	owner string
+	// isUnowned is set if an agent without owners, such as 0.1.2, may have registered the instance.
+	isUnowned bool
+	streamDue time.Time
+	// streamEnded is nil while there is no stream.
+	streamEnded <-chan struct{}
+	closeStream context.CancelFunc
 
 	mu             sync.Mutex
 	err            error
@@ -49,31 +71,51 @@ type Registration struct {
 
 // Register registers a healthy instance, and keeps it registered. It retries while the agent is unavailable. The context
 // limits only that wait: the caller must deregister the instance.
+//
+// The instance becomes critical as soon as this process dies, or after its TTL if the process hangs or the agent is remote.
+// The newest registration owns the ID.
 func (s Services) Register(ctx context.Context, service Service) (*Registration, error) {
+	return s.RegisterWithCheck(ctx, service, HealthCheck{})
+}
+
+// RegisterWithCheck is like [Services.Register], but the instance is healthy only while it also passes a check.
+func (s Services) RegisterWithCheck(ctx context.Context, service Service, check HealthCheck) (*Registration, error) {
 	if service.TTL == 0 {
 		service.TTL = 10 * time.Second
 	} else if service.TTL < ttlMin {
 		return nil, invalid(fmt.Sprintf("the TTL is %v, but must be at least %v", service.TTL, ttlMin))
 	}
 	service.ID = firstSet(service.ID, fmt.Sprintf("%s:%d", service.Name, service.Port))
-	type check struct{ TTL, Status, DeregisterCriticalServiceAfter string }
+	id := "service:" + service.ID
+	checks := []map[string]string{
+		{"CheckID": id, "TTL": formatDuration(service.TTL), "Status": "passing", "DeregisterCriticalServiceAfter": removeAfter},
+	}
+	interval := formatDuration(service.TTL / 3)
+	if check.HTTP != "" {
+		checks = append(checks, map[string]string{"CheckID": id + ":http", "HTTP": check.HTTP, "Interval": interval})
+	}
+	if check.TCP != "" {
+		checks = append(checks, map[string]string{"CheckID": id + ":tcp", "TCP": check.TCP, "Interval": interval})
+	}
 	definition, err := json.Marshal(struct {
 		Service
-		Check check
-	}{service, check{formatDuration(service.TTL), "passing", removeAfter}})
+		Checks []map[string]string
+	}{service, checks})
 	if err != nil {
 		return nil, err
 	}
 
 	r := &Registration{ID: service.ID, client: s.client, definition: definition, ttl: service.TTL, stopped: make(chan struct{})}
 	activity := fmt.Sprintf("the registration of %q", r.ID)
-	r.retry = backoff{client: s.client, activity: activity, maximum: shorter(r.ttl/3, reconnectDelayMax)}
+	r.retry = backoff{client: s.client, activity: activity, maximum: shorter(r.ttl/3, time.Second)}
 	if err := r.start(ctx); err != nil {
 		return nil, err
 	}
-	running, stop := context.WithCancel(context.Background())
+	running, abort := context.WithCancel(context.Background())
+	wanted, stop := context.WithCancel(running)
+	r.abort = abort
 	r.stop = stop
-	go r.keepAlive(running)
+	go r.keepAlive(running, wanted)
 	return r, nil
 }
 
@@ -84,10 +126,17 @@ func (r *Registration) Err() error {
 	return r.err
 }
 
-// Deregister removes the instance. It retries for up to 5 s. After an error, the instance becomes critical when its TTL
-// expires. Later calls do nothing.
+// Deregister removes the instance, unless a newer registration has taken over its ID. It waits up to 5 s for a pending
+// heartbeat, and retries for up to 5 s. After an error, the instance becomes critical. Later calls do nothing.
 func (r *Registration) Deregister(ctx context.Context) error {
 	r.stop()
+	// An interrupted heartbeat could arrive after the removal, and register the instance again.
+	select {
+	case <-r.stopped:
+	case <-ctx.Done():
+	case <-time.After(shorter(r.ttl, cleanUpMax)):
+	}
+	r.abort()
 	<-r.stopped
 	r.mu.Lock()
 	isRepeated := r.isDeregistered
@@ -96,32 +145,30 @@ func (r *Registration) Deregister(ctx context.Context) error {
 	if isRepeated {
 		return nil
 	}
+	if r.closeStream != nil {
+		defer r.closeStream()
+	}
 	return r.remove(ctx)
 }
 
 func (r *Registration) start(ctx context.Context) error {
-	// Unless a request may have taken effect, the ID may belong to another process.
-	isInDoubt := false
 	for {
-		err := r.register(ctx)
+		err := r.beat(ctx, silenceMax, r.registerUnowned)
 		if err == nil {
 			return nil
 		}
-		isInDoubt = isInDoubt || errors.Is(err, ErrInDoubt)
 		if isTransient(err) {
 			err = r.retry.wait(ctx, err)
 		}
 		if err != nil {
-			if isInDoubt {
-				// If this fails too, the TTL expires.
-				_ = r.remove(context.Background())
-			}
+			// If this fails too, the TTL expires.
+			_ = r.remove(context.Background())
 			return err
 		}
 	}
 }
 
-func (r *Registration) keepAlive(ctx context.Context) {
+func (r *Registration) keepAlive(ctx, wanted context.Context) {
 	defer close(r.stopped)
 	for err := error(nil); ; {
 		delay := r.ttl / 3
@@ -130,11 +177,16 @@ func (r *Registration) keepAlive(ctx context.Context) {
 		} else {
 			// Even a denial can pass: an agent that has lost its disk learns the tokens again.
 			delay = r.retry.next(err)
+			r.streamDue = time.Time{}
 		}
-		if sleep(ctx, delay) != nil {
+		select {
+		case <-wanted.Done():
 			return
+		case <-r.streamEnded:
+			r.streamEnded = nil
+		case <-time.After(delay):
 		}
-		if err = r.beat(ctx); ctx.Err() != nil {
+		if err = r.beat(ctx, r.ttl, r.beatUnowned); wanted.Err() != nil {
 			return
 		}
 		r.mu.Lock()
@@ -143,27 +195,100 @@ func (r *Registration) keepAlive(ctx context.Context) {
 	}
 }
 
-func (r *Registration) beat(ctx context.Context) error {
-	path := "/v1/agent/check/pass/service:" + url.PathEscape(r.ID)
-	err := r.client.call(ctx, request{method: http.MethodPut, path: path, timeout: r.ttl}, nil)
-	if errors.Is(err, ErrNotFound) {
-		r.client.logf("thane: the agent has lost the service %q; registering it again", r.ID)
-		return r.register(ctx)
+// beat registers the instance or renews it, and opens a stream if there is none. The fallback is for agents without owners.
+func (r *Registration) beat(ctx context.Context, timeout time.Duration, fallback func(context.Context) error) error {
+	beat := request{method: http.MethodPut, path: "registrations", body: r.definition, timeout: timeout}
+	if r.owner != "" {
+		beat.query = url.Values{"owner": {r.owner}}
 	}
-	return err
+	needsStream := r.streamEnded == nil && time.Now().After(r.streamDue)
+	if needsStream && ctx.Err() == nil && r.openStream(ctx, beat) {
+		return nil
+	}
+
+	var granted struct{ Owner string }
+	var failure *Error
+	err := r.client.call(ctx, beat, &granted)
+	if errors.As(err, &failure) && failure.status == http.StatusNotFound {
+		err = fallback(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	r.owner = granted.Owner
+	if needsStream {
+		r.streamDue = time.Now().Add(streamPause)
+	}
+	return nil
 }
 
-func (r *Registration) register(ctx context.Context) error {
-	return r.client.call(ctx, request{
+// openStream sends a heartbeat that stays open, and reports whether it succeeded. The context limits only the opening.
+func (r *Registration) openStream(ctx context.Context, beat request) bool {
+	streaming, cancel := context.WithCancel(context.Background())
+	owners := make(chan string, 1)
+	go func() {
+		defer cancel()
+		events, err := r.client.openStream(streaming, beat)
+		if err != nil {
+			return
+		}
+		defer events.close()
+		var granted struct{ Owner string }
+		if err = events.next(&granted); err == nil {
+			owners <- granted.Owner
+		}
+		for err == nil {
+			err = events.next(new(struct{}))
+		}
+	}()
+
+	select {
+	case r.owner = <-owners:
+		r.streamDue = time.Now().Add(streamInterval)
+		r.streamEnded = streaming.Done()
+		r.closeStream = cancel
+		return true
+	case <-streaming.Done():
+	case <-ctx.Done():
+	case <-time.After(r.ttl / 3):
+	}
+	cancel()
+	return false
+}
+
+func (r *Registration) registerUnowned(ctx context.Context) error {
+	err := r.client.call(ctx, request{
 		method:  http.MethodPut,
 		path:    "/v1/agent/service/register",
 		query:   url.Values{"replace-existing-checks": {"true"}},
 		body:    r.definition,
 		timeout: silenceMax,
 	}, nil)
+	// Unless a request may have taken effect, the ID may belong to another process.
+	r.isUnowned = r.isUnowned || err == nil || errors.Is(err, ErrInDoubt)
+	return err
+}
+
+func (r *Registration) beatUnowned(ctx context.Context) error {
+	r.isUnowned = true
+	path := "/v1/agent/check/pass/service:" + url.PathEscape(r.ID)
+	err := r.client.call(ctx, request{method: http.MethodPut, path: path, timeout: r.ttl}, nil)
+	if errors.Is(err, ErrNotFound) {
+		r.client.logf("thane: the agent has lost the service %q; registering it again", r.ID)
+		return r.registerUnowned(ctx)
+	}
+	return err
 }
 
 func (r *Registration) remove(ctx context.Context) error {
-	removal := request{method: http.MethodPut, path: "/v1/agent/service/deregister/" + url.PathEscape(r.ID)}
+	var removal request
+	switch id := url.PathEscape(r.ID); {
+	case r.owner != "":
+		removal = request{method: http.MethodDelete, path: "registrations/" + id, query: url.Values{"owner": {r.owner}}}
+	case r.isUnowned:
+		removal = request{method: http.MethodPut, path: "/v1/agent/service/deregister/" + id}
+	default:
+		return nil
+	}
 	return r.client.cleanUp(ctx, fmt.Sprintf("the deregistration of %q", r.ID), removal, r.ttl)
 }

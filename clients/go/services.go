@@ -6,10 +6,18 @@ import (
 	"net/http"
 	"net/url"
 	"sort"
+	"sync/atomic"
+	"time"
 )
 
-// Services registers and finds services, through the agent's Consul API.
-type Services struct{ client *Client }
+// warningInterval is the minimum time between two warnings about hidden instances.
+const warningInterval = time.Minute
+
+// Services registers and finds services.
+type Services struct {
+	client    *Client
+	hasWarned *atomic.Bool
+}
 
 // Instance is a healthy instance of a service.
 type Instance struct {
@@ -25,6 +33,7 @@ type Instance struct {
 }
 
 // Lookup lists the instances that pass all their checks and have all these tags, sorted by member and ID.
+// It fails with [ErrDenied] if the token may read none of them, and logs a warning if it may read only some.
 func (s Services) Lookup(ctx context.Context, name string, tags ...string) ([]Instance, error) {
 	instances, _, err := s.query(ctx, name, tags, "")
 	return instances, err
@@ -70,6 +79,16 @@ func (s Services) query(ctx context.Context, name string, tags []string, index s
 	header, err := s.client.exchange(ctx, request{method: http.MethodGet, path: path, query: query}, &entries)
 	if err != nil {
 		return nil, "", err
+	}
+	if header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" {
+		problem := fmt.Sprintf("instances of %q are hidden: the token needs read access to the service and their nodes", name)
+		if len(entries) == 0 {
+			return nil, "", &Error{Kind: "denied", Message: "all " + problem, class: ErrDenied}
+		}
+		if !s.hasWarned.Swap(true) {
+			s.client.logf("thane: some %s", problem)
+			time.AfterFunc(warningInterval, func() { s.hasWarned.Store(false) })
+		}
 	}
 
 	instances := make([]Instance, len(entries))

@@ -4,9 +4,14 @@ package thane_test
 
 import (
 	"context"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,4 +79,87 @@ func TestARegistrationWaitsForItsAgentAndReturnsAfterARestart(t *testing.T) {
 		return len(instances) == 1 && instances[0].ID == registration.ID
 	})
 	check(registration.Deregister(ctx))
+}
+
+func TestTheNewestRegistrationOwnsTheID(t *testing.T) {
+	register := func(tag string) *thane.Registration {
+		return must(dev.Services.Register(ctx, thane.Service{Name: "owned", Tags: []string{tag}, TTL: longLease}))
+	}
+	old := register("old")
+	current := register("new")
+	check(old.Deregister(ctx))
+	check(register("rolled-back").Deregister(ctx))
+	equal(t, lookup(dev, "owned")[0].Tags, []string{"new"})
+	check(current.Deregister(ctx))
+	equal(t, len(lookup(dev, "owned")), 0)
+}
+
+// refusing returns a proxy for the -dev agent, and its client. It responds with a status to the requests that match.
+func refusing(t *testing.T, status int, matches func(*http.Request) bool) (*httptest.Server, *thane.Client) {
+	proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(dev.url())))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if matches(r) {
+			w.WriteHeader(status)
+		} else {
+			proxy.ServeHTTP(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	return server, must(thane.New(thane.Config{Address: server.URL}))
+}
+
+func TestAnInstanceIsCriticalWhileItsStreamIsClosed(t *testing.T) {
+	var isCut atomic.Bool
+	proxy, client := refusing(t, http.StatusBadGateway, func(*http.Request) bool { return isCut.Load() })
+	registration := must(client.Services.Register(ctx, thane.Service{Name: "cut", TTL: longLease}))
+	defer registration.Deregister(ctx)
+	for round := 0; round < 2; round++ {
+		isCut.Store(true)
+		proxy.CloseClientConnections()
+		waitFor("no instance", func() bool { return registration.Err() != nil && len(lookup(dev, "cut")) == 0 })
+		isCut.Store(false)
+		waitFor("the instance", func() bool { return registration.Err() == nil && len(lookup(dev, "cut")) == 1 })
+	}
+}
+
+func TestARegistrationWorksWithoutStreamsAndWithoutOwners(t *testing.T) {
+	_, full := refusing(t, http.StatusServiceUnavailable, func(r *http.Request) bool { return r.Header.Get("Accept") == "text/event-stream" })
+	_, older := refusing(t, http.StatusNotFound, func(r *http.Request) bool { return strings.Contains(r.URL.Path, "registrations") })
+	for _, client := range []*thane.Client{full, older} {
+		registration := must(client.Services.Register(ctx, thane.Service{Name: "plain", TTL: time.Second}))
+		must(dev.run("services", "deregister", registration.ID))
+		waitFor("a heartbeat", func() bool { return len(lookup(dev, "plain")) == 1 })
+		check(registration.Deregister(ctx))
+		equal(t, len(lookup(dev, "plain")), 0)
+	}
+}
+
+func TestAnInstanceMustPassItsProbes(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	for port, probe := range []thane.HealthCheck{{HTTP: server.URL}, {TCP: server.Listener.Addr().String()}} {
+		service := thane.Service{Name: "probed", Port: port, TTL: 3 * time.Second}
+		defer must(dev.Services.RegisterWithCheck(ctx, service, probe)).Deregister(ctx)
+	}
+	waitFor("passing probes", func() bool { return len(lookup(dev, "probed")) == 2 })
+	server.Close()
+	waitFor("failed probes", func() bool { return len(lookup(dev, "probed")) == 0 })
+}
+
+func TestHiddenInstancesAreReported(t *testing.T) {
+	settle()
+	config := a.config(createToken("hidden", `node "a" { policy = "read" }`+"\n"+`service "hidden" { policy = "read" }`, a))
+	warnings := 0
+	config.Logf = func(string, ...any) { warnings++ }
+	services := must(thane.New(config)).Services
+	defer must(b.Services.Register(ctx, thane.Service{Name: "hidden"})).Deregister(ctx)
+	waitFor("the instance", func() bool { return len(lookup(a, "hidden")) == 1 })
+	for _, name := range []string{"hidden", "other"} {
+		_, err := services.Lookup(ctx, name)
+		failsWith(t, err, thane.ErrDenied)
+	}
+
+	defer must(a.Services.Register(ctx, thane.Service{Name: "hidden"})).Deregister(ctx)
+	must(services.Lookup(ctx, "hidden"))
+	equal(t, len(must(services.Lookup(ctx, "hidden"))), 1)
+	equal(t, warnings, 1)
 }

@@ -6,11 +6,11 @@ import (
 	"net/http"
 )
 
-// Edit is one step of a transaction. Create it with [Put], [Delete] or [DeleteTree].
+// Edit is one step of a transaction. Create it with [Put], [Delete], [DeleteTree] or [Check].
 type Edit struct {
-	action, key string
-	value       []byte
-	options     []WriteOption
+	action, key, session string
+	value                []byte
+	options              []WriteOption
 }
 
 // Put returns an edit that writes a key. It accepts [IfVersion].
@@ -26,14 +26,20 @@ func Delete(key string, options ...WriteOption) Edit {
 // DeleteTree returns an edit that deletes all keys with a prefix.
 func DeleteTree(prefix string) Edit { return Edit{action: "delete-tree", key: prefix} }
 
+// Check returns an edit that only requires a key to have a version. The version of a missing key is "0".
+func Check(key, version string) Edit {
+	return Edit{action: "check", key: key, options: []WriteOption{IfVersion(version)}}
+}
+
 // Transact applies up to 64 edits to the consistent keys, all or none, and returns the new version of each written key.
 // It fails with [ErrConflict] if a key does not have the version that its edit expects.
 func (c *Client) Transact(ctx context.Context, edits ...Edit) (map[string]string, error) {
 	type document struct {
-		Action string `json:"action"`
-		Key    string `json:"key"`
-		Base64 []byte `json:"base64,omitempty"`
-		CAS    string `json:"cas,omitempty"`
+		Action  string `json:"action"`
+		Key     string `json:"key"`
+		Base64  []byte `json:"base64,omitempty"`
+		CAS     string `json:"cas,omitempty"`
+		Session string `json:"session,omitempty"`
 	}
 	documents := make([]document, len(edits))
 	for i, edit := range edits {
@@ -44,7 +50,7 @@ func (c *Client) Transact(ctx context.Context, edits ...Edit) (map[string]string
 		if query.Has("ttl") {
 			return nil, invalid("consistent keys cannot expire: remove the TTL")
 		}
-		documents[i] = document{edit.action, edit.key, edit.value, query.Get("cas")}
+		documents[i] = document{edit.action, edit.key, edit.value, query.Get("cas"), edit.session}
 	}
 	body, err := json.Marshal(documents)
 	if err != nil {

@@ -148,6 +148,10 @@ func (c *Client) send(ctx context.Context, r request, accept string) (*http.Resp
 	if r.isJSON {
 		outgoing.Header.Set("Content-Type", "application/json")
 	}
+	if r.isConsul() {
+		// Consul's routes would otherwise return an empty list for what the token may not read.
+		outgoing.Header.Set("X-Thane-Strict-Access", "true")
+	}
 	if r.upgrade != "" {
 		outgoing.Header.Set("Connection", "Upgrade")
 		outgoing.Header.Set("Upgrade", r.upgrade)
@@ -184,11 +188,15 @@ type events struct {
 }
 
 func (c *Client) stream(ctx context.Context, path string, query url.Values) (*events, error) {
+	return c.openStream(ctx, request{method: http.MethodGet, path: path, query: query})
+}
+
+func (c *Client) openStream(ctx context.Context, r request) (*events, error) {
 	const contentType = "text/event-stream"
 	ctx, cancel := context.WithCancel(ctx)
 	silence := time.AfterFunc(silenceMax, cancel)
 	defer silence.Stop()
-	response, err := c.send(ctx, request{method: http.MethodGet, path: path, query: query}, contentType)
+	response, err := c.send(ctx, r, contentType)
 	if err != nil {
 		cancel()
 		return nil, err
@@ -200,7 +208,7 @@ func (c *Client) stream(ctx context.Context, path string, query url.Values) (*ev
 	}
 	if !strings.HasPrefix(response.Header.Get("Content-Type"), contentType) {
 		e.close()
-		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", path)}
+		return nil, &Error{Kind: "disabled", Message: fmt.Sprintf("the agent cannot stream %q; upgrade it", r.path)}
 	}
 	return e, nil
 }
@@ -226,4 +234,10 @@ func (e *events) next(document any) error {
 
 func formatDuration(d time.Duration) string {
 	return fmt.Sprintf("%dms", d.Milliseconds())
+}
+
+// ageOf returns the age of a response's data. A current replica omits the header.
+func ageOf(header http.Header) time.Duration {
+	age, _ := time.ParseDuration(header.Get("X-Thane-Stale-Ms") + "ms")
+	return age
 }

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net/url"
 	"strconv"
+	"time"
 )
 
 // Change is the new state of a watched key. If the key was deleted, the entry has no value and no version.
@@ -21,34 +22,33 @@ type Change struct {
 //
 // Watch returns when the context ends, when handle returns an error, or on a permanent error such as [ErrDenied].
 func (k Keys) Watch(ctx context.Context, prefix string, handle func(Change) error) error {
-	seen := watcher{known: map[string]fingerprint{}}
+	return k.WatchWith(ctx, prefix, WatchOptions{}, handle)
+}
+
+// WatchOptions holds the optional settings of a watch. The callbacks run on the handler's goroutine.
+type WatchOptions struct {
+	// Stale makes the watch work without a quorum.
+	Stale bool
+	// OnReady is called once, after the initial keys.
+	OnReady func()
+	// OnAge, which requires consistent keys, receives the age of the data: at the start, repeatedly while the agent is stale
+	// or down, and 0 when it is current again.
+	OnAge func(time.Duration)
+}
+
+// WatchWith is like [Keys.Watch], but takes options.
+func (k Keys) WatchWith(ctx context.Context, prefix string, options WatchOptions, handle func(Change) error) error {
+	w := watcher{WatchOptions: options, known: map[string]fingerprint{}}
 	return watch(ctx, k.client, strconv.Quote(prefix), handle, func(retry *backoff, emit func(Change) error) error {
-		route, err := k.route(ctx)
-		if err != nil {
-			return err
-		}
-		events, err := k.client.stream(ctx, route, url.Values{"prefix": {prefix}})
-		if err != nil {
-			return err
-		}
-		defer events.close()
-		seen.handle = emit
-		seen.beginListing()
-		for {
-			var document keyDocument
-			if err := events.next(&document); err != nil {
-				return err
+		w.handle = emit
+		err := w.follow(ctx, k, prefix, retry)
+		if w.hasAge && ctx.Err() == nil && errors.Is(err, ErrUnavailable) {
+			if w.staleSince.IsZero() {
+				w.staleSince = time.Now()
 			}
-			if document.Complete {
-				if len(seen.unlisted) > 0 && events.isStale {
-					return unavailable("keys may be missing", errors.New("the agent is stale"))
-				}
-				retry.reset()
-			}
-			if err := seen.apply(document); err != nil {
-				return err
-			}
+			w.OnAge(time.Since(w.staleSince))
 		}
+		return err
 	})
 }
 
@@ -96,11 +96,54 @@ type fingerprint struct {
 
 // watcher turns repeated listings into changes.
 type watcher struct {
-	known map[string]fingerprint
+	WatchOptions
+	hasAge     bool
+	staleSince time.Time
+	known      map[string]fingerprint
 	// unlisted holds the known keys that the current listing has not included yet. The agent does not report what was
 	// deleted before a listing.
 	unlisted map[string]bool
 	handle   func(Change) error
+}
+
+func (w *watcher) follow(ctx context.Context, k Keys, prefix string, retry *backoff) error {
+	route, err := k.route(ctx)
+	if err != nil {
+		return err
+	}
+	isStore := route == string(storeSpace)
+	query := url.Values{"prefix": {prefix}}
+	if w.Stale && !isStore {
+		query.Set("stale", "true")
+	}
+	if w.OnAge != nil {
+		if isStore {
+			return invalid("a watch of the store cannot report its age: use Client.Consistent")
+		}
+		query.Set("age", "true")
+	}
+
+	events, err := k.client.stream(ctx, route, query)
+	if err != nil {
+		return err
+	}
+	defer events.close()
+	w.beginListing()
+	for {
+		var document keyDocument
+		if err := events.next(&document); err != nil {
+			return err
+		}
+		if document.Complete {
+			if len(w.unlisted) > 0 && events.isStale && isStore {
+				return unavailable("keys may be missing", errors.New("the agent is stale"))
+			}
+			retry.reset()
+		}
+		if err := w.apply(document); err != nil {
+			return err
+		}
+	}
 }
 
 func (w *watcher) beginListing() {
@@ -120,6 +163,18 @@ func (w *watcher) apply(document keyDocument) error {
 				return err
 			}
 		}
+		if w.OnReady != nil {
+			w.OnReady()
+			w.OnReady = nil
+		}
+	case document.StaleMs != nil && w.OnAge != nil:
+		age := time.Duration(*document.StaleMs) * time.Millisecond
+		w.hasAge = true
+		w.staleSince = time.Time{}
+		if age > 0 {
+			w.staleSince = time.Now().Add(-age)
+		}
+		w.OnAge(age)
 	case document.Gone:
 		return w.remove(document.Key)
 	case document.Key != "":

@@ -1,6 +1,7 @@
 """Registers itself, finds its peers, elects a leader and follows a key. Run several: python peer.py PORT"""
 
 import asyncio
+import signal
 import sys
 from contextlib import suppress
 
@@ -30,10 +31,23 @@ async def campaign(thane: Client, port: str) -> None:
             print(f"{port} role: follower", flush=True)
 
 
-async def main(port: str) -> None:
+async def run(port: str) -> None:
     async with Client() as thane, thane.services.register("peer", port=int(port)):
-        await asyncio.gather(*(task(thane, port) for task in [find_peers, follow_key, follow_leader, campaign]))
+        tasks = [asyncio.create_task(task(thane, port)) for task in [find_peers, follow_key, follow_leader, campaign]]
+        try:
+            await next(asyncio.as_completed(tasks))  # A task ends only with a permanent error.
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)  # Lets the leader release its lock.
 
 
-with suppress(KeyboardInterrupt):
-    asyncio.run(main(sys.argv[1]))
+async def main(port: str) -> None:
+    running = asyncio.create_task(run(port))
+    for number in [signal.SIGINT, signal.SIGTERM]:
+        asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+    with suppress(asyncio.CancelledError):
+        await running
+
+
+asyncio.run(main(sys.argv[1]))

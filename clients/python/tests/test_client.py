@@ -4,12 +4,14 @@ import itertools
 import logging
 import re
 import shutil
-import signal
+import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import Any
 from unittest import mock
 
 from cluster import (
@@ -36,6 +38,8 @@ from cluster import (
 
 from thane import (
     Change,
+    Check,
+    Client,
     ClosedError,
     ConflictError,
     Delete,
@@ -49,6 +53,7 @@ from thane import (
     Message,
     NotFoundError,
     Put,
+    Registration,
     ThaneError,
     UnavailableError,
 )
@@ -193,13 +198,7 @@ class Examples(ClusterTest):
         for port, agent in agents.items():
             command = [sys.executable, str(REPOSITORY / "clients/python/examples/peer.py"), port]
             with output.open("ab") as file:
-                peers[port] = subprocess.Popen(
-                    command,
-                    env=agent.environment(token),
-                    stdout=file,
-                    stderr=file,
-                    preexec_fn=partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
-                )
+                peers[port] = subprocess.Popen(command, env=agent.environment(token), stdout=file, stderr=file)
             self.addCleanup(peers[port].wait)
             self.addCleanup(peers[port].kill)
 
@@ -231,7 +230,7 @@ class Examples(ClusterTest):
         self.assertNotIn(("leader", "leader"), list(itertools.pairwise(roles)), output.read_text())
 
         for peer in peers.values():
-            peer.send_signal(signal.SIGINT)
+            peer.terminate()
         self.assertEqual([peer.wait(PATIENCE) for peer in peers.values()], [0] * 3, output.read_text())
         for agent in cluster.agents:
             self.assertNotIn("peer:", agent.run("checks"))
@@ -273,10 +272,103 @@ class Services(ClusterTest):
             take_until(watch, bool)
             wait_for("a successful heartbeat", lambda: not registration.error)
 
-            # A process that dies leaves an instance without heartbeats, which started later than ours.
-            program = "import os, thane; thane.Client().services.register('web', port=1, ttl=1); os._exit(0)"
-            subprocess.run([sys.executable, "-c", program], env=agent.environment(), check=True, timeout=PATIENCE)
+            # This instance has the same TTL and starts later, but has no heartbeats.
+            file = agent.directory / "silent.json"
+            file.write_text('{"service": {"name": "web", "check": {"ttl": "1s", "status": "passing"}}}')
+            agent.run("services", "register", str(file))
             wait_for("the TTL", lambda: [instance.id for instance in services.lookup("web")] == [registration.id])
+
+    def test_the_newest_registration_owns_the_id(self) -> None:
+        def register(tag: str) -> Registration:
+            return dev.client.services.register("owned", tags=[tag], tcp=dev.http, ttl=LONG_LEASE)
+
+        def tags() -> list[str]:
+            return [instance.tags[0] for instance in dev.client.services.lookup("owned")]
+
+        with register("old"):
+            wait_for("the first probe", tags)
+            new = register("new")
+        self.assertEqual(tags(), ["new"])
+        with new:
+            register("rolled-back").deregister()
+            self.assertEqual(tags(), ["new"])
+        self.assertEqual(tags(), [])
+
+    def test_a_killed_process_leaves_although_its_child_lives_and_its_agent_has_restarted(self) -> None:
+        program = """if True:
+            import os, sys, thane, time
+            registration = thane.Client().services.register("killed", ttl=600)
+            while not registration.error:
+                time.sleep(0.01)
+            print(flush=True)
+            while registration.error:
+                time.sleep(0.01)
+            if os.fork() == 0:
+                print(flush=True)
+            sys.stdin.read()
+        """
+        pipe = subprocess.PIPE
+        with subprocess.Popen([sys.executable, "-c", program], env=b.environment(), stdin=pipe, stdout=pipe) as parent:
+            try:
+                assert parent.stdout
+                wait_for("the instance", lambda: a.client.services.lookup("killed"))
+                with b.killed():
+                    take(parent.stdout).result()
+                take(parent.stdout).result()
+                wait_for("the instance", lambda: b.client.services.lookup("killed"))
+            finally:
+                parent.kill()
+            wait_for("no instance", lambda: not b.client.services.lookup("killed"))
+
+    def test_a_slow_heartbeat_does_not_undo_a_deregistration(self) -> None:
+        call = Transport.call
+        is_beating = threading.Event()
+        methods = []
+
+        async def slow(transport: Transport, method: str, *args: Any, **options: Any) -> Any:
+            if method == "PUT":
+                is_beating.set()
+                time.sleep(0.2)
+            methods.append(method)
+            return await call(transport, method, *args, **options)
+
+        registration = dev.client.services.register("slow", ttl=3)
+        with mock.patch.object(Transport, "call", slow), registration:
+            is_beating.wait(PATIENCE)
+        self.assertEqual(methods[-2:], ["PUT", "DELETE"])
+
+    def test_a_registration_works_without_streams_and_without_owners(self) -> None:
+        request = Transport._request
+
+        def older(transport: Transport, method: str, path: str, *rest: Any) -> object:
+            return request(transport, method, path.replace("registrations", "unknown-route"), *rest)
+
+        for name, replacement in [("stream", mock.Mock(side_effect=UnavailableError("full"))), ("_request", older)]:
+            with mock.patch.object(Transport, name, replacement), dev.client.services.register("plain", ttl=1):
+                dev.run("services", "deregister", "plain:0")
+                wait_for("a heartbeat", lambda: dev.client.services.lookup("plain"))
+            self.assertNotIn("plain:0", dev.run("checks"))
+
+    def test_an_instance_must_pass_its_probes(self) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            tcp = f"127.0.0.1:{listener.getsockname()[1]}"
+            with dev.client.services.register("probed", ttl=3, tcp=tcp, http=f"{dev.url}/v1/status/leader"):
+                wait_for("passing probes", lambda: dev.client.services.lookup("probed"))
+                listener.close()
+                wait_for("a failed probe", lambda: not dev.client.services.lookup("probed"))
+
+    def test_hidden_instances_are_reported(self) -> None:
+        rules = 'node "a" { policy = "read" }\nservice "hidden" { policy = "read" }'
+        services = a.connect(cluster.create_token("hidden", rules)).services
+        self.assertEqual(services.lookup("hidden"), [])
+        self.assertRaises(DeniedError, services.lookup, "other")
+        self.assertRaises(DeniedError, Client(a.unix).services.lookup, "hidden")
+        with b.client.services.register("hidden"):
+            wait_for("the instance", lambda: a.client.services.lookup("hidden"))
+            self.assertRaises(DeniedError, take(services.watch("hidden")).result)
+            with a.client.services.register("hidden"), self.assertLogs("thane") as logged:
+                self.assertEqual([len(services.lookup("hidden")) for _ in range(2)], [1, 1])
+            self.assertEqual("".join(logged.output).count("are hidden"), 1)
 
 
 class Keys(ClusterTest):
@@ -327,9 +419,12 @@ class Keys(ClusterTest):
             self.assertEqual([entry.value for entry in before], [b"\xff", b"", b"3"])
 
             stale_edits: list[Edit] = [Put("t/a", "new", cas="0"), Delete("t/a", cas="1")]
+            stale_edits += [Check("t/a", "0"), Check("t/missing", versions["t/a"])]
             for stale in stale_edits:
                 self.assertRaises(ConflictError, retry, partial(client.transact, [Delete("t/b"), stale]))
             self.assertEqual(retry(partial(client.consistent.list, "t/")), before)
+            checks = [Check("t/a", versions["t/a"]), Check("t/missing", "0")]
+            self.assertEqual(retry(partial(client.transact, checks)), {})
             retry(partial(client.transact, [Delete("t/a", cas=versions["t/a"]), DeleteTree("t/tree/")]))
             self.assertEqual([entry.key for entry in retry(partial(client.consistent.list, "t/"))], ["t/b"])
 
@@ -346,11 +441,13 @@ class Keys(ClusterTest):
             self.assertRaises(ValueError, keys.put, key, "new", cas="")
             for invalid in [0, 5, None, [1]]:
                 self.assertRaises(TypeError, keys.put, key, invalid)
-            retry(partial(keys.delete, key, cas=entry.version))
+            self.assertIs(retry(partial(keys.delete, key, cas=entry.version)), True)
+            self.assertIs(retry(partial(keys.delete, key)), False)
             self.assertIsNone(retry(partial(keys.get, key)))
 
     def test_counters_are_json_and_keys_expire(self) -> None:
-        a.run("kv", "count", "-store", "-by=2", "visits")
+        self.assertEqual([a.client.store.count("visits", by) for by in [3, -1]], [3, 2])
+        self.assertRaisesRegex(ThaneError, "no counters", a.client.keys.count, "visits")
         self.assertEqual([entry.value for entry in a.client.store.list("visits")], [b"2"])
         a.client.store.put("brief", "1", ttl=0.05)
         wait_for("the key to expire", lambda: a.client.store.get("brief") is None)
@@ -378,6 +475,26 @@ class Keys(ClusterTest):
             retry(partial(near.delete, "w/same"))
             self.assertEqual([(change.key, change.value) for change in take(watch).result()], [("w/same", None)])
             watch.close()
+
+    def test_stale_reads_and_watches_need_no_quorum_and_report_their_age(self) -> None:
+        keys = a.client.keys
+        retry(lambda: keys.put("stale", "1"))
+        seen: list[object] = []
+        ages: list[float] = []
+        with keys.watch("stale", stale=True, on_ready=lambda: seen.append("ready"), on_age=ages.append) as watch:
+            with b.killed(), c.killed():
+                wait_for("an age", lambda: keys.list("missing", stale=True).age)
+                entry = keys.get("stale", stale=True)
+                self.assertTrue(entry and entry.age)
+                self.assertEqual(a.client.store.list("stale", stale=True), [])
+                Background(lambda: seen.extend(change.value for change in watch))
+                wait_for("a growing age", lambda: ages and ages[-1] > ages[0] > 0)
+            wait_for("a current replica", lambda: ages[-1] == 0)
+            with a.killed():
+                wait_for("an age without an agent", lambda: ages[-1])
+            retry(lambda: keys.put("stale", "2"))
+            wait_for("the change", lambda: b"2" in seen)
+        self.assertEqual((seen[:2], seen.count("ready")), ([b"1", "ready"], 1))
 
     def test_a_wiped_agent_that_is_cut_off_does_not_make_keys_look_deleted(self) -> None:
         agent = Agent("wiped", cluster.directory, "-data-dir=data")
@@ -480,6 +597,15 @@ class Topics(ClusterTest):
 
 
 class Locks(ClusterTest):
+    def test_a_transaction_applies_only_while_its_lock_is_held(self) -> None:
+        with dev.client.lock("guard", lease=LONG_LEASE) as lock:
+            self.assertEqual(list(lock.transact([Put("guarded", "1")])), ["guarded"])
+            dev.client.consistent.delete("locks/guard")
+            self.assertRaises(ConflictError, lock.transact, [Delete("guarded")])
+        with dev.client.lock("guard"):
+            self.assertRaises(ConflictError, lock.transact, [Delete("guarded")])
+        self.assertTrue(dev.client.consistent.get("guarded"))
+
     def test_the_holder_can_be_read_and_followed(self) -> None:
         for near, far in [(dev, dev), (a, b)]:
             with near.client.watch_holder("seen/by all") as watch:

@@ -8,13 +8,14 @@ import (
 	"os"
 	"os/signal"
 	"strconv"
+	"syscall"
 	"time"
 
 	"thane"
 )
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	port := os.Args[1]
 	report := func(subject string, state any) error {
@@ -25,7 +26,7 @@ func main() {
 	registration := must(client.Services.Register(ctx, thane.Service{Name: "peer", Port: must(strconv.Atoi(port))}))
 	defer registration.Deregister(context.Background())
 
-	// Each task runs until Ctrl-C or a permanent error.
+	// Each task runs until Ctrl-C, SIGTERM or a permanent error.
 	end := func(err error) {
 		if ctx.Err() == nil {
 			log.Fatal(err)

@@ -11,7 +11,7 @@ from ._errors import (
     TLSError,
     UnavailableError,
 )
-from ._keys import Change, Delete, DeleteTree, Edit, Entry, Put
+from ._keys import Change, Check, Delete, DeleteTree, Edit, Entries, Entry, Put
 from ._locks import Holder
 from ._members import Member
 from ._services import Instance
@@ -19,6 +19,7 @@ from ._topics import Gap, Message
 
 __all__ = [
     "Change",
+    "Check",
     "Client",
     "ClosedError",
     "ConflictError",
@@ -26,6 +27,7 @@ __all__ = [
     "DeleteTree",
     "DeniedError",
     "Edit",
+    "Entries",
     "Entry",
     "Gap",
     "Holder",

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
-from . import _client, _keys, _locks, _services, _streams
+from . import _client, _keys, _locks, _registration, _services, _streams
 from ._errors import ClosedError, ThaneError
 from ._runtime import Blocking, complete
 from ._session import Expiry
@@ -107,6 +107,7 @@ class Lock(_Wrapper[_locks.Lock]):
         self.fence = inner.fence
         self.lost = _Lost(inner.lost)
 
+    transact = _request(_locks.Lock.transact)
     release = _request(_locks.Lock.release)
 
     def __enter__(self) -> "Lock":
@@ -116,7 +117,7 @@ class Lock(_Wrapper[_locks.Lock]):
         self.release()
 
 
-class Registration(_Wrapper[_services.Registration]):
+class Registration(_Wrapper[_registration.Registration]):
     """A registered instance. It sends heartbeats, and registers again if the agent has lost it."""
 
     @property
@@ -128,7 +129,7 @@ class Registration(_Wrapper[_services.Registration]):
         """The reason why the latest heartbeat failed, or None if it succeeded."""
         return self._inner.error
 
-    deregister = _request(_services.Registration.deregister)
+    deregister = _request(_registration.Registration.deregister)
 
     def __enter__(self) -> "Registration":
         return self
@@ -152,6 +153,7 @@ class Keys(_Wrapper[_keys.Keys]):
     list = _request(_keys.Keys.list)
     put = _request(_keys.Keys.put)
     delete = _request(_keys.Keys.delete)
+    count = _request(_keys.Keys.count)
     watch = _stream(_keys.Keys.watch)
 
 

@@ -93,7 +93,7 @@ class Client:
     async def transact(self, edits: Iterable[Edit]) -> dict[str, str]:
         """Apply up to 64 edits to the consistent keys, all or none. Return the new version of each written key.
 
-        Raise `ConflictError` if a key does not have the version in its `cas`.
+        Raise `ConflictError` if a key does not have the version that its edit expects.
         """
         return await transact(self._transport, edits)
 

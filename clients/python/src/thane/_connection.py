@@ -3,6 +3,7 @@
 import os
 import socket
 import ssl
+import sys
 import weakref
 from collections import deque
 from collections.abc import Callable
@@ -20,6 +21,18 @@ _HEADERS_MAX = 256
 _IDLE_CONNECTIONS_MAX = 16
 # The agent closes idle connections after 120 s. Closing them first avoids writes that are needlessly in doubt.
 _IDLE_SECONDS_MAX = 60.0
+
+_connections: "weakref.WeakSet[Connection]" = weakref.WeakSet()
+
+
+def _close_inherited() -> None:
+    for connection in _connections:
+        connection.close()
+
+
+if sys.platform != "win32":
+    # A child's copy of a registration's stream would hide the death of its parent from the agent.
+    os.register_at_fork(after_in_child=_close_inherited)
 
 
 class Connection:
@@ -44,6 +57,7 @@ class Connection:
         self._is_chunked = False
         # The unread bytes of the body or of its current chunk, or None if the body ends with the connection.
         self._remaining: int | None = 0
+        _connections.add(self)
 
     async def open(self, settings: Settings) -> None:
         *others, last = await self._resolve(settings)

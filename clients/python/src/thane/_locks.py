@@ -4,11 +4,12 @@ import math
 import os
 import socket
 from base64 import b64decode
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 from ._errors import TRANSIENT, ConflictError, NotFoundError, UnavailableError
+from ._keys import Edit, transact
 from ._runtime import now
 from ._session import Expiry, Session
 from ._transport import LONG_POLL, Backoff, Transport, duration, escape, to_bytes
@@ -38,6 +39,11 @@ class Lock:
         self.name = session.lock
         self.fence = fence
         self.lost = session.lost
+
+    async def transact(self, edits: Iterable[Edit]) -> dict[str, str]:
+        """Like `Client.transact` with up to 63 edits, but raise `ConflictError` unless this lock is still held."""
+        guard = {"action": "check-lock", "key": self.name, "session": self._session.id}
+        return await transact(self._session._transport, edits, guard)
 
     async def release(self) -> None:
         """Release the lock. If the voters cannot be reached, they release it when the lease expires.

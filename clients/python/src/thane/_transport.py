@@ -25,7 +25,7 @@ LONG_POLL = 25.0
 # The agent sends a comment every 15 s, so a stream that is silent for this many seconds is dead.
 SILENCE_MAX = 45.0
 # Maximum number of seconds for releasing a lock or deregistering a service.
-_CLEANUP_MAX = 5.0
+CLEANUP_MAX = 5.0
 
 
 def escape(name: str) -> str:
@@ -107,12 +107,13 @@ class Transport:
         self.pool.put(connection)
         return response
 
-    async def stream(self, path: str, query: Query | None = None) -> "Events":
-        connection = await self._request("GET", path, query or {}, b"", "text/event-stream", self.timeout)
+    async def stream(
+        self, path: str, query: Query | None = None, method: str = "GET", body: bytes = b"", timeout: float = 0.0
+    ) -> "Events":
+        connection = await self._request(method, path, query or {}, body, "text/event-stream", timeout or self.timeout)
         if not connection.headers.get("content-type", "").startswith("text/event-stream"):
             connection.close()
             raise ThaneError(f"the agent at {self.settings.address} cannot stream {path!r}; upgrade it", "disabled")
-        connection.timeout = SILENCE_MAX
         return Events(self, connection)
 
     async def upgrade(self, path: str, query: Query, protocol: str) -> Connection:
@@ -123,13 +124,13 @@ class Transport:
             raise ThaneError(f"the agent at {self.settings.address} did not switch to {protocol}", "invalid")
         return connection
 
-    async def clean_up(self, activity: str, method: str, path: str, lease: float) -> None:
+    async def clean_up(self, activity: str, method: str, path: str, lease: float, query: Query | None = None) -> None:
         """Remove something that would otherwise expire after `lease` seconds. A failure is only logged."""
         backoff = Backoff(activity, maximum=0.5)
-        deadline = now() + min(lease / 3, _CLEANUP_MAX)
+        deadline = now() + min(lease / 3, CLEANUP_MAX)
         while True:
             try:
-                await self.call(method, path, timeout=max(deadline - now(), 0.1))
+                await self.call(method, path, query, timeout=max(deadline - now(), 0.1))
                 return
             except NotFoundError:
                 return
@@ -168,6 +169,9 @@ class Transport:
         headers = {"Host": self.settings.authority, "Accept": accept}
         if isinstance(body, JSONBody):
             headers["Content-Type"] = "application/json"
+        if is_consul:
+            # Consul's routes would otherwise return an empty list for what the token may not read.
+            headers["X-Thane-Strict-Access"] = "true"
         if upgrade:
             headers.update(Connection="Upgrade", Upgrade=upgrade)
         if self.settings.token:
@@ -191,6 +195,7 @@ class Transport:
         error = from_response(
             method, connection.status, message, kind, connection.headers.get("x-thane-error-code", "")
         )
+        error._status = connection.status
         self.pool.put(connection)
         raise error
 
@@ -211,8 +216,14 @@ class Events:
     def __exit__(self, *exception: object) -> None:
         self._connection.close()
 
-    async def next(self) -> Any:
+    def move_to(self, transport: Transport) -> None:
+        """Wait through another transport's runtime from now on."""
+        self._transport = transport
+        self._connection.runtime = transport.runtime
+
+    async def next(self, timeout: float = SILENCE_MAX) -> Any:
         """Return the JSON of the next event. The end of the stream raises `UnavailableError`."""
+        self._connection.timeout = timeout
         with self._transport.failures(self._connection, "GET"):
             # The agent writes each document on one line.
             while not (line := await self._line()).startswith(b"data:"):

@@ -3,7 +3,8 @@
 from ._client import Client
 from ._keys import Keys
 from ._locks import Lock
-from ._services import Registration, Services
+from ._registration import Registration
+from ._services import Services
 from ._streams import Stream
 
 __all__ = ["Client", "Keys", "Lock", "Registration", "Services", "Stream"]
