@@ -106,8 +106,8 @@ class Tutorial(ClusterTest):
         self.shops.pop(victim := self.start(c)).kill()
         wait_for("the killed process to leave", lambda: victim not in listed())
         failures = load.failures()
-        # Waiting for the TTL would cost hundreds.
-        self.assertLess(len(failures), 30)
+        # Each second in discovery would cost about 20.
+        self.assertLess(len(failures), 10)
         self.assertLessEqual(set(failures), {victim})
 
         cluster.leader()
