@@ -209,7 +209,7 @@ fn the_readme_has_the_first_commands_of_the_tutorial() {
         .iter()
         .find(|block| block.starts_with("thane init"))
         .unwrap();
-    assert_eq!(commands.lines().count(), 3);
+    assert_eq!(commands.lines().count(), 6);
     for command in commands.lines().flat_map(|line| line.split(" && ")) {
         assert!(TUTORIAL.contains(command), "{command}");
     }

@@ -245,59 +245,67 @@ fn examples(session: &Session, page: &str) -> Vec<String> {
     here.map(|block| session.here(&block)).collect()
 }
 
+/// The shell and Python examples of a page that registers the service `web` and then breaks it.
+fn walkthrough(session: &Session, name: &str) -> String {
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/python/src");
+    let mut page = page_with_transcripts(name);
+    for code in blocks(&page, "python") {
+        let command = format!("```sh\nPYTHONPATH='{client}' python3 -B <<'EOF'\n{code}EOF\n");
+        page = page.replace(&format!("```python\n{code}"), &command);
+    }
+    let mut script = as_script(&examples(session, &page));
+    // Wait for each result, however busy the machine is.
+    for (command, result) in [
+        ("thane services show web", "passing"),
+        ("thane explain web", "failed a check (still critical)"),
+        ("thane history", "b failed (still down)"),
+    ] {
+        let wait = format!("until {command} | grep '{result}'; do command sleep 0.1; done");
+        script = script.replace(command, &format!("{wait}; {command}"));
+    }
+    script
+}
+
 #[test]
-fn the_readme_starts_a_cluster() {
+fn the_readme_explains_a_failed_service() {
     let mut session = Session::new(1);
-    let examples = examples(&session, &page_with_transcripts("README.md"));
-    assert_eq!(examples.len(), 3, "{examples:?}");
-    // The tutorials that follow need the default ports, so the first agent must be gone.
-    let script = as_script(&examples).replace("> a.log &", "> a.log & a=$!") + "wait $a\n";
-    session.run(&script);
+    let script = walkthrough(&session, "README.md");
+    // The tutorials that follow need the default ports, so the agent must be gone.
+    session.run(&(script.replace("> a.log &", "> a.log & a=$!") + "wait $a\n"));
     let log = session.log();
-    assert!(log.contains("I hold the lock"), "{log}");
-    let is_listed = |name| {
-        log.lines()
-            .any(|line| line.starts_with(&format!("{name}  {}", session.host)))
-    };
-    assert!(is_listed("a") && is_listed("b"), "{log}");
+    for shown in ["0 of 1 instance passing", " 9000\nI hold the lock\n"] {
+        assert!(log.contains(shown), "{shown} is missing from {log}");
+    }
 }
 
 #[test]
 fn the_guide_works_as_printed() {
     let mut session = Session::new(2);
     let pages = [
-        page_with_transcripts("docs/tutorials/getting-started.md"),
         page_with_transcripts("docs/how-to/events-and-handlers.md"),
         page("docs/operations/install.md"),
     ];
-    let examples = examples(&session, &pages.concat());
-    assert_eq!(examples.len(), 9, "{examples:?}");
+    let mut examples = examples(&session, &pages.concat());
+    assert_eq!(examples.len(), 4, "{examples:?}");
+    let agent = "thane agent -bind=$HOST -tag role=web -event-handler query:uptime=uptime";
+    examples.insert(0, format!("{agent} &\nsleep 1"));
     session.run(&as_script(&examples));
 }
 
 #[test]
 fn services_are_found_as_printed() {
     let mut session = Session::new(8);
-    // Wait for the first check result, however busy the machine is.
-    let checked =
-        "until command thane services | grep '1 of 1'; do command sleep 0.1; done\nthane services ";
-    let examples = examples(
-        &session,
-        &page_with_transcripts("docs/tutorials/service-discovery.md"),
-    );
-    let examples: Vec<_> = examples
-        .iter()
-        .map(|example| example.replace("sleep 1\nthane services ", checked))
-        .collect();
-    assert!(examples.len() >= 4, "{examples:?}");
-    session.run(&as_script(&examples));
+    let script = walkthrough(&session, "docs/tutorials/getting-started.md");
+    session.run(&script);
     let log = session.log();
-    assert!(
-        log.contains("\nweb  1 of 1 passing  v1\n") && log.contains(r#""ServiceName":"web""#),
-        "{log}"
-    );
-    let rendered = fs::read_to_string(session.folder.path().join("web.conf")).unwrap();
-    assert_eq!(rendered, format!("server {}:8080;\n", session.host));
+    for shown in [
+        r#""ServiceName":"web""#,
+        "b 8080\n",
+        "Service web: 0 of 1 instance passing.",
+        "b failed (still down), affecting web",
+    ] {
+        assert!(log.contains(shown), "{shown} is missing from {log}");
+    }
 }
 
 #[test]
