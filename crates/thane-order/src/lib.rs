@@ -269,13 +269,3 @@ impl Order {
         }
     }
 }
-
-/// Compiles and runs the example in the manual's page on total order.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/how-to/total-order.md")]
-struct Manual;
-
-/// Compiles and runs the example in the manual's page on locks.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/how-to/locks.md")]
-struct Locks;

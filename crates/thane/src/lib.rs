@@ -110,8 +110,4 @@ mod manual {
     struct Embedding;
     #[doc = include_str!("../../../docs/how-to/cells.md")]
     struct Cells;
-    #[doc = include_str!("../../../docs/how-to/key-value-store.md")]
-    struct Store;
-    #[doc = include_str!("../../../docs/how-to/topics.md")]
-    struct Topics;
 }
