@@ -255,7 +255,7 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
         Kind::Started => (" started", ""),
         Kind::AgentDown => (" was down", "saw nothing"),
         Kind::Stalled => (" stalled", ""),
-        Kind::CutOff => (" lost contact with most members", "cut off"),
+        Kind::CutOff => (" lost contact with most voters or members", "cut off"),
         Kind::Joined => (" joined", ""),
         Kind::Left => (" left", ""),
         Kind::Failed => (" failed", "down"),

@@ -163,6 +163,10 @@ impl Quorum {
     /// Like [`Quorum::find`], but also counts the live members that are `is_lost` as failed.
     pub(crate) fn assuming(cx: &mut LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
         let voters = cx.call(CALLS_LAYER, Layer::voters).unwrap_or_default();
+        Self::among(&voters, cx, is_lost)
+    }
+
+    fn among(voters: &[String], cx: &LayerContext<'_>, is_lost: impl Fn(&str) -> bool) -> Self {
         let table = &cx.cx.table;
         let entries = || {
             voters
@@ -209,6 +213,8 @@ pub(crate) struct Judge {
     is_copying: bool,
     /// This replica has writes that did not come from a peer during this run.
     pub(crate) has_own_data: bool,
+    /// Set by the layer that holds the list of voters, because a layer cannot call itself.
+    pub(crate) voters: Option<Vec<String>>,
     next_round: Option<Time>,
     /// The input in which the last decision was made, unless a comparison has completed since.
     decided_in: Option<u64>,
@@ -310,7 +316,17 @@ pub(crate) fn has_majority(
     failed: usize,
     silent: &BTreeSet<Arc<str>>,
 ) -> bool {
-    match Quorum::assuming(cx, |name| silent.contains(name)) {
+    let quorum = Quorum::assuming(cx, |name| silent.contains(name));
+    has_majority_with(quorum, cx, failed, silent)
+}
+
+fn has_majority_with(
+    quorum: Quorum,
+    cx: &LayerContext<'_>,
+    failed: usize,
+    silent: &BTreeSet<Arc<str>>,
+) -> bool {
+    match quorum {
         Quorum::Alive => true,
         Quorum::Failed => false,
         Quorum::Nowhere => {
@@ -439,8 +455,8 @@ impl Judge {
         let lost = lost_together(&cx.peer_failures());
         if cx.peers().next().is_some() {
             let unreached = cx.cx.roll_call.unreached.clone();
-            let is_minority =
-                (lost > 0 || !unreached.is_empty()) && !has_majority(cx, lost, &unreached);
+            let is_minority = (lost > 0 || !unreached.is_empty())
+                && !has_majority_with(self.quorum(cx, &unreached), cx, lost, &unreached);
             return if is_minority {
                 Reach::Minority
             } else {
@@ -460,10 +476,18 @@ impl Judge {
         // its seeds may be empty.
         let has_restarted = cx.cx.search.rejoin != Attempt::NotConfigured && !cx.cx.misses_seeds();
         let has_data = self.has_loaded || lost == 0 && has_restarted;
-        if has_data && Quorum::find(cx) == Quorum::Alive {
+        if has_data && self.quorum(cx, &BTreeSet::new()) == Quorum::Alive {
             Reach::LastWithQuorum
         } else {
             Reach::Isolated
+        }
+    }
+
+    fn quorum(&self, cx: &mut LayerContext<'_>, silent: &BTreeSet<Arc<str>>) -> Quorum {
+        let is_lost = |name: &str| silent.contains(name);
+        match &self.voters {
+            Some(voters) => Quorum::among(voters, cx, is_lost),
+            None => Quorum::assuming(cx, is_lost),
         }
     }
 

@@ -67,6 +67,7 @@ impl Topics {
 
     /// Updates the judge, and publishes its verdict.
     pub(super) fn with_judge(&mut self, update: impl FnOnce(&mut Judge, Judged)) {
+        self.judge.voters = self.card().map(|card| card.voters);
         update(&mut self.judge, JUDGED);
         self.view.freshness.set(self.judge.verdict());
     }
