@@ -35,21 +35,23 @@ type Instance struct {
 // Lookup lists the instances that pass all their checks and have all these tags, sorted by member and ID.
 // It fails with [ErrDenied] if the token may read none of them, and logs a warning if it may read only some.
 func (s Services) Lookup(ctx context.Context, name string, tags ...string) ([]Instance, error) {
-	instances, _, err := s.query(ctx, name, tags, "")
+	instances, _, err := s.query(ctx, name, tags, "", true)
 	return instances, err
 }
 
 // Watch calls handle with the result of [Services.Lookup], now and after each change. It returns like [Keys.Watch].
 func (s Services) Watch(ctx context.Context, name string, handle func([]Instance) error, tags ...string) error {
 	subject := fmt.Sprintf("the service %q", name)
+	isFirst := true
 	return watch(ctx, s.client, subject, distinct(handle), func(retry *backoff, emit func([]Instance) error) error {
 		for index := ""; ; {
 			poll, cancel := context.WithTimeout(ctx, silenceMax)
-			instances, next, err := s.query(poll, name, tags, index)
+			instances, next, err := s.query(poll, name, tags, index, isFirst)
 			cancel()
 			if err != nil {
 				return err
 			}
+			isFirst = false
 			retry.reset()
 			if err := emit(instances); err != nil {
 				return err
@@ -60,7 +62,7 @@ func (s Services) Watch(ctx context.Context, name string, handle func([]Instance
 }
 
 // query returns the instances and their index. Given an index, it waits until they differ from the ones that had it.
-func (s Services) query(ctx context.Context, name string, tags []string, index string) ([]Instance, string, error) {
+func (s Services) query(ctx context.Context, name string, tags []string, index string, isFirst bool) ([]Instance, string, error) {
 	query := url.Values{"passing": {"true"}, "tag": tags}
 	if index != "" {
 		query.Set("index", index)
@@ -82,7 +84,8 @@ func (s Services) query(ctx context.Context, name string, tags []string, index s
 	}
 	if header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" {
 		problem := fmt.Sprintf("instances of %q are hidden: the token needs read access to the service and their nodes", name)
-		if len(entries) == 0 {
+		// A running watch must outlast a restart of the only instances that it can see.
+		if isFirst && len(entries) == 0 {
 			return nil, "", &Error{Kind: "denied", Message: "all " + problem, class: ErrDenied}
 		}
 		if !s.hasWarned.Swap(true) {

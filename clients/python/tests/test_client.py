@@ -368,6 +368,10 @@ class Services(ClusterTest):
             self.assertRaises(DeniedError, take(services.watch("hidden")).result)
             with a.client.services.register("hidden"), self.assertLogs("thane") as logged:
                 self.assertEqual([len(services.lookup("hidden")) for _ in range(2)], [1, 1])
+                watch = services.watch("hidden")
+                self.assertEqual(len(next(watch)), 1)
+            with watch:
+                self.assertEqual(next(watch), [])
             self.assertEqual("".join(logged.output).count("are hidden"), 1)
 
 

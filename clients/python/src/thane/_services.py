@@ -3,7 +3,6 @@
 import math
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from ._errors import DeniedError
@@ -95,24 +94,27 @@ class Services:
 
         Raise `DeniedError` if the token may read none of them, and log a warning if it may read only some.
         """
-        instances, _index = await self._query(self._transport, name, _tags(tags), None)
+        instances, _index = await self._query(self._transport, name, _tags(tags), None, is_first=True)
         return instances
 
     def watch(self, name: str, *, tags: Sequence[str] = ()) -> Stream[list[Instance]]:
         """Yield the result of `lookup`, now and after each change."""
-        return Watch(self._transport, f"the service {name!r}", partial(self._follow, name, _tags(tags)))
+        wanted = _tags(tags)
+        is_first = True
 
-    async def _follow(
-        self, name: str, tags: list[str], transport: Transport, backoff: Backoff
-    ) -> AsyncIterator[list[Instance]]:
-        index = None
-        while True:
-            instances, index = await self._query(transport, name, tags, index)
-            backoff.reset()
-            yield instances
+        async def follow(transport: Transport, backoff: Backoff) -> AsyncIterator[list[Instance]]:
+            nonlocal is_first
+            index = None
+            while True:
+                instances, index = await self._query(transport, name, wanted, index, is_first=is_first)
+                is_first = False
+                backoff.reset()
+                yield instances
+
+        return Watch(self._transport, f"the service {name!r}", follow)
 
     async def _query(
-        self, transport: Transport, name: str, tags: list[str], index: str | None
+        self, transport: Transport, name: str, tags: list[str], index: str | None, *, is_first: bool
     ) -> tuple[list[Instance], str]:
         """With an index, wait until the result differs from the one that had this index."""
         query = {"passing": "true", "tag": tags, "index": index, "wait": index and duration(LONG_POLL)}
@@ -121,7 +123,8 @@ class Services:
         entries, headers = await transport.exchange("GET", f"/v1/health/service/{escape(name)}", query, b"", timeout)
         if headers.get("x-consul-results-filtered-by-acls") == "true":
             problem = f"instances of {name!r} are hidden: the token needs read access to the service and their nodes"
-            if not entries:
+            # A running watch must outlast a restart of the only instances that it can see.
+            if is_first and not entries:
                 raise DeniedError(f"all {problem}", "denied")
             if now() >= self._warning_due:
                 self._warning_due = now() + _WARNING_INTERVAL
