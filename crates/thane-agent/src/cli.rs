@@ -92,6 +92,39 @@ const COMMANDS: &[Command] = &[
     Command::group(voters::flags, voters::run, voters::COMMANDS),
 ];
 
+/// The sections of the usage text. The first is exactly Serf's list, which scripts may read.
+const SECTIONS: [(&str, &[&str]); 6] = [
+    ("Available commands are", &SERFS),
+    (
+        "Services and data",
+        &[
+            "checks",
+            "kv",
+            "lock",
+            "publish",
+            "services",
+            "subscribe",
+            "template",
+            "topics",
+        ],
+    ),
+    (
+        "Troubleshooting",
+        &["doctor", "explain", "history", "ready", "ui"],
+    ),
+    (
+        "Setup and maintenance",
+        &[
+            "backup", "cells", "init", "migrate", "order", "reload", "validate", "voters",
+        ],
+    ),
+    ("Security", &["acl", "identity", "operator"]),
+    (
+        "Help and experiments",
+        &["completion", "demo", "help", "man", "sim"],
+    ),
+];
+
 /// The subcommands of `services`, sorted by name.
 const SERVICES: &[Command] = &[
     Command::new(services::deregister_flags, services::deregister),
@@ -170,10 +203,14 @@ pub(crate) fn run(raw_arguments: &[OsString]) -> Exit {
 
 /// Returns the top-level usage text.
 fn usage(width: Width) -> String {
-    let lines = listed(COMMANDS, width);
+    let sections = SECTIONS.map(|(heading, names)| {
+        let lines = listed(COMMANDS, |name| names.contains(&name), width);
+        format!("{heading}:\n{lines}\n")
+    });
     format!(
-        "Usage: thane [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n{lines}\n\
-         Run 'thane help COMMAND' for details.\n"
+        "Usage: thane [--version] [--help] <command> [<args>]\n\n{}\
+         Run 'thane help COMMAND' for details.\n",
+        sections.concat()
     )
 }
 
@@ -338,7 +375,7 @@ mod tests {
                 help.starts_with(&format!("Usage: thane {}", command.name())),
                 "{help}"
             );
-            assert!(usage(Width::MAX).contains(command.synopsis()));
+            assert_eq!(usage(Width::MAX).matches(command.synopsis()).count(), 1);
             assert!(command.subcommands().is_sorted_by_key(Command::name));
             for sub in command.subcommands() {
                 let start = format!("Usage: thane {} {}", command.name(), sub.name());

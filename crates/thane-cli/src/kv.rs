@@ -67,7 +67,8 @@ pub fn flags() -> FlagSet {
         "Read and write the key-value store",
         "Reads and writes keys. The agent's kv setting selects the key space: the store, which \
          every member can write even during a partition, or the consistent keys, which the voters \
-         replicate. The default is the store. Without a command, shows the status.",
+         replicate. The default is the store, but 'thane init -voters' selects the consistent \
+         keys. Without a command, shows the status.",
     )))))
     .example("thane kv put config/color blue")
 }

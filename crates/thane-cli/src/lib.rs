@@ -208,7 +208,7 @@ impl Command {
         if self.subcommands().is_empty() {
             return help;
         }
-        let commands = listed(self.subcommands(), width);
+        let commands = listed(self.subcommands(), |_| true, width);
         format!(
             "{help}\nCommands:\n\n{commands}\n  Run 'thane help {} COMMAND' for details.\n",
             self.name()
@@ -407,7 +407,7 @@ pub fn no_such_command(name: &str, word: &str, commands: &[Command]) -> String {
 }
 
 /// Lists commands and their descriptions in two columns.
-pub fn listed(commands: &[Command], width: Width) -> String {
+pub fn listed(commands: &[Command], is_wanted: impl Fn(&str) -> bool, width: Width) -> String {
     let name_columns = commands
         .iter()
         .map(|command| command.name().len())
@@ -415,6 +415,7 @@ pub fn listed(commands: &[Command], width: Width) -> String {
         .unwrap_or(0);
     commands
         .iter()
+        .filter(|command| is_wanted(command.name()))
         .map(|command| {
             width.entry(
                 &format!("    {:<name_columns$}    ", command.name()),

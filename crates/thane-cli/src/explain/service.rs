@@ -64,6 +64,20 @@ impl Service {
             "Service {}: {passing} of {all} passing.",
             self.name
         ))?;
+        let is_kept = |node: &str| {
+            self.instances
+                .iter()
+                .any(|it| it.node == node && it.health == "passing")
+        };
+        if self
+            .failing
+            .iter()
+            .any(|check| check.id == "serfHealth" && is_kept(&check.node))
+        {
+            output.line(
+                "Lookups still return instances whose agent is down, because they may be running.",
+            )?;
+        }
         checks::print(&self.failing, output)
     }
 }
