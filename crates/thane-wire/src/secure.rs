@@ -1,7 +1,7 @@
 //! The bytes that members with identities exchange in addition to Serf's messages: hellos, datagram
 //! headers and spot checks.
 //!
-//! TLS and the encryption of datagrams belong to the driver. `ARCHITECTURE.md`
+//! TLS and the encryption of datagrams belong to the driver. `design/identities.md`
 //! describes the whole protocol.
 
 use std::net::SocketAddr;

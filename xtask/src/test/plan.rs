@@ -170,7 +170,7 @@ mod tests {
             ("thane-sim/worlds", Lane::Deterministic, false),
             ("thane-order/lib", Lane::Deterministic, false),
             ("fuzz/corpus", Lane::RealTime, false),
-            ("thane-order/cluster", Lane::RealTime, true),
+            ("thane-order/voters", Lane::RealTime, true),
             (CLIENTS, Lane::Clients, true),
         ] {
             let test = Test {

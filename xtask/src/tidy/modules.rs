@@ -22,12 +22,30 @@ const STRANGERS: [(&str, &str, &[&str]); 3] = [
     (
         "crates/thane-core/src",
         "node",
-        &["topics", "kv", "services", "cells", "calls", "replication"],
+        &[
+            "topics",
+            "kv",
+            "services",
+            "cells",
+            "calls",
+            "replication",
+            "failures",
+            "consistent",
+        ],
     ),
     (
         "crates/thane-core/src",
         "context",
-        &["topics", "kv", "services", "cells", "calls", "replication"],
+        &[
+            "topics",
+            "kv",
+            "services",
+            "cells",
+            "calls",
+            "replication",
+            "failures",
+            "consistent",
+        ],
     ),
     (
         "crates/thane-core/src",

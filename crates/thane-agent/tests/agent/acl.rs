@@ -11,8 +11,8 @@ mod revocation;
 mod surprises;
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpStream, UdpSocket};
+use std::io::BufReader;
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -21,7 +21,8 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, Client, DEADLINE};
+use crate::harness::http::{Response, send};
+use crate::harness::{Agent, Client};
 
 const ROOT: &str = "the-root-token";
 
@@ -99,59 +100,6 @@ struct Guarded<'a> {
     agent: Agent,
 }
 
-#[derive(Debug)]
-struct Response {
-    status: u16,
-    /// In lowercase.
-    head: String,
-    body: String,
-}
-
-impl Response {
-    /// Reads a response. The body of an event stream is left in the reader.
-    fn read(stream: &mut BufReader<TcpStream>) -> Self {
-        let lines = stream
-            .by_ref()
-            .lines()
-            .map(Result::unwrap)
-            .take_while(|line| !line.is_empty());
-        let head = lines.collect::<Vec<_>>().join("\n").to_lowercase();
-        let mut body = Vec::new();
-        if let Some(length) = head
-            .lines()
-            .find_map(|line| line.strip_prefix("content-length: "))
-        {
-            stream
-                .take(length.parse().unwrap())
-                .read_to_end(&mut body)
-                .unwrap();
-        } else if !head.contains("text/event-stream") {
-            stream.read_to_end(&mut body).unwrap();
-        }
-        let status = head
-            .split(' ')
-            .nth(1)
-            .unwrap_or_else(|| panic!("no status in {head:?}"))
-            .parse()
-            .unwrap();
-        Self {
-            status,
-            head,
-            body: String::from_utf8_lossy(&body).into_owned(),
-        }
-    }
-
-    fn header(&self, name: &str) -> Option<&str> {
-        self.head
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-    }
-
-    fn is_filtered(&self) -> bool {
-        self.header("x-consul-results-filtered-by-acls") == Some("true")
-    }
-}
-
 impl Guarded<'_> {
     /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs
     /// otherwise.
@@ -223,16 +171,14 @@ impl Guarded<'_> {
         } else {
             (method, "*/*")
         };
-        let mut stream = TcpStream::connect((self.host.as_str(), 8500)).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let head = format!(
-            "Accept: {accept}\r\nX-Consul-Token: {token}\r\nContent-Length: {}",
-            body.len()
-        );
-        stream
-            .write_all(format!("{method} {base}{path} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
-            .unwrap();
-        BufReader::new(stream)
+        let headers = format!("Accept: {accept}\r\nX-Consul-Token: {token}\r\n");
+        let request = format!("{method} {base}{path}");
+        BufReader::new(send(
+            &format!("{}:8500", self.host),
+            &request,
+            &headers,
+            body.as_bytes(),
+        ))
     }
 
     fn http(&self, token: &str, request: &str) -> Response {
@@ -279,21 +225,7 @@ impl Guarded<'_> {
 
     /// Whether DNS has an address for this name.
     fn resolves(&self, name: &str) -> bool {
-        let labels = name
-            .split('.')
-            .flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
-        let query: Vec<_> = [0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0]
-            .into_iter()
-            .chain(labels)
-            .chain([0, 0, 1, 0, 1])
-            .collect();
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        socket.set_read_timeout(Some(DEADLINE)).unwrap();
-        socket.send_to(&query, (self.host.as_str(), 8600)).unwrap();
-        let mut response = [0; 512];
-        socket.recv(&mut response).unwrap();
-        // The number of answers.
-        response[7] > 0
+        crate::listeners::resolves(&format!("{}:8600", self.host), name)
     }
 }
 
@@ -362,7 +294,7 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
 
     let open = crate::topics::agent("open", Some(&a.agent), &[]);
     open.wait_for("[ERR] agent: this agent does not enforce ACLs, although a does");
-    let (is_healthy, findings) = crate::voters::said(&open, &["doctor"]);
+    let (is_healthy, findings) = crate::voters::try_command(&open, &["doctor"]);
     assert!(
         !is_healthy && findings.contains("open: this agent does not enforce ACLs"),
         "{findings}"

@@ -43,7 +43,7 @@ fn only_agents_with_the_same_label_join() {
     let join = format!("-retry-join={}", seed.address("Bind addr"));
     Agent::start(&["-node=stranger", "-label=staging", &join]).wait_for("Join failed");
     Agent::start(&["-node=friend", "-label=prod", &join]).wait_for("Join completed");
-    assert!(!seed.said().contains("EventMemberJoin: stranger"));
+    assert!(!seed.output().contains("EventMemberJoin: stranger"));
 }
 
 #[test]
@@ -121,11 +121,11 @@ fn ambiguous_numeric_addresses_are_rejected() {
             .args(&arguments)
             .output()
             .unwrap();
-        let said = [output.stdout, output.stderr]
+        let printed = [output.stdout, output.stderr]
             .map(|text| String::from_utf8_lossy(&text).into_owned())
             .concat();
-        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {said}");
-        assert!(said.contains(part), "{arguments:?}: {said}");
+        assert_eq!(output.status.code(), Some(1), "{arguments:?}: {printed}");
+        assert!(printed.contains(part), "{arguments:?}: {printed}");
     }
 }
 
@@ -151,8 +151,8 @@ fn an_agent_starts_without_proc_on_an_address_with_a_label() {
     ]
     .map(String::from);
     let agent = Agent::run(host.start("", "sh", &agent));
-    let said = agent.wait_for("Log data will now stream in");
+    let printed = agent.wait_for("Log data will now stream in");
     for part in ["Node name: 'serfhost'", "Bind addr: '10.9.8.7:7946'"] {
-        assert!(said.contains(part), "{said}");
+        assert!(printed.contains(part), "{printed}");
     }
 }

@@ -7,9 +7,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::harness::Agent;
-use crate::http::Served;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_said};
+use crate::voters::{Folders, output_of, refused_on_terminal, try_command, wait_for_output};
 
 fn voter(folders: &Folders, name: &str) -> Agent {
     let flags = [
@@ -17,7 +16,7 @@ fn voter(folders: &Folders, name: &str) -> Agent {
         format!("-data-dir={}", folders.of(name)),
     ];
     let voter = agent(name, None, &[&flags[0], &flags[1]]);
-    wait_until_said(
+    wait_for_output(
         &voter,
         &["order", "status", "-format=json"],
         r#""works": true"#,
@@ -33,7 +32,7 @@ fn run(agent: &Agent, command: &str) -> String {
 }
 
 fn fails(agent: &Agent, command: &str, reason: &str) {
-    let (succeeded, text) = said(agent, &command.split(' ').collect::<Vec<_>>());
+    let (succeeded, text) = try_command(agent, &command.split(' ').collect::<Vec<_>>());
     assert!(!succeeded && text.contains(reason), "{command}: {text}");
 }
 
@@ -202,8 +201,8 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
     ] {
         run(&old, command);
     }
-    wait_until_said(&away, &history("ledger"), "unsaved");
-    wait_until_said(&away, &history("late"), "unsaved");
+    wait_for_output(&away, &history("ledger"), "unsaved");
+    wait_for_output(&away, &history("late"), "unsaved");
     // This returns once everything before it is on disk.
     run(&away, "topics create synced");
     drop((away, old));
@@ -214,8 +213,8 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
     run(&new, "publish jobs rebuilt");
     run(&new, "publish alerts rebuilt");
     let returned = agent("away", Some(&new), &[&data_dir]);
-    wait_until_said(&returned, &["topics", "list"], "ledger.old1");
-    wait_until_said(&new, &["topics", "list"], "synced");
+    wait_for_output(&returned, &["topics", "list"], "ledger.old1");
+    wait_for_output(&new, &["topics", "list"], "synced");
 
     run(&new, "publish ledger later");
     let ledger = run(&new, &history("ledger").join(" "));
@@ -223,10 +222,10 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
         ledger.contains("later") && !ledger.contains("unsaved"),
         "{ledger}"
     );
-    wait_until_said(&new, &history("jobs"), "rebuilt");
-    wait_until_said(&returned, &history("alerts"), "rebuilt");
-    wait_until_said(&returned, &history("ledger.old1"), "unsaved");
-    wait_until_said(&returned, &history("late.old1"), "unsaved");
+    wait_for_output(&new, &history("jobs"), "rebuilt");
+    wait_for_output(&returned, &history("alerts"), "rebuilt");
+    wait_for_output(&returned, &history("ledger.old1"), "unsaved");
+    wait_for_output(&returned, &history("late.old1"), "unsaved");
     fails(&returned, "publish ledger.old1 more", "archived");
 
     let file = folders.of("with-archive");
@@ -237,7 +236,7 @@ fn a_member_that_missed_a_rebuild_archives_its_topics() {
     let restore = output_of(&other, &["backup", "restore", "-only=topics", &file]);
     let warning = String::from_utf8_lossy(&restore.stderr);
     assert!(warning.contains("before the restore: early."), "{warning}");
-    wait_until_said(&other, &history("ledger.old1"), "unsaved");
+    wait_for_output(&other, &history("ledger.old1"), "unsaved");
 }
 
 #[test]
@@ -258,7 +257,7 @@ fn a_member_that_is_left_over_from_a_drill_is_refused() {
 
         let drill = voter(&folders, "a-drill");
         let spare = agent("spare", Some(&drill), &[&data_dir]);
-        wait_until_said(&spare, &["voters"], "a-drill");
+        wait_for_output(&spare, &["voters"], "a-drill");
         run(&spare, &format!("backup restore {file}"));
         drop((spare, drill));
 
@@ -361,7 +360,7 @@ fn a_backup_is_private_and_a_failed_save_keeps_the_previous_one() {
     run(&a, "kv put .thane/restore-in-progress now");
     fails(&a, &format!("backup save {file}"), "was interrupted");
     assert!(
-        said(&a, &["doctor", "-format=json"])
+        try_command(&a, &["doctor", "-format=json"])
             .1
             .contains("restore-incomplete")
     );
@@ -470,19 +469,18 @@ fn an_export_of_consistent_keys_is_from_one_revision_however_slowly_it_is_read()
 fn an_export_warns_if_it_omits_the_keys_of_consul_clients() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Served::start(
+    let a = Agent::with_http(
         231,
         &["-node=a", "-order-voters=a", "-http-kv=order", &data],
-    )
-    .agent;
-    let (succeeded, warning) = said(&a, &["kv", "export"]);
+    );
+    let (succeeded, warning) = try_command(&a, &["kv", "export"]);
     assert!(
         succeeded && warning.contains("omits the keys behind /v1/kv"),
         "{warning}"
     );
     assert_eq!(run(&a, "kv export"), "");
     assert_eq!(
-        said(&a, &["kv", "-consistent", "export"]),
+        try_command(&a, &["kv", "-consistent", "export"]),
         (true, String::new())
     );
 }
@@ -496,7 +494,7 @@ fn an_agent_that_has_evicted_messages_neither_saves_nor_restores_them() {
     for _ in 0..12 {
         run(&a, &format!("publish large {}", "x".repeat(100_000)));
     }
-    wait_until_said(&small, &["doctor", "-format=json"], "topic-evicted");
+    wait_for_output(&small, &["doctor", "-format=json"], "topic-evicted");
 
     let file = folders.of("backup");
     fails(&small, &format!("backup save {file}"), "has evicted");

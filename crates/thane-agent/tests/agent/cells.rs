@@ -1,27 +1,27 @@
 //! Cells between real agents: commands, HTTP and DNS across them, and members that move.
 
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpListener, UdpSocket};
 
 use serde_json::{Value, json};
 
 use crate::handlers::Scratch;
+use crate::harness::http::fetch;
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
-use crate::voters::{Folders, said, wait_until_said};
+use crate::voters::{Folders, try_command, wait_for_output};
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 fn succeeds(agent: &Agent, line: &str) -> String {
-    let (is_done, text) = said(agent, &words(line));
+    let (is_done, text) = try_command(agent, &words(line));
     assert!(is_done, "{line}: {text}");
     text
 }
 
 fn fails(agent: &Agent, line: &str, reason: &str) {
-    let (is_done, text) = said(agent, &words(line));
+    let (is_done, text) = try_command(agent, &words(line));
     assert!(!is_done && text.contains(reason), "{line}: {text}");
 }
 
@@ -30,7 +30,7 @@ fn document(agent: &Agent, line: &str) -> Value {
 }
 
 fn wait_for(agent: &Agent, line: &str, wanted: &str) {
-    wait_until_said(agent, &words(line), wanted);
+    wait_for_output(agent, &words(line), wanted);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn commands_run_in_other_cells_and_name_those_that_they_miss() {
         "unreachable"
     );
     assert_eq!(
-        said(&a, &["doctor", "-format=json"])
+        try_command(&a, &["doctor", "-format=json"])
             .1
             .matches("refused the connection")
             .count(),
@@ -263,20 +263,6 @@ fn a_rebuilt_seed_reaches_all_cells_and_a_dead_cell_can_be_removed() {
     succeeds(&seed, "event -all-cells deploy v43");
 }
 
-pub(crate) fn http(address: &str, request: &str, body: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    write!(
-        stream,
-        "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
-}
-
 #[test]
 fn a_cell_is_a_datacenter_also_through_a_gateway() {
     let free = [(); 2].map(|()| TcpListener::bind("127.0.24.1:0").unwrap());
@@ -325,16 +311,16 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
         ),
         ("PUT /v1/thane/shared/size", "large", "204"),
     ] {
-        let answer = http(&web, request, body);
+        let answer = fetch(&web, request, body);
         assert!(answer.contains(wanted), "{request}: {answer}");
     }
     wait_for(&b, "kv -shared get size", "large");
 
     let value = "v".repeat(400_000);
     for key in 0..4 {
-        assert!(http(&web, &format!("PUT /v1/kv/large/{key}?dc=us"), &value).ends_with("true"));
+        assert!(fetch(&web, &format!("PUT /v1/kv/large/{key}?dc=us"), &value).ends_with("true"));
     }
-    let large = http(&web, "GET /v1/kv/large/?dc=us&recurse", "");
+    let large = fetch(&web, "GET /v1/kv/large/?dc=us&recurse", "");
     let large: Vec<Value> = serde_json::from_str(large.split_once("\r\n\r\n").unwrap().1).unwrap();
     assert_eq!(
         large
@@ -343,16 +329,16 @@ fn a_cell_is_a_datacenter_also_through_a_gateway() {
             .count(),
         4
     );
-    assert!(http(&web, "GET /metrics", "").contains("thane_cell_links{direction=\"out\"} 1"));
+    assert!(fetch(&web, "GET /metrics", "").contains("thane_cell_links{direction=\"out\"} 1"));
 
-    let first = http(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
+    let first = fetch(&web, "GET /v1/kv/color?dc=us", "").to_lowercase();
     let index = first
         .lines()
         .find_map(|line| line.strip_prefix("x-consul-index: "))
         .unwrap();
     std::thread::scope(|threads| {
         let blocked = threads.spawn(|| {
-            http(
+            fetch(
                 &web,
                 &format!("GET /v1/kv/color?dc=us&raw&index={index}"),
                 "",
@@ -482,7 +468,7 @@ fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
     wait_for(&gateway, "services", "web");
     wait_for(&a, "members -cell=us", "gateway");
     let query = r#"{"Name":"web","Service":{"Service":"web","Failover":{"Datacenters":["us"]}}}"#;
-    assert!(http(&web, "POST /v1/query", query).contains("200 OK"));
+    assert!(fetch(&web, "POST /v1/query", query).contains("200 OK"));
     let lookups = [
         "GET /v1/health/service/web?dc=us&passing",
         "GET /v1/query/web/execute",
@@ -495,21 +481,21 @@ fn a_gateway_that_has_lost_most_of_its_cell_does_not_report_services_as_gone() {
         wait_for(&gateway, &format!("members -name={name}"), "failed");
     }
     for lookup in lookups {
-        let answer = http(&web, lookup, "");
+        let answer = fetch(&web, lookup, "");
         let is_declined = answer.contains(" 500 ") && answer.contains("lost most of its cell");
         // Whether the gateway has proof of the first crash depends on how soon the second one
         // follows.
         let is_last_known = lookup == lookups[0] && answer.contains(r#""Service":"web""#);
         assert!(is_declined || is_last_known, "{answer}");
     }
-    assert!(http(&web, "GET /v1/health/service/proxy?dc=us", "").contains(r#""Service":"proxy""#));
+    assert!(fetch(&web, "GET /v1/health/service/proxy?dc=us", "").contains(r#""Service":"proxy""#));
 
     for name in ["b", "c"] {
         succeeds(&gateway, &format!("force-leave {name}"));
         wait_for(&gateway, &format!("members -name={name}"), "left");
     }
     for lookup in lookups {
-        let answer = http(&web, lookup, "");
+        let answer = fetch(&web, lookup, "");
         assert!(answer.contains("200 OK"), "{answer}");
     }
 }

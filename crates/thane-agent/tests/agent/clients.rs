@@ -242,9 +242,9 @@ fn a_monitor_gets_the_backlog_and_what_follows() {
         "[DEBUG] agent: Requesting user event send: deploy. Coalesced: false. Payload: \"x\"",
     ));
     assert!(
-        !agent.said().contains("[INFO]"),
+        !agent.output().contains("[INFO]"),
         "the agent's own log level is unchanged: {}",
-        agent.said()
+        agent.output()
     );
 }
 
@@ -389,20 +389,20 @@ fn a_client_that_does_not_read_is_disconnected_without_affecting_others() {
     let mut seq = 2;
     let deadline = Instant::now() + 2 * DEADLINE;
     while !agent
-        .said()
+        .output()
         .contains("has read nothing for 10s; closing its connection")
     {
         assert!(
             Instant::now() < deadline,
             "the client was not disconnected:\n{}",
-            agent.said().len()
+            agent.output().len()
         );
         for _burst in 0..50 {
             seq += 1;
             assert_eq!(busy.ask(seq, &event("load", payload.clone()), 1), [ok(seq)]);
         }
     }
-    let drops = agent.said().matches("Dropping ").count();
+    let drops = agent.output().matches("Dropping ").count();
     // On a slow machine, the client is disconnected before any record has to be dropped.
     assert!(
         drops <= 1,

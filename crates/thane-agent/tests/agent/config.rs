@@ -43,7 +43,7 @@ fn a_readiness_probe_is_not_logged_as_a_failed_login() {
     let file = directory.write("c.toml", "rpc_auth = \"sesame\"\n");
     for (command, is_logged) in [("ready", false), ("members", true)] {
         let agent = Agent::start(&[&format!("-config-file={file}")]);
-        crate::voters::said(&agent, &[command]);
+        crate::voters::try_command(&agent, &[command]);
         agent.signal("INT");
         let (_, log) = agent.wait();
         assert_eq!(log.contains(error_text::AUTH_REQUIRED), is_logged, "{log}");
@@ -301,10 +301,10 @@ fn a_snapshot_finds_the_cluster_again() {
     let second = Agent::start(&["-node=second", &snapshot, &join]);
     assert!(
         second
-            .said()
+            .output()
             .contains("                       Snapshot: true\n"),
         "{}",
-        second.said()
+        second.output()
     );
     first.wait_for("EventMemberJoin: second");
     second.signal("TERM");

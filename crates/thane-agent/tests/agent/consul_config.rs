@@ -8,9 +8,10 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::harness::Agent;
-use crate::listeners::{http, resolves};
+use crate::harness::http::fetch;
+use crate::listeners::resolves;
 use crate::loopback::Block;
-use crate::voters::{Folders, said, wait_until_said};
+use crate::voters::{Folders, try_command, wait_for_output};
 
 const PAGE: &str = include_str!("../../../../docs/reference/consul-config.md");
 const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
@@ -95,12 +96,12 @@ fn a_translated_server_and_client_form_a_cluster() {
         );
         run(&to)
     });
-    wait_until_said(&agents[0], &["services"], "web");
+    wait_for_output(&agents[0], &["services"], "web");
     assert!(agents[1].wait_for("Profile").contains("Encrypted: true"));
     assert_eq!(agents[1].address("Bind addr"), format!("{client}:8301"));
     assert!(resolves(&format!("{server}:8600"), "web.service.eu.consul"));
-    wait_until_said(&agents[1], &["order", "status"], "leads");
-    let put = || http(&format!("{client}:8500"), "PUT /v1/kv/a?cas=0");
+    wait_for_output(&agents[1], &["order", "status"], "leads");
+    let put = || fetch(&format!("{client}:8500"), "PUT /v1/kv/a?cas=0", "");
     assert_eq!(
         [put(), put()].map(|response| response.trim_end().ends_with("true")),
         [true, false]
@@ -156,7 +157,7 @@ fn every_recorded_definition_is_translated() {
             "-dns-addr=127.0.0.1:0",
             "-http-addr=127.0.0.1:0",
         ]);
-        let listed = said(&agent, &["services"]).1;
+        let listed = try_command(&agent, &["services"]).1;
         listed
             .lines()
             .map(|line| line.split(' ').next().unwrap().to_owned())
@@ -215,7 +216,7 @@ fn an_ignored_consul_key_is_reported_everywhere_until_thane_has_a_key() {
     let agent = Agent::start(&[&format!("-config-dir={directory}")]);
     agent.wait_for(what);
     assert!(
-        said(&agent, &["doctor", "-format=json"])
+        try_command(&agent, &["doctor", "-format=json"])
             .1
             .contains("consul-config-ignored")
     );
@@ -257,13 +258,13 @@ fn a_reload_reports_its_result_to_the_caller() {
         ),
     ] {
         write(&file, text);
-        let (succeeded, printed) = said(&agent, &["reload"]);
+        let (succeeded, printed) = try_command(&agent, &["reload"]);
         assert!(
             succeeded == succeeds && printed.contains(expected),
             "{text}: {printed}"
         );
     }
-    assert!(said(&agent, &["members"]).1.contains("role=db"));
+    assert!(try_command(&agent, &["members"]).1.contains("role=db"));
 }
 
 #[test]

@@ -53,14 +53,16 @@ impl Pair {
         let join = format!("-join={host}:7946");
         let beta = Agent::start(&[&["-node=beta", &beta_bind, &join][..], beta].concat());
         for agent in [&alpha, &beta] {
-            agent.wait_until("two members", |said| {
-                said.matches("EventMemberJoin: ").count() == 2
+            agent.wait_until("two members", |printed| {
+                printed.matches("EventMemberJoin: ").count() == 2
             });
         }
         // Both join events are held for a second, and may arrive together or separately. They are
         // not part of the recording.
-        alpha.wait_until("beta's join event", |said| {
-            let (_, after) = said.split_once("EventMemberJoin: beta").unwrap_or_default();
+        alpha.wait_until("beta's join event", |printed| {
+            let (_, after) = printed
+                .split_once("EventMemberJoin: beta")
+                .unwrap_or_default();
             after.contains("Received event: member-join")
         });
         let beta_address = format!("{host}:7947");
@@ -549,7 +551,7 @@ fn keys_are_managed_as_recorded() {
         pair.replay(&recordings, name);
     }
     // Differs from Serf, which changes keys on an agent that has lost all other members.
-    assert!(crate::voters::said(&pair.alpha, &["force-leave", "-prune", "beta"]).0);
+    assert!(crate::voters::try_command(&pair.alpha, &["force-leave", "-prune", "beta"]).0);
     replay.run(rest, "keys_errors", |_moment| {});
     tell("keys", 3, 1);
 }

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use crate::harness::http::fetch;
 use crate::harness::{Agent, DEADLINE};
-use crate::listeners::{http, resolves};
+use crate::listeners::resolves;
 use crate::own_network::entered;
-use crate::voters::{Folders, said};
+use crate::voters::{Folders, try_command};
 
 #[test]
 fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
@@ -24,24 +25,28 @@ fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {
     let agent = Agent::run(command);
     let deadline = Instant::now() + DEADLINE;
     while TcpStream::connect("127.0.0.1:8500").is_err() {
-        assert!(Instant::now() < deadline, "{}", agent.said());
+        assert!(Instant::now() < deadline, "{}", agent.output());
         std::thread::sleep(Duration::from_millis(1));
     }
-    let session = http("127.0.0.1:8500", "PUT /v1/session/create");
+    let session = fetch("127.0.0.1:8500", "PUT /v1/session/create", "");
     let id = session
         .split('"')
         .nth(3)
         .unwrap_or_else(|| panic!("{session}"));
     assert!(
-        http("127.0.0.1:8500", &format!("PUT /v1/kv/job?acquire={id}"))
-            .trim_end()
-            .ends_with("true")
+        fetch(
+            "127.0.0.1:8500",
+            &format!("PUT /v1/kv/job?acquire={id}"),
+            ""
+        )
+        .trim_end()
+        .ends_with("true")
     );
-    assert!(http("127.0.0.1:8500", "GET /ui/").contains(" 200 OK"));
+    assert!(fetch("127.0.0.1:8500", "GET /ui/", "").contains(" 200 OK"));
     assert!(resolves("127.0.0.1:8600", "a.node.consul"));
     assert_eq!(agent.address("Bind addr"), "127.0.0.1:7946");
     assert_eq!(
-        said(&agent, &["reload"]),
+        try_command(&agent, &["reload"]),
         (true, "Reloaded the configuration.\n".to_owned())
     );
 
@@ -75,7 +80,7 @@ fn signals_during_the_start_leave_nothing_behind() {
         let agent = Agent::run(command);
         let deadline = Instant::now() + DEADLINE;
         while is_empty() {
-            assert!(Instant::now() < deadline, "{}", agent.said());
+            assert!(Instant::now() < deadline, "{}", agent.output());
             std::thread::sleep(Duration::from_millis(1));
         }
         agent.signal(signal);
@@ -104,9 +109,9 @@ fn only_a_public_command_works_without_the_root_token() {
         "-http-addr=127.0.0.1:8500",
         &format!("-config-dir={directory}"),
     ]);
-    assert!(said(&agent, &["ready", "-wait=30s"]).0);
-    assert!(!said(&agent, &["voters", "status"]).0);
+    assert!(try_command(&agent, &["ready", "-wait=30s"]).0);
+    assert!(!try_command(&agent, &["voters", "status"]).0);
     let address = agent.address("HTTP addr");
-    assert!(http(&address, "GET /v1/thane/ready").contains(" 200 OK"));
-    assert!(http(&address, "GET /v1/thane/info").contains(" 403 "));
+    assert!(fetch(&address, "GET /v1/thane/ready", "").contains(" 200 OK"));
+    assert!(fetch(&address, "GET /v1/thane/info", "").contains(" 403 "));
 }

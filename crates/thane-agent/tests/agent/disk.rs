@@ -134,11 +134,11 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
     );
     assert!(KEYS.iter().all(|key| ring_now.contains(key)), "{ring_now}");
     assert_eq!(tags_now, "{\n  \"a\": \"1\",\n  \"b\": \"2\"\n}");
-    let said = agent.0.said();
+    let printed = agent.0.output();
     assert_eq!(
-        (count(&said, &told), count(&said, &told_ring)),
+        (count(&printed, &told), count(&printed, &told_ring)),
         (1, 1),
-        "each problem is logged once:\n{said}"
+        "each problem is logged once:\n{printed}"
     );
 }
 
@@ -160,9 +160,9 @@ fn files_that_cannot_be_used_are_named_at_the_start() {
             format!("Failed to read tags file: open {here}: is a directory"),
         ),
     ] {
-        let (status, said) = Agent::spawn(&[&format!("{flag}={here}")]).wait();
-        assert_eq!(status.code(), Some(1), "{said}");
-        assert!(said.contains(&reason), "{reason:?} is not in {said}");
+        let (status, printed) = Agent::spawn(&[&format!("{flag}={here}")]).wait();
+        assert_eq!(status.code(), Some(1), "{printed}");
+        assert!(printed.contains(&reason), "{reason:?} is not in {printed}");
     }
 }
 
@@ -180,12 +180,12 @@ fn two_agents_cannot_share_a_file() {
         .each_ref()
         .map(|flag| Agent::spawn(&["-node=second", flag]));
     for (second, path) in seconds.into_iter().zip([&snapshot, &tags]) {
-        let (status, said) = second.wait();
-        assert_eq!(status.code(), Some(1), "{said}");
+        let (status, printed) = second.wait();
+        assert_eq!(status.code(), Some(1), "{printed}");
         let reason = format!(
             "{path} is in use by another agent or node on this machine; give each its own file"
         );
-        assert!(said.contains(&reason), "{said}");
+        assert!(printed.contains(&reason), "{printed}");
     }
     // However an agent exits, the next agent can claim its files.
     first.signal("KILL");

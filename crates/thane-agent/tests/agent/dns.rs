@@ -68,10 +68,10 @@ fn sf_305_join_takes_services_and_several_servers_from_a_file() {
 
 #[test]
 fn an_invalid_dns_server_is_rejected_with_a_fix() {
-    let (status, said) = Agent::spawn(&["-dns-server=dns.example"]).wait();
+    let (status, printed) = Agent::spawn(&["-dns-server=dns.example"]).wait();
     assert_eq!(status.code(), Some(1));
     let expected = "==> Failed to start the Serf agent: Error creating Serf: Invalid DNS server \
                     'dns.example': it must be an IP address with an optional port (default 53), \
                     such as 127.0.0.1:8600; write -dns-server=ADDR:PORT";
-    assert!(said.contains(expected), "{said}");
+    assert!(printed.contains(expected), "{printed}");
 }

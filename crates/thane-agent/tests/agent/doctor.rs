@@ -90,7 +90,7 @@ fn a_restart_is_not_blamed_on_host_load() {
 #[test]
 fn an_agent_with_an_unreachable_address_is_told_by_join_and_by_doctor() {
     use crate::topics::agent;
-    use crate::voters::{said, wait_until_said};
+    use crate::voters::{try_command, wait_for_output};
 
     // These sockets accept traffic and never respond, like a router that forwards nothing.
     let tcp = std::net::TcpListener::bind("127.0.24.3:0").unwrap();
@@ -100,14 +100,14 @@ fn an_agent_with_an_unreachable_address_is_told_by_join_and_by_doctor() {
     let ordinary = agent("ordinary", None, &[]);
     let laptop = agent("laptop", None, &[&format!("-advertise={advertised}")]);
 
-    let (is_joined, text) = said(&laptop, &["join", &hub.address("Bind addr")]);
+    let (is_joined, text) = try_command(&laptop, &["join", &hub.address("Bind addr")]);
     assert!(
         is_joined
             && text.contains(&format!("advertised address {advertised}"))
             && text.contains("-advertise"),
         "{text}"
     );
-    wait_until_said(&laptop, &["doctor", "-format=json"], "not-reached");
-    let (is_joined, text) = said(&ordinary, &["join", &hub.address("Bind addr")]);
+    wait_for_output(&laptop, &["doctor", "-format=json"], "not-reached");
+    let (is_joined, text) = try_command(&ordinary, &["join", &hub.address("Bind addr")]);
     assert!(is_joined && !text.contains("Warning"), "{text}");
 }

@@ -192,8 +192,8 @@ fn an_agent_with_a_duplicate_name_exits_with_1_and_prints_a_fix() {
         assert!(output.contains(text), "{text:?} is missing:\n{output}");
     }
     assert!(
-        !first.said().contains("stopping this node"),
+        !first.output().contains("stopping this node"),
         "{}",
-        first.said()
+        first.output()
     );
 }

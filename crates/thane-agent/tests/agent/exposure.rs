@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::harness::Agent;
-use crate::voters::{Folders, said};
+use crate::voters::{Folders, try_command};
 
 fn set_mode(path: &str, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
@@ -28,7 +28,7 @@ fn a_key_file_is_reported_for_as_long_as_others_can_read_it() {
     ] {
         set_mode(&directory, directory_mode);
         set_mode(&keyring, file_mode);
-        let (_, report) = said(&agent, &["doctor", "-format=json"]);
+        let (_, report) = try_command(&agent, &["doctor", "-format=json"]);
         assert_eq!(
             report.contains("secret-readable"),
             is_reported,

@@ -286,7 +286,7 @@ fn replay(golden: &Value, own_host: Option<OwnHost>, listed: &'static [&'static 
     let agent = host.start(golden);
     let expected = golden["stdout"].as_str().unwrap();
     let mut differences = Vec::new();
-    let runs = agent.says(golden["until"].as_str().unwrap_or(IS_UP));
+    let runs = agent.prints(golden["until"].as_str().unwrap_or(IS_UP));
     let stopped_with = golden["stopped_with"].as_str();
     let comes_as_recorded = runs == golden["runs"].as_bool().unwrap()
         || (expected.contains("Log data will now") && (runs || stopped_with.is_none()));
@@ -533,7 +533,9 @@ impl Host {
     /// Sends a signal, and waits for its effect.
     fn signal(&self, agent: &Agent, signal: &str) {
         match signal {
-            "HUP" if agent.said().contains("==> Caught signal: interrupt") => agent.signal(signal),
+            "HUP" if agent.output().contains("==> Caught signal: interrupt") => {
+                agent.signal(signal);
+            }
             "HUP" => {
                 agent.signal(signal);
                 agent.wait_until("the end of the reload", |output| {

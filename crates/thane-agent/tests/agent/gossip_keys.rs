@@ -2,13 +2,13 @@
 
 use crate::harness::Agent;
 use crate::topics::agent;
-use crate::voters::{Folders, refused_on_terminal, said, wait_until_said};
+use crate::voters::{Folders, refused_on_terminal, try_command, wait_for_output};
 
 const OLD: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
 const NEW: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";
 
 fn refused(agent: &Agent, words: &[&str], reason: &str) {
-    let (succeeded, text) = said(agent, words);
+    let (succeeded, text) = try_command(agent, words);
     assert!(!succeeded && text.contains(reason), "{words:?}: {text}");
 }
 
@@ -19,17 +19,17 @@ fn a_rotation_warns_of_a_member_that_has_left_and_survives_a_restart() {
     let data = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &[&key, &data]);
     let b = agent("b", Some(&a), &[&key]);
-    wait_until_said(&b, &["members", "-name=a"], "alive");
+    wait_for_output(&b, &["members", "-name=a"], "alive");
     b.signal("INT");
-    wait_until_said(&a, &["members", "-name=b"], "left");
-    wait_until_said(&a, &["keys", "-install", NEW], "Successfully");
+    wait_for_output(&a, &["members", "-name=b"], "left");
+    wait_for_output(&a, &["keys", "-install", NEW], "Successfully");
     for step in [["keys", "-use", NEW], ["keys", "-remove", OLD]] {
         refused_on_terminal(&a, &step, "b (left)");
-        let (_, text) = wait_until_said(&a, &step, "Successfully");
+        let (_, text) = wait_for_output(&a, &step, "Successfully");
         assert!(text.contains("Skipped failed members: b."), "{text}");
     }
     drop(a);
-    let (_, keys) = wait_until_said(
+    let (_, keys) = wait_for_output(
         &agent("a", None, &[&key, &data]),
         &["keys", "-list"],
         "[1/1]",

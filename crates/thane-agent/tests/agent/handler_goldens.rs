@@ -147,8 +147,8 @@ impl Replay {
             .iter()
             .filter(|line| !is_by_luck(line, case))
             .count();
-        let told = |said: &str| {
-            let mut log = told(said);
+        let told = |printed: &str| {
+            let mut log = told(printed);
             log.retain(|line| !is_by_luck(line, case));
             log
         };
@@ -162,7 +162,7 @@ impl Replay {
         };
         agent.wait_until(
             &format!("the log of {}: {:#?}", case.name, case.log),
-            |said| enough(&told(said)),
+            |printed| enough(&told(printed)),
         );
         let length =
             |files: &BTreeMap<String, String>| files.values().map(String::len).sum::<usize>();
@@ -180,11 +180,11 @@ impl Replay {
         });
         // The lines of a multi-line message arrive one by one, so read the log again at the end.
         agent.signal("TERM");
-        let (_status, said) = agent.wait();
+        let (_status, printed) = agent.wait();
         Self {
             stdouts,
             files,
-            log: told(&said),
+            log: told(&printed),
         }
     }
 
@@ -307,9 +307,9 @@ fn lines(text: &str) -> Vec<&str> {
 }
 
 /// Returns the log lines about events and scripts, including their continuation lines.
-fn told(said: &str) -> Vec<String> {
+fn told(printed: &str) -> Vec<String> {
     let mut told: Vec<String> = Vec::new();
-    let log = said
+    let log = printed
         .split_once("as it occurs:\n\n")
         .map_or("", |(_start, log)| log);
     for line in log.lines() {

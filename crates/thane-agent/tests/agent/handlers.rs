@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -11,6 +10,7 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 use thane_wire::rpc::{Query, Request};
 
+use crate::harness::http::fetch;
 use crate::harness::{Agent, DEADLINE};
 
 /// A file that scripts write to. It is removed on drop.
@@ -179,14 +179,7 @@ impl Hang {
 
 /// Fetches the agent's `/metrics`.
 fn metrics(address: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n")
-        .unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    text
+    fetch(address, "GET /metrics", "")
 }
 
 /// Returns the value of the sample with this prefix, or 0 if there is none.
@@ -269,8 +262,8 @@ fn sf_369_a_handler_that_hangs_blocks_nothing_else() {
     );
     agent.wait_for("slow, execution exceeding 1s");
     agent.wait_for("is too slow: 4096");
-    let said = agent.said();
-    let lines = said.lines().filter(|line| line.contains(&script));
+    let printed = agent.output();
+    let lines = printed.lines().filter(|line| line.contains(&script));
     // On a slow machine, the agent also logs once a minute that the script is still running.
     let lines: Vec<&str> = lines
         .filter(|line| !line.contains("has been running for"))
@@ -317,7 +310,7 @@ fn a_handler_with_a_time_limit_is_ended_and_the_next_event_gets_its_turn() {
         Ok(())
     });
     assert_eq!(
-        agent.said().matches("was killed after").count(),
+        agent.output().matches("was killed after").count(),
         1,
         "at most one log line per minute"
     );
@@ -342,9 +335,9 @@ fn nothing_that_a_script_started_outlives_its_time_limit() {
     let (tell, told) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for line in 0..2 {
-            let mut said = String::new();
-            let length = lines.read_line(&mut said).unwrap();
-            if tell.send((length, said)).is_err() || length == 0 {
+            let mut printed = String::new();
+            let length = lines.read_line(&mut printed).unwrap();
+            if tell.send((length, printed)).is_err() || length == 0 {
                 return line;
             }
         }
@@ -380,8 +373,8 @@ fn a_script_outlives_its_agent_unless_it_has_a_time_limit() {
         let agent = Agent::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         let mut lines = BufReader::new(fs::File::open(&alive.path).unwrap());
         agent.client().ask(2, &event("e", ""), 1);
-        let mut said = String::new();
-        lines.read_line(&mut said).unwrap();
+        let mut printed = String::new();
+        lines.read_line(&mut printed).unwrap();
         agent.signal("TERM");
         let (status, output) = agent.wait();
         assert_eq!(status.code(), Some(1), "{output}");

@@ -1,5 +1,7 @@
 //! An agent process, and a raw RPC client.
 
+pub(crate) mod http;
+
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -103,7 +105,7 @@ impl Agent {
     }
 
     /// Whether the agent prints `text` before it exits.
-    pub(crate) fn says(&self, text: &str) -> bool {
+    pub(crate) fn prints(&self, text: &str) -> bool {
         let deadline = Instant::now() + DEADLINE;
         let mut held = self
             .output
@@ -135,7 +137,7 @@ impl Agent {
     /// Waits for the process to exit, and returns its status and output.
     pub(crate) fn wait(mut self) -> (ExitStatus, String) {
         let status = wait_for("the agent to exit", || {
-            self.child.try_wait().unwrap().ok_or_else(|| self.said())
+            self.child.try_wait().unwrap().ok_or_else(|| self.output())
         });
         let deadline = Instant::now() + DEADLINE;
         let mut held = self
@@ -157,7 +159,7 @@ impl Agent {
     }
 
     /// Returns the output so far.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         self.output
             .text
             .lock()

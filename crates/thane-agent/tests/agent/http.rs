@@ -15,93 +15,17 @@ mod topic_stream;
 mod visibility;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 
 use serde_json::{Value, json};
-use socket2::{Domain, Socket, Type};
 use tempfile::tempdir;
 use thane_test_support::{ensure, wait_for, wait_until};
 
+use crate::harness::http::{Response, own_address};
 use crate::harness::{Agent, DEADLINE};
 
-/// An address that no other test process uses.
-fn own_address(last: u8) -> String {
-    format!("{}:8500", crate::loopback::own_host(last))
-}
-
-/// An agent that serves HTTP.
-pub(crate) struct Served {
-    pub(crate) agent: Agent,
-    pub(crate) address: String,
-}
-
-/// An HTTP response.
-#[derive(Debug)]
-struct Answer {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-impl Answer {
-    fn json(&self) -> Value {
-        assert_eq!(self.status, 200, "{self:?}");
-        serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
-    }
-}
-
-impl Served {
-    pub(crate) fn start(last: u8, flags: &[&str]) -> Self {
-        let address = own_address(last);
-        let http = format!("-http-addr={address}");
-        let agent = Agent::start(&[&[http.as_str()], flags].concat());
-        Self { agent, address }
-    }
-
-    pub(crate) fn send(
-        &self,
-        method: &str,
-        path: &str,
-        headers: &str,
-        body: impl AsRef<[u8]>,
-    ) -> TcpStream {
-        // With such a small buffer, the agent quickly notices a client that does not read.
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.set_recv_buffer_size(8 << 10).unwrap();
-        socket
-            .connect(&self.address.parse::<SocketAddr>().unwrap().into())
-            .unwrap();
-        let mut stream = TcpStream::from(socket);
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let host = &self.address;
-        let length = body.as_ref().len();
-        let head = format!(
-            "{method} {path} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n"
-        );
-        stream
-            .write_all(&[head.as_bytes(), body.as_ref()].concat())
-            .unwrap();
-        stream
-    }
-
-    fn ask_with(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
-        let mut text = Vec::new();
-        self.send(method, path, headers, body)
-            .read_to_end(&mut text)
-            .unwrap();
-        let text = String::from_utf8(text).unwrap();
-        let (head, body) = text
-            .split_once("\r\n\r\n")
-            .unwrap_or_else(|| panic!("{path}: {text:?}"));
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer {
-            status,
-            head: head.to_lowercase(),
-            body: body.to_owned(),
-        }
-    }
-
-    fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
+impl Agent {
+    fn ask(&self, method: &str, path: &str, body: &str) -> Response {
         self.ask_with(method, &format!("/v1/thane/{path}"), "", body)
     }
 
@@ -177,7 +101,7 @@ impl EventStream {
 
 #[test]
 fn members_are_shown_and_changed() {
-    let alpha = Served::start(1, &["-node=alpha", "-tag=role=web"]);
+    let alpha = Agent::with_http(1, &["-node=alpha", "-tag=role=web"]);
     let beta = Agent::start(&["-node=beta"]);
     let joined = alpha.ask(
         "POST",
@@ -213,13 +137,13 @@ fn members_are_shown_and_changed() {
         json!({"member": "nobody", "prune": true, "known": false})
     );
     assert_eq!(alpha.ask("POST", "leave", "").json(), json!({"left": true}));
-    let (status, output) = alpha.agent.wait();
+    let (status, output) = alpha.wait();
     assert!(status.success(), "{output}");
 }
 
 #[test]
 fn events_come_as_the_monitor_shows_them() {
-    let alpha = Served::start(2, &["-node=alpha"]);
+    let alpha = Agent::with_http(2, &["-node=alpha"]);
     let mut events = alpha.stream("events?filter=user:deploy,query:load&log-level=info", "");
     events.next_until(|event| event["record"] == "log");
     assert_eq!(alpha.ask("POST", "events/other", "").status, 200);
@@ -250,7 +174,7 @@ fn events_come_as_the_monitor_shows_them() {
 
 #[test]
 fn a_query_returns_the_responses_of_all_members() {
-    let alpha = Served::start(3, &["-node=alpha", "-event-handler=query:color=echo blue"]);
+    let alpha = Agent::with_http(3, &["-node=alpha", "-event-handler=query:color=echo blue"]);
     let answers = alpha
         .ask("POST", "queries/color?first=1&timeout=30s", "")
         .json();
@@ -259,7 +183,7 @@ fn a_query_returns_the_responses_of_all_members() {
 
 #[test]
 fn a_reader_that_connects_again_gets_each_message_once() {
-    let alpha = Served::start(4, &["-node=alpha"]);
+    let alpha = Agent::with_http(4, &["-node=alpha"]);
     let topic = alpha
         .ask("PUT", "topics/deploys?order=causal&keep=5000", "")
         .json();
@@ -331,7 +255,7 @@ fn a_reader_that_connects_again_gets_each_message_once() {
 
 #[test]
 fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
-    let alpha = Served::start(5, &["-node=alpha"]);
+    let alpha = Agent::with_http(5, &["-node=alpha"]);
     let batch = |first: usize| {
         let payload = |number: usize| json!({"text": format!("{number} {}", "x".repeat(1000))});
         json!((first..first + 500).map(payload).collect::<Vec<_>>()).to_string()
@@ -356,7 +280,7 @@ fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
     }
 
     let notice = "Dropping events for an HTTP client that is not reading them";
-    while !alpha.agent.said().contains(notice) {
+    while !alpha.output().contains(notice) {
         let payload = "x".repeat(400);
         assert_eq!(
             alpha
@@ -371,7 +295,7 @@ fn a_slow_reader_misses_no_message_and_is_notified_of_missed_events() {
 
 #[test]
 fn keys_are_written_read_and_watched() {
-    let alpha = Served::start(6, &["-node=alpha"]);
+    let alpha = Agent::with_http(6, &["-node=alpha"]);
     alpha.change("PUT", "kv/config/color", "blue");
     let color = alpha.get("kv/config/color");
     assert_eq!(
@@ -444,7 +368,7 @@ fn keys_are_written_read_and_watched() {
 /// A list is sent in pages, and must be complete.
 #[test]
 fn a_long_list_of_keys_is_complete() {
-    let alpha = Served::start(7, &["-node=alpha"]);
+    let alpha = Agent::with_http(7, &["-node=alpha"]);
     let edits = |from: usize| {
         let edit = |number| json!({"key": format!("{number:05}"), "action": "put", "value": "x"});
         json!((from..from + 500).map(edit).collect::<Vec<_>>()).to_string()
@@ -465,7 +389,7 @@ fn a_long_list_of_keys_is_complete() {
 fn keys_of_the_cluster_and_of_members_are_managed() {
     let first = "T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
     let second = "mP5l5NpJ6SKQB0bP7DRfk6aJeT6x604J3ToJKJYH1Fs=";
-    let alpha = Served::start(8, &["-node=alpha", &format!("-encrypt={first}")]);
+    let alpha = Agent::with_http(8, &["-node=alpha", &format!("-encrypt={first}")]);
     for method in ["POST", "PUT"] {
         assert_eq!(
             alpha.ask(method, "keyring", second).json()["error"],
@@ -501,7 +425,7 @@ fn keys_of_the_cluster_and_of_members_are_managed() {
 #[test]
 fn voters_are_shown_and_changed() {
     let data = tempdir().unwrap();
-    let alpha = Served::start(
+    let alpha = Agent::with_http(
         9,
         &[
             "-node=alpha",
@@ -533,7 +457,7 @@ fn voters_are_shown_and_changed() {
 
 #[test]
 fn mistakes_are_answered_with_a_sentence() {
-    let alpha = Served::start(10, &["-node=alpha"]);
+    let alpha = Agent::with_http(10, &["-node=alpha"]);
     assert_eq!(alpha.ask("PUT", "topics/t", "").status, 200);
     for (method, path, body, status, sentence) in [
         (
@@ -666,13 +590,13 @@ fn mistakes_are_answered_with_a_sentence() {
 
 #[test]
 fn streams_end_with_the_agent() {
-    let alpha = Served::start(11, &["-node=alpha"]);
+    let alpha = Agent::with_http(11, &["-node=alpha"]);
     assert_eq!(alpha.ask("PUT", "topics/t", "").status, 200);
     let paths = ["events?log-level=info", "topics/t/messages", "kv"];
     let streams = paths.map(|path| {
-        let mut stream = TcpStream::connect(&alpha.address).unwrap();
+        let mut stream = TcpStream::connect(alpha.http_address()).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        let host = &alpha.address;
+        let host = &alpha.http_address();
         let request = format!(
             "GET /v1/thane/{path} HTTP/1.1\r\nHost: {host}\r\nAccept: text/event-stream\r\n\r\n"
         );
@@ -682,7 +606,7 @@ fn streams_end_with_the_agent() {
         assert_eq!(&first, b"HTTP/1.1 200 OK");
         stream
     });
-    alpha.agent.signal("TERM");
+    alpha.signal("TERM");
     for (mut stream, path) in streams.into_iter().zip(paths) {
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).unwrap();
@@ -696,7 +620,7 @@ fn streams_end_with_the_agent() {
 
 #[test]
 fn metrics_are_on_the_same_server() {
-    let alpha = Served::start(12, &["-node=alpha"]);
+    let alpha = Agent::with_http(12, &["-node=alpha"]);
     let answer = alpha.ask_with("GET", "/metrics", "", "");
     assert_eq!(answer.status, 200);
     assert!(
@@ -727,7 +651,7 @@ fn metrics_are_on_the_same_server() {
 #[test]
 fn a_consul_client_learns_the_dns_address() {
     let ip = own_address(13).replace(":8500", "");
-    let alpha = Served::start(13, &["-node=alpha", &format!("-dns-addr={ip}:0")]);
+    let alpha = Agent::with_http(13, &["-node=alpha", &format!("-dns-addr={ip}:0")]);
     let known = alpha.ask_with("GET", "/v1/agent/self", "", "").json();
     let port = &known["DebugConfig"]["DNSPort"];
     assert_ne!(*port, 0, "{known}");
@@ -738,7 +662,7 @@ fn a_consul_client_learns_the_dns_address() {
 #[test]
 fn a_member_that_hangs_does_not_hold_up_the_live_page() {
     let key = "-encrypt=T9jncgl9mbLus+baTTa7q7nPSUrXwbDi2dhbtqir37s=";
-    let alpha = Served::start(14, &["-node=alpha", key]);
+    let alpha = Agent::with_http(14, &["-node=alpha", key]);
     let beta = Agent::start(&["-node=beta", key]);
     alpha
         .ask(

@@ -6,8 +6,6 @@ mod operator_key;
 mod procedures;
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Output};
 
@@ -15,8 +13,9 @@ use serde_json::Value;
 use thane_test_support::wait_until;
 
 use crate::harness::Agent;
+use crate::harness::http::fetch;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, said, wait_until_said};
+use crate::voters::{Folders, output_of, try_command, wait_for_output};
 
 const GOSSIP_KEY: &str = "-encrypt=5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4=";
 
@@ -107,13 +106,13 @@ impl Site {
 
     /// Runs a command that must succeed, and returns its standard output and standard error.
     fn run(&self, agent: &Agent, line: &str) -> String {
-        let (succeeded, text) = said(agent, &borrowed(&self.words(line)));
+        let (succeeded, text) = try_command(agent, &borrowed(&self.words(line)));
         assert!(succeeded, "{line}: {text}");
         text
     }
 
     fn fails(&self, agent: &Agent, line: &str, reason: &str) -> String {
-        let (succeeded, text) = said(agent, &borrowed(&self.words(line)));
+        let (succeeded, text) = try_command(agent, &borrowed(&self.words(line)));
         assert!(!succeeded && text.contains(reason), "{line}: {text}");
         text
     }
@@ -124,7 +123,7 @@ fn borrowed(words: &[String]) -> Vec<&str> {
 }
 
 fn wait_for(agent: &Agent, line: &str, wanted: &str) -> String {
-    wait_until_said(agent, &line.split(' ').collect::<Vec<_>>(), wanted).1
+    wait_for_output(agent, &line.split(' ').collect::<Vec<_>>(), wanted).1
 }
 
 /// Waits until the agent lists a member with this status.
@@ -155,19 +154,6 @@ fn http_flag(host: u8) -> String {
     format!("-http-addr={}:8500", crate::loopback::own_host(host))
 }
 
-/// Returns the whole response to a request without a body.
-fn http(host: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(host).unwrap();
-    let mut response = String::new();
-    write!(
-        stream,
-        "{request} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-    )
-    .unwrap();
-    stream.read_to_string(&mut response).unwrap();
-    response
-}
-
 #[test]
 fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
     let site = Site::new();
@@ -193,8 +179,8 @@ fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
         0o600
     );
     let address = first.address("HTTP addr");
-    assert!(http(&address, "GET /v1/thane/ui/explain/web-2").contains(r#""role":"member""#));
-    assert!(http(&address, "GET /metrics").contains("\nthane_identity_required 1\n"));
+    assert!(fetch(&address, "GET /v1/thane/ui/explain/web-2", "").contains(r#""role":"member""#));
+    assert!(fetch(&address, "GET /metrics", "").contains("\nthane_identity_required 1\n"));
 
     let thief = agent("thief", None, &[GOSSIP_KEY]);
     site.fails(
@@ -537,7 +523,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
     };
     reload("required", "identities are now required");
     site.fails(&web, "lock job echo held", "role locks");
-    assert!(http(&web.address("HTTP addr"), "GET /v1/kv/a").starts_with("HTTP/1.1 403"));
+    assert!(fetch(&web.address("HTTP addr"), "GET /v1/kv/a", "").starts_with("HTTP/1.0 403"));
     site.fails(&web, "order add web", "requires the role voter");
     assert!(site.run(&web, "order status").contains("db"));
     wait_for(&db, "lock job echo held", "held");

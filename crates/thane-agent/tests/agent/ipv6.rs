@@ -63,9 +63,9 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
         )
     });
     let commanded = Agent::start(&["-node=commanded", "-bind=[::1]:0"]);
-    let (code, said) = join(thane(), &commanded.address("RPC addr"), &address);
+    let (code, printed) = join(thane(), &commanded.address("RPC addr"), &address);
     assert_eq!(
-        (code, said.as_str()),
+        (code, printed.as_str()),
         (
             Some(0),
             "Successfully joined cluster by contacting 1 nodes.\n"
@@ -99,9 +99,9 @@ fn sf_684_ipv6_members_are_joined_by_flags_files_and_commands() {
         ),
         ("[::1%]:7946", "lookup ::1%"),
     ] {
-        let (code, said) = join(thane(), &commanded.address("RPC addr"), given);
-        assert_eq!(code, Some(1), "{given}: {said}");
-        assert!(said.contains(part), "{given}: {said}");
+        let (code, printed) = join(thane(), &commanded.address("RPC addr"), given);
+        assert_eq!(code, Some(1), "{given}: {printed}");
+        assert!(printed.contains(part), "{given}: {printed}");
     }
 }
 
@@ -156,13 +156,13 @@ fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
         "7376",
         &["-advertise=[fd00::12]:7950"],
     ));
-    let (code, said) = join(
+    let (code, printed) = join(
         host.beside(first.id(), program),
         "127.0.0.1:7374",
         "[fe80::12%v0]:7950",
     );
     assert_eq!(
-        (code, said.as_str()),
+        (code, printed.as_str()),
         (
             Some(0),
             "Successfully joined cluster by contacting 1 nodes.\n"
@@ -172,14 +172,14 @@ fn sf_684_ipv6_members_are_joined_without_ports_and_with_zones() {
         agent.wait_for("EventMemberJoin: all fd00::12");
     }
     all.wait_for("EventMemberJoin: bare ::1");
-    let (code, said) = join(
+    let (code, printed) = join(
         host.beside(first.id(), program),
         "127.0.0.1:7374",
         "[fe80::12%v9]:7950",
     );
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(1), "{printed}");
     assert!(
-        said.contains("Failed to resolve [fe80::12%v9]:7950: lookup fe80::12%v9: no such host"),
-        "{said}"
+        printed.contains("Failed to resolve [fe80::12%v9]:7950: lookup fe80::12%v9: no such host"),
+        "{printed}"
     );
 }

@@ -1,27 +1,14 @@
 //! HTTP and DNS on several addresses, and HTTP on a trusted network.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpStream, UdpSocket};
+use std::net::UdpSocket;
 
 use serde_json::json;
 
+use crate::harness::http::fetch;
 use crate::harness::{Agent, DEADLINE};
 use crate::loopback::Block;
-use crate::voters::{Folders, said};
-
-/// Sends a request without a body, given as `METHOD PATH`, and returns the whole response.
-pub(crate) fn http(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream
-        .write_all(format!("{request} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").as_bytes())
-        .unwrap();
-    let mut response = Vec::new();
-    // A TLS server may reset the connection.
-    _ = stream.read_to_end(&mut response);
-    String::from_utf8_lossy(&response).into_owned()
-}
+use crate::voters::{Folders, try_command};
 
 /// Whether a DNS server has an A record for this name.
 pub(crate) fn resolves(server: &str, name: &str) -> bool {
@@ -60,10 +47,10 @@ fn every_address_is_served() {
         &format!("-dns-addr={a}:8600,{b}:8600"),
     ]);
     for host in [a, b] {
-        assert!(http(&format!("{host}:8500"), "GET /v1/agent/self").contains(" 200 OK"));
+        assert!(fetch(&format!("{host}:8500"), "GET /v1/agent/self", "").contains(" 200 OK"));
         assert!(resolves(&format!("{host}:8600"), "a.node.consul"));
     }
-    assert!(!http(&format!("{a}:8501"), "GET /v1/agent/self").contains("HTTP/"));
+    assert!(!fetch(&format!("{a}:8501"), "GET /v1/agent/self", "").contains("HTTP/"));
 }
 
 #[cfg(target_os = "linux")]
@@ -86,9 +73,9 @@ fn http_beyond_loopback_needs_a_token_or_a_trusted_network() {
     );
 
     let agent = Agent::start(&[addresses, "-http-trusted-network"]);
-    assert!(http("10.9.0.1:8500", "GET /v1/agent/self").contains(" 200 OK"));
+    assert!(fetch("10.9.0.1:8500", "GET /v1/agent/self", "").contains(" 200 OK"));
     agent.wait_for("HTTP listens on 10.9.0.1:8500 without a token");
-    let (is_healthy, findings) = said(&agent, &["doctor", "-format=json"]);
+    let (is_healthy, findings) = try_command(&agent, &["doctor", "-format=json"]);
     assert!(
         !is_healthy && findings.matches("\"http-open\"").count() == 1,
         "{findings}"

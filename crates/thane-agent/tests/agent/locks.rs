@@ -11,7 +11,7 @@ use thane_test_support::{ensure, wait_for};
 use crate::handlers::Scratch;
 use crate::harness::Agent;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, said};
+use crate::voters::{Folders, output_of, try_command};
 
 fn voter(folders: &Folders) -> Agent {
     agent(
@@ -47,7 +47,7 @@ fn rest_of_output(holder: &mut Child) -> String {
 
 fn wait_for_waiters(agent: &Agent, count: usize) {
     wait_for(&format!("{count} waiters"), || {
-        let (_, keys) = said(agent, &["kv", "-consistent", "list", "waiters/"]);
+        let (_, keys) = try_command(agent, &["kv", "-consistent", "list", "waiters/"]);
         ensure!(
             keys.matches("waiters/locks/backup@").count() == count,
             "{keys}"
@@ -78,7 +78,7 @@ fn a_lock_passes_on_with_a_higher_fencing_token_when_its_holder_is_killed() {
     assert_eq!(code(&["lock", "backup", "./no-such-program"]), Some(127));
     let (mut first, before) = hold(&a, ":");
     assert_eq!(code(&["lock", "-wait=200ms", "backup", "true"]), Some(75));
-    assert!(said(&a, &["order", "status"]).1.contains("backup"));
+    assert!(try_command(&a, &["order", "status"]).1.contains("backup"));
     first.kill().unwrap();
     first.wait().unwrap();
     let (mut second, after) = hold(&a, ":");
@@ -297,10 +297,12 @@ fn an_orphan_without_the_environment_ends_when_thane_lock_is_killed() {
 fn a_watchdog_that_starts_after_thane_lock_has_died_leaves_its_new_siblings_alone() {
     // The shell stands for the process that adopts the watchdog. No process has the ID of the
     // original parent.
-    let script = "sleep 1 & THANE_LOCK=none THANE_LOCK_WATCHDOG='2147483647 1 100' \"$0\" lock \
-                  watchdog </dev/null && wait $!";
+    let settings = r#"{"parent": 2147483647, "markers": ["THANE_LOCK=none"],
+                       "kill_grace": {"secs": 0, "nanos": 100000000}, "unrelated": []}"#;
+    let script = "sleep 1 & \"$0\" lock watchdog </dev/null && wait $!";
     assert!(
         Command::new("sh")
+            .env("THANE_LOCK_WATCHDOG", settings)
             .args(["-c", script, env!("CARGO_BIN_EXE_thane")])
             .status()
             .unwrap()
@@ -332,7 +334,7 @@ fn waiters_run_in_order_and_leave_the_queue_however_they_exit() {
     }
     wait_for_waiters(&a, 3);
     assert!(
-        !said(&a, &["order", "status"]).1.contains("waiters/"),
+        !try_command(&a, &["order", "status"]).1.contains("waiters/"),
         "a place in the queue is not a lock"
     );
     holder.wait().unwrap();
@@ -403,7 +405,7 @@ fn a_job_is_stopped_when_its_key_is_deleted_or_thane_lock_is_killed() {
     let folders = Folders::new();
     let a = voter(&folders);
     let (mut holder, _) = hold(&a, ":");
-    assert!(said(&a, &["kv", "-consistent", "delete", "locks/backup"]).0);
+    assert!(try_command(&a, &["kv", "-consistent", "delete", "locks/backup"]).0);
     assert_eq!(rest_of_output(&mut holder), "");
     assert_eq!(holder.wait().unwrap().code(), Some(128 + 15));
 
@@ -461,13 +463,13 @@ fn keys_move_from_the_store_to_the_voters_and_outlive_them() {
     let folders = Folders::new();
     let file = Scratch::new();
     let mut a = voter(&folders);
-    assert!(said(&a, &["kv", "put", "limit", "100"]).0);
-    std::fs::write(file.path(), said(&a, &["kv", "export"]).1).unwrap();
-    assert!(said(&a, &["kv", "-consistent", "import", &file.path()]).0);
-    assert!(!said(&a, &["kv", "-consistent", "put", "-cas=0", "limit", "200"]).0);
+    assert!(try_command(&a, &["kv", "put", "limit", "100"]).0);
+    std::fs::write(file.path(), try_command(&a, &["kv", "export"]).1).unwrap();
+    assert!(try_command(&a, &["kv", "-consistent", "import", &file.path()]).0);
+    assert!(!try_command(&a, &["kv", "-consistent", "put", "-cas=0", "limit", "200"]).0);
     a.kill();
     assert_eq!(
-        said(&voter(&folders), &["kv", "-consistent", "get", "limit"]),
+        try_command(&voter(&folders), &["kv", "-consistent", "get", "limit"]),
         (true, "100\n".to_owned())
     );
 }
@@ -497,7 +499,7 @@ fn a_job_runs_once_per_interval_and_can_try_its_lock() {
     holder.kill().unwrap();
     holder.wait().unwrap();
     wait_for("the lost session", || {
-        let (_, history) = said(&a, &["history"]);
+        let (_, history) = try_command(&a, &["history"]);
         ensure!(
             history.contains("the lock locks/backup: its lease of 4.0s was not renewed"),
             "{history}"

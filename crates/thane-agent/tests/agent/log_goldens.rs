@@ -30,9 +30,9 @@ struct Story {
 
 /// Returns the distinct log lines at INFO and above, without timestamps and with addresses replaced
 /// by names.
-fn lines(said: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
+fn lines(printed: &str, names: &[(&str, &str)]) -> BTreeSet<String> {
     let mut lines: Vec<String> = Vec::new();
-    for line in said.lines().filter(|line| !line.is_empty()) {
+    for line in printed.lines().filter(|line| !line.is_empty()) {
         // `    2026/11/21 19:45:38 [INFO] agent: text`, and its continuation lines.
         if line.starts_with("    2") && line.get(24..25) == Some("[") {
             lines.push(line[24..].to_owned());
@@ -140,7 +140,7 @@ fn tell() -> Vec<(&'static str, BTreeSet<String>)> {
     beta.wait_for("EventMemberJoin: alpha");
     let beta_addr = beta.address("Bind addr");
     let names = [(alpha_addr.as_str(), "ALPHA"), (beta_addr.as_str(), "BETA")];
-    let mut told = vec![("retry_join_until_success", lines(&beta.said(), &names))];
+    let mut told = vec![("retry_join_until_success", lines(&beta.output(), &names))];
     let mut client = alpha.client();
     for (seq, name) in (2..).zip(["a", "b", "c"]) {
         let event = Request::Event {
@@ -157,10 +157,10 @@ fn tell() -> Vec<(&'static str, BTreeSet<String>)> {
             .client()
             .ask(2, &Request::Join { existing, replay }, 2);
         assert_eq!(joined[1], json!({"Num": 1}));
-        agent.wait_until("the other members' event", |said| {
-            said.matches("event: member-join").count() == 2
+        agent.wait_until("the other members' event", |printed| {
+            printed.matches("event: member-join").count() == 2
         });
-        lines(&agent.said(), &names)
+        lines(&agent.output(), &names)
     };
     let gamma = Agent::start(&["-node=gamma"]);
     told.push(("join_without_replay", join(&gamma, false)));
@@ -173,10 +173,10 @@ fn tell() -> Vec<(&'static str, BTreeSet<String>)> {
     delta.wait_for("EventMemberFailed: gamma");
     let second = Agent::start(&["-node=beta", "-profile=wan", &format!("-join={alpha_addr}")]);
     let second_addr = second.address("Bind addr");
-    let (status, said) = second.wait();
-    assert_eq!(status.code(), Some(1), "{said}");
+    let (status, printed) = second.wait();
+    assert_eq!(status.code(), Some(1), "{printed}");
     let all = [names[0], names[1], (second_addr.as_str(), "SECOND")];
-    told.push(("name_conflict_second_beta", lines(&said, &all)));
-    told.push(("name_conflict_first_beta", lines(&beta.said(), &all)));
+    told.push(("name_conflict_second_beta", lines(&printed, &all)));
+    told.push(("name_conflict_first_beta", lines(&beta.output(), &all)));
     told
 }

@@ -16,7 +16,6 @@ use thane_test_support::wait_until;
 use self::client::{Client, Response, STREAM, operations, query_parameters};
 use self::validator::resolve;
 use crate::harness::Agent;
-use crate::http::Served;
 use crate::voters::Folders;
 
 const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
@@ -49,7 +48,7 @@ fn all_references_resolve_and_all_components_are_used() {
             collect(document, child, references);
         }
     }
-    let document = Client::new(&Served::start(200, &["-node=a"])).document;
+    let document = Client::new(&Agent::with_http(200, &["-node=a"])).document;
     let mut references = BTreeSet::new();
     collect(&document, &document, &mut references);
     for kind in ["parameters", "responses", "schemas"] {
@@ -72,7 +71,7 @@ fn all_references_resolve_and_all_components_are_used() {
 /// Generators such as `openapi-python-client` drop bodies of other types.
 #[test]
 fn every_body_has_a_type_that_generators_know() {
-    let document = Client::new(&Served::start(206, &["-node=a"])).document;
+    let document = Client::new(&Agent::with_http(206, &["-node=a"])).document;
     let is_known =
         |name: &String| ["application/json", "application/octet-stream"].contains(&name.as_str());
     for (method, path, operation) in operations(&document) {
@@ -99,7 +98,7 @@ fn every_body_has_a_type_that_generators_know() {
 /// property.
 #[test]
 fn no_inline_object_takes_the_name_of_a_schema() {
-    let document = Client::new(&Served::start(205, &["-node=a"])).document;
+    let document = Client::new(&Agent::with_http(205, &["-node=a"])).document;
     let schemas = document["components"]["schemas"].as_object().unwrap();
     for (name, schema) in schemas {
         for (property, inner) in schema["properties"].as_object().into_iter().flatten() {
@@ -112,7 +111,7 @@ fn no_inline_object_takes_the_name_of_a_schema() {
 
 #[test]
 fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
-    let agent = Served::start(201, &["-node=a", "-http-kv=order"]);
+    let agent = Agent::with_http(201, &["-node=a", "-http-kv=order"]);
     let document = Client::new(&agent).document;
     let undescribed = document["x-undescribed-paths"].as_array().unwrap();
     assert!(
@@ -158,7 +157,7 @@ fn the_document_has_exactly_the_routes_and_methods_that_are_served() {
 /// accept.
 #[test]
 fn the_document_has_exactly_the_query_parameters_that_are_accepted() {
-    let agent = Served::start(202, &["-node=a"]);
+    let agent = Agent::with_http(202, &["-node=a"]);
     let document = Client::new(&agent).document;
     let is_strict =
         |path: &str| path.starts_with("/v1/thane/") && !path.starts_with("/v1/thane/ui/");
@@ -219,7 +218,7 @@ fn requests_and_responses_match_their_schemas() {
         "-http-kv=order",
         "-identity=optional",
     ];
-    let agent = Served::start(
+    let agent = Agent::with_http(
         203,
         &[&flags[..], &[&data, &encrypt, &trusted, &token]].concat(),
     );
@@ -243,7 +242,7 @@ fn requests_and_responses_match_their_schemas() {
     operator_records(&mut client, &agent, &operator);
     backups(&mut client, &agent);
     client.call(&agent, "200 POST /v1/thane/leave");
-    without_optional_features(&mut client, &Served::start(204, &["-node=c"]));
+    without_optional_features(&mut client, &Agent::with_http(204, &["-node=c"]));
     // This response requires ACLs, whose tests check it.
     assert_eq!(
         client.not_covered(),
@@ -252,7 +251,7 @@ fn requests_and_responses_match_their_schemas() {
     );
 }
 
-fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
+fn members_and_events(client: &mut Client, agent: &Agent, peer: &str) {
     let mut events = client.stream(agent, "200 GET /v1/thane/events?immediate&log-level=info");
     events.until("line");
     client.call(
@@ -293,7 +292,7 @@ fn members_and_events(client: &mut Client, agent: &Served, peer: &str) {
     replies.until("payload");
 }
 
-fn topics(client: &mut Client, agent: &Served) {
+fn topics(client: &mut Client, agent: &Agent) {
     client.run(
         agent,
         r#"200 PUT /v1/thane/topics/signed?token=ed25519&keep-age=1h
@@ -327,7 +326,7 @@ fn topics(client: &mut Client, agent: &Served) {
     }
 }
 
-fn stores(client: &mut Client, agent: &Served) {
+fn stores(client: &mut Client, agent: &Agent) {
     let script = r#"204 PUT STORE/color?ttl=1h blue
                     409 PUT STORE/color?cas=0 red
                     204 PUT STORE/binary {"base64": "/w=="}
@@ -353,7 +352,7 @@ fn stores(client: &mut Client, agent: &Served) {
     }
 }
 
-fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
+fn consistent_keys_and_locks(client: &mut Client, agent: &Agent) {
     let session = client.call(agent, "200 POST /v1/thane/sessions?name=backup&lease=1h");
     let script = r#"200 PUT /v1/thane/consistent/limit?cas=0 100
                     409 PUT /v1/thane/consistent/limit?cas=0 200
@@ -401,7 +400,9 @@ fn consistent_keys_and_locks(client: &mut Client, agent: &Served) {
     }
 }
 
-fn consul_services(client: &mut Client, agent: &Served) {
+fn consul_services(client: &mut Client, agent: &Agent) {
+    let job = r#"200 PUT /v1/thane/registrations?owner=1 {"Name": "job", "Check": {"TTL": "1h"}}"#;
+    client.stream(agent, job).until("id");
     client.run(
         agent,
         r#"200 PUT /v1/agent/service/register {"Name": "web", "Port": 80, "Address": "127.0.0.1", "Tags": ["v1"], "Check": {"TTL": "1h"}}
@@ -470,7 +471,7 @@ fn consul_services(client: &mut Client, agent: &Served) {
     );
 }
 
-fn consul_locks(client: &mut Client, agent: &Served) {
+fn consul_locks(client: &mut Client, agent: &Agent) {
     let create = r#"200 PUT /v1/session/create {"Name": "backup", "TTL": "1h", "LockDelay": "1s", "Behavior": "delete"}"#;
     let session = client.call(agent, create);
     let script = r#"200 PUT /v1/kv/lock?acquire=SESSION&flags=7 owner
@@ -496,7 +497,7 @@ fn consul_locks(client: &mut Client, agent: &Served) {
     );
 }
 
-fn cluster(client: &mut Client, agent: &Served) {
+fn cluster(client: &mut Client, agent: &Agent) {
     let script = r#"200 GET /
                     200 GET /openapi.json
                     200 GET /metrics
@@ -547,7 +548,7 @@ fn cluster(client: &mut Client, agent: &Served) {
         .until("members");
 }
 
-fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey) {
+fn operator_records(client: &mut Client, agent: &Agent, operator: &OperatorKey) {
     let known = Snapshot::new(vec![operator.public_key()], Vec::new());
     let token = NewToken::generate("app", ["admin"]);
     let record = operator
@@ -566,7 +567,7 @@ fn operator_records(client: &mut Client, agent: &Served, operator: &OperatorKey)
     );
 }
 
-fn backups(client: &mut Client, agent: &Served) {
+fn backups(client: &mut Client, agent: &Agent) {
     let script = "200 GET /v1/thane/backup?stale
                   200 GET /v1/snapshot
                   400 PUT /v1/thane/backup not a backup
@@ -580,7 +581,7 @@ fn backups(client: &mut Client, agent: &Served) {
 }
 
 /// `agent` has no cell and no voters, and serves `/v1/kv` from the eventually consistent store.
-fn without_optional_features(client: &mut Client, agent: &Served) {
+fn without_optional_features(client: &mut Client, agent: &Agent) {
     client.run(
         agent,
         r#"200 PUT /v1/kv/a?flags=7 1

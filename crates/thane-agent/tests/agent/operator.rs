@@ -11,12 +11,12 @@ use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, Thane
 
 use crate::harness::Agent;
 use crate::topics::agent;
-use crate::voters::{Folders, output_of, refused_on_terminal, said, wait_until_said};
+use crate::voters::{Folders, output_of, refused_on_terminal, try_command, wait_for_output};
 
 /// An operator's files, and the data directories of the agents.
-struct Desk(Folders);
+struct Workstation(Folders);
 
-impl Desk {
+impl Workstation {
     fn new() -> Self {
         let folders = Folders::new();
         fs::write(
@@ -71,7 +71,7 @@ impl Desk {
     }
 
     fn fails(&self, agent: &Agent, line: &str, reason: &str) {
-        let (succeeded, text) = said(
+        let (succeeded, text) = try_command(
             agent,
             &self
                 .words(line)
@@ -103,7 +103,7 @@ impl Desk {
 }
 
 fn wait_for_status(agent: &Agent, status: &str) {
-    wait_until_said(
+    wait_for_output(
         agent,
         &["acl", "list", "-format=json"],
         &format!(r#""status": "{status}""#),
@@ -112,74 +112,80 @@ fn wait_for_status(agent: &Agent, status: &str) {
 
 #[test]
 fn changes_reach_every_agent_and_survive_a_restart() {
-    let desk = Desk::new();
-    let key = desk.keygen("key");
+    let workstation = Workstation::new();
+    let key = workstation.keygen("key");
     assert_eq!(
-        fs::metadata(desk.0.of("key")).unwrap().permissions().mode() & 0o777,
+        fs::metadata(workstation.0.of("key"))
+            .unwrap()
+            .permissions()
+            .mode()
+            & 0o777,
         0o600
     );
-    let a = desk.start(
+    let a = workstation.start(
         "a",
         None,
         &key,
-        &[&format!("-record={}", desk.0.of("recording"))],
+        &[&format!("-record={}", workstation.0.of("recording"))],
     );
-    let mut b = desk.start("b", Some(&a), &key, &[]);
+    let mut b = workstation.start("b", Some(&a), &key, &[]);
     let plain = agent("plain", Some(&a), &[]);
-    desk.fails(&a, "operator keygen @key", "already exists");
-    desk.fails(&plain, "acl list", "operator_public_keys");
+    workstation.fails(&a, "operator keygen @key", "already exists");
+    workstation.fails(&plain, "acl list", "operator_public_keys");
 
     assert_eq!(
-        desk.run(&a, "acl policy set -operator-key=@key app @app.hcl")
+        workstation
+            .run(&a, "acl policy set -operator-key=@key app @app.hcl")
             .0,
         "Created policy 'app'.\n"
     );
-    let (secret, warnings) = desk.run(&a, "acl token create -operator-key=@key -policy=app app-1");
+    let (secret, warnings) =
+        workstation.run(&a, "acl token create -operator-key=@key -policy=app app-1");
     assert_eq!((secret.trim_end().len(), &*warnings), (64, ""));
-    fs::write(desk.0.of("secret"), &secret).unwrap();
+    fs::write(workstation.0.of("secret"), &secret).unwrap();
     let again = "acl token create -operator-key=@key -policy=app -secret-file=@secret app-1";
-    assert_eq!(desk.run(&a, again).0, secret);
-    desk.fails(
+    assert_eq!(workstation.run(&a, again).0, secret);
+    workstation.fails(
         &a,
         "acl token create -operator-key=@key -policy=app app-1",
         "another secret",
     );
     wait_for_status(&b, "valid");
-    wait_until_said(
+    wait_for_output(
         &b,
         &["acl", "policy", "show", "app"],
         r#"key_prefix "app/" { policy = "write" }"#,
     );
 
-    desk.run(&b, "acl token revoke -operator-key=@key app-1");
+    workstation.run(&b, "acl token revoke -operator-key=@key app-1");
     b.kill();
-    let alone = desk.start("b", None, &key, &[]);
-    assert_eq!(desk.tokens(&alone), ["app-1:revoked"]);
-    desk.fails(&alone, again, "has been revoked");
-    desk.run(&alone, "acl policy delete -operator-key=@key app");
-    desk.fails(&alone, "acl policy show app", "no policy named 'app'");
+    let alone = workstation.start("b", None, &key, &[]);
+    assert_eq!(workstation.tokens(&alone), ["app-1:revoked"]);
+    workstation.fails(&alone, again, "has been revoked");
+    workstation.run(&alone, "acl policy delete -operator-key=@key app");
+    workstation.fails(&alone, "acl policy show app", "no policy named 'app'");
 
     a.signal("TERM");
     let (_, log) = a.wait();
-    let recording = fs::read(desk.0.of("recording")).unwrap();
+    let recording = fs::read(workstation.0.of("recording")).unwrap();
     assert!(
         !log.contains(secret.trim_end())
             && !String::from_utf8_lossy(&recording).contains(secret.trim_end())
     );
-    desk.run(&alone, "sim replay @recording");
+    workstation.run(&alone, "sim replay @recording");
 }
 
 #[test]
 fn bad_input_changes_nothing() {
-    let desk = Desk::new();
-    let a = desk.start("a", None, &desk.keygen("key"), &[]);
-    let stranger = desk.keygen("other");
+    let workstation = Workstation::new();
+    let a = workstation.start("a", None, &workstation.keygen("key"), &[]);
+    let stranger = workstation.keygen("other");
     fs::write(
-        desk.0.of("typo.hcl"),
+        workstation.0.of("typo.hcl"),
         "\nkey_prefx \"a\" { policy = \"read\" }",
     )
     .unwrap();
-    fs::write(desk.0.of("short"), "hunter2").unwrap();
+    fs::write(workstation.0.of("short"), "hunter2").unwrap();
     for (line, reason) in [
         ("acl policy set app @app.hcl", "requires -operator-key"),
         (
@@ -213,20 +219,20 @@ fn bad_input_changes_nothing() {
         ("acl token revoke -operator-key=@key app", "no token named"),
         ("acl token app", "Specify 'create NAME'"),
     ] {
-        desk.fails(&a, line, reason);
+        workstation.fails(&a, line, reason);
     }
-    assert_eq!(desk.tokens(&a), [""; 0]);
-    desk.fails(&a, "acl policy show app", "no policy named");
+    assert_eq!(workstation.tokens(&a), [""; 0]);
+    workstation.fails(&a, "acl policy show app", "no policy named");
 }
 
 #[test]
 fn the_operator_key_is_replaced_without_a_restart() {
-    let desk = Desk::new();
-    let old = desk.keygen("old");
-    let new = desk.keygen("new");
+    let workstation = Workstation::new();
+    let old = workstation.keygen("old");
+    let new = workstation.keygen("new");
     let trust = |keys: &[&str]| {
         fs::write(
-            desk.0.of("a.json"),
+            workstation.0.of("a.json"),
             format!(r#"{{"operator_public_keys": {keys:?}}}"#),
         )
         .unwrap();
@@ -235,7 +241,7 @@ fn the_operator_key_is_replaced_without_a_restart() {
     let a = agent(
         "a",
         None,
-        &[&format!("-config-file={}", desk.0.of("a.json"))],
+        &[&format!("-config-file={}", workstation.0.of("a.json"))],
     );
     let mut reloads = 0;
     let mut reload = |keys: &[&str]| {
@@ -251,15 +257,15 @@ fn the_operator_key_is_replaced_without_a_restart() {
         "create -policy=admin gone",
         "revoke gone",
     ] {
-        let (_, warnings) = desk.run(&a, &format!("acl token {line} -operator-key=@old"));
+        let (_, warnings) = workstation.run(&a, &format!("acl token {line} -operator-key=@old"));
         assert!(warnings.contains("no data directory"), "{warnings}");
     }
     trust(&[&new]);
-    desk.fails(&a, "reload", r#"missed them: revoked-token "gone""#);
+    workstation.fails(&a, "reload", r#"missed them: revoked-token "gone""#);
 
     reload(&[&old, &new]);
     let review = || {
-        let (plan, _) = desk.run(&a, "operator resign -operator-key=@new -dry-run");
+        let (plan, _) = workstation.run(&a, "operator resign -operator-key=@new -dry-run");
         assert!(plan.ends_with("Would sign 3 records.\n"), "{plan}");
         let flag = plan
             .split_whitespace()
@@ -267,29 +273,29 @@ fn the_operator_key_is_replaced_without_a_restart() {
             .unwrap();
         format!("operator resign -operator-key=@new {flag}")
     };
-    let set_policy = || desk.run(&a, "acl policy set -operator-key=@old web @app.hcl");
+    let set_policy = || workstation.run(&a, "acl policy set -operator-key=@old web @app.hcl");
     set_policy();
     let outdated = review();
     set_policy();
-    desk.fails(&a, &outdated, "differ from those that you reviewed");
-    let (listed, _) = desk.run(&a, &review());
+    workstation.fails(&a, &outdated, "differ from those that you reviewed");
+    let (listed, _) = workstation.run(&a, &review());
     assert!(
         listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 3 records"),
         "{listed}"
     );
-    let (_, warnings) = desk.run(&a, "acl policy set -operator-key=@old app @app.hcl");
+    let (_, warnings) = workstation.run(&a, "acl policy set -operator-key=@old app @app.hcl");
     assert!(
         warnings.contains("run 'thane operator resign'"),
         "{warnings}"
     );
     reload(&[&new]);
-    assert_eq!(desk.tokens(&a), ["gone:revoked", "kept:valid"]);
+    assert_eq!(workstation.tokens(&a), ["gone:revoked", "kept:valid"]);
     assert!(
-        said(&a, &["doctor", "-format=json"])
+        try_command(&a, &["doctor", "-format=json"])
             .1
             .contains("operator-records-untrusted")
     );
-    desk.fails(
+    workstation.fails(
         &a,
         "acl token revoke -operator-key=@old kept",
         "does not trust this operator key",
@@ -298,72 +304,76 @@ fn the_operator_key_is_replaced_without_a_restart() {
 
 #[test]
 fn records_reach_other_cells_even_if_they_missed_the_command() {
-    let desk = Desk::new();
-    let key = desk.keygen("key");
-    let second_key = format!("-operator-public-keys={}", desk.keygen("new"));
-    let eu = desk.start("a", None, &key, &["-cell=eu", &second_key]);
-    desk.run(
+    let workstation = Workstation::new();
+    let key = workstation.keygen("key");
+    let second_key = format!("-operator-public-keys={}", workstation.keygen("new"));
+    let eu = workstation.start("a", None, &key, &["-cell=eu", &second_key]);
+    workstation.run(
         &eu,
         "acl token create -operator-key=@key -policy=admin early",
     );
-    let mut us = desk.start("b", Some(&eu), &key, &["-cell=us"]);
+    let mut us = workstation.start("b", Some(&eu), &key, &["-cell=us"]);
     assert_eq!(
-        desk.tokens(&us),
+        workstation.tokens(&us),
         ["early:valid"],
         "a new cell loads before it responds"
     );
 
-    wait_until_said(&eu, &["cells"], "2 cells");
-    let words = desk.words("acl token revoke -operator-key=@new early");
+    wait_for_output(&eu, &["cells"], "2 cells");
+    let words = workstation.words("acl token revoke -operator-key=@new early");
     refused_on_terminal(
         &eu,
         &words.iter().map(String::as_str).collect::<Vec<_>>(),
         "reject the change: b.",
     );
-    desk.run(
+    workstation.run(
         &eu,
         "acl token create -operator-key=@key -policy=admin late",
     );
-    assert_eq!(desk.tokens(&us), ["early:valid", "late:valid"]);
+    assert_eq!(workstation.tokens(&us), ["early:valid", "late:valid"]);
 
     us.kill();
-    let (_, warnings) = desk.run(&eu, "acl token revoke -operator-key=@key early");
+    let (_, warnings) = workstation.run(&eu, "acl token revoke -operator-key=@key early");
     assert!(
         warnings.contains("the cell 'us' does not have the change yet"),
         "{warnings}"
     );
-    wait_for_status(&desk.start("b", Some(&eu), &key, &["-cell=us"]), "revoked");
+    wait_for_status(
+        &workstation.start("b", Some(&eu), &key, &["-cell=us"]),
+        "revoked",
+    );
 }
 
 #[test]
 fn a_restore_adds_records_and_never_undoes_a_revocation() {
-    let desk = Desk::new();
-    let key = desk.keygen("key");
-    let a = desk.start("a", None, &key, &[]);
+    let workstation = Workstation::new();
+    let key = workstation.keygen("key");
+    let a = workstation.start("a", None, &key, &[]);
     for name in ["kept", "leaked"] {
-        desk.run(
+        workstation.run(
             &a,
             &format!("acl token create -operator-key=@key -policy=admin {name}"),
         );
     }
     assert!(
-        desk.run(&a, "backup save @backup")
+        workstation
+            .run(&a, "backup save @backup")
             .0
             .contains("2 operator records")
     );
-    desk.run(&a, "acl token revoke -operator-key=@key leaked");
-    desk.run(&a, "backup restore @backup");
-    assert_eq!(desk.tokens(&a), ["kept:valid", "leaked:revoked"]);
+    workstation.run(&a, "acl token revoke -operator-key=@key leaked");
+    workstation.run(&a, "backup restore @backup");
+    assert_eq!(workstation.tokens(&a), ["kept:valid", "leaked:revoked"]);
 
-    let rebuilt = desk.start("rebuilt", None, &key, &[]);
-    desk.run(&rebuilt, "backup restore -only=operator @backup");
-    assert_eq!(desk.tokens(&rebuilt), ["kept:valid", "leaked:valid"]);
-    let foreign = desk.start("foreign", None, &desk.keygen("other"), &[]);
-    desk.fails(&foreign, "backup restore @backup", &key);
-    desk.run(&foreign, "backup restore -only=store @backup");
+    let rebuilt = workstation.start("rebuilt", None, &key, &[]);
+    workstation.run(&rebuilt, "backup restore -only=operator @backup");
+    assert_eq!(workstation.tokens(&rebuilt), ["kept:valid", "leaked:valid"]);
+    let foreign = workstation.start("foreign", None, &workstation.keygen("other"), &[]);
+    workstation.fails(&foreign, "backup restore @backup", &key);
+    workstation.run(&foreign, "backup restore -only=store @backup");
 }
 
-impl Desk {
+impl Workstation {
     /// Gives an agent tokens that were created a month ago.
     fn add_old_tokens(&self, agent: &Agent, count: u64, ttl: Option<Duration>) {
         let key: OperatorKey = fs::read_to_string(self.0.of("key"))
@@ -393,28 +403,30 @@ impl Desk {
 
 #[test]
 fn commands_forget_old_tokens_and_keep_the_valid_ones() {
-    let desk = Desk::new();
-    let key = desk.keygen("key");
-    let a = desk.start("a", None, &key, &[]);
-    desk.add_old_tokens(&a, 1, None);
-    desk.add_old_tokens(&a, 300, Some(Duration::from_secs(1)));
-    desk.run(&a, "backup save @before");
+    let workstation = Workstation::new();
+    let key = workstation.keygen("key");
+    let a = workstation.start("a", None, &key, &[]);
+    workstation.add_old_tokens(&a, 1, None);
+    workstation.add_old_tokens(&a, 300, Some(Duration::from_secs(1)));
+    workstation.run(&a, "backup save @before");
     let page = |from| {
         let list = ThaneRequest::ListOperatorRecords(ListOperatorRecords { from });
         a.client().ask(9, &Request::Thane(list), 2).remove(1)
     };
     let next = page(0)["Next"].as_u64().unwrap();
     assert_eq!(
-        desk.run(&a, "operator checkpoint -operator-key=@key -dry-run")
+        workstation
+            .run(&a, "operator checkpoint -operator-key=@key -dry-run")
             .0,
         "Would forget 235 records.\n"
     );
     assert_eq!(
-        desk.run(
-            &a,
-            "acl token create -operator-key=@key -policy=discovery new"
-        )
-        .1,
+        workstation
+            .run(
+                &a,
+                "acl token create -operator-key=@key -policy=discovery new"
+            )
+            .1,
         ""
     );
     assert_eq!(
@@ -423,18 +435,18 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
         "the listing starts over, instead of skipping records"
     );
 
-    desk.run(&a, "backup restore -only=operator @before");
-    let tokens = desk.tokens(&a);
+    workstation.run(&a, "backup restore -only=operator @before");
+    let tokens = workstation.tokens(&a);
     assert!(
         tokens.len() == 67 && tokens.contains(&"old:valid".to_owned()),
         "{tokens:?}"
     );
 
-    desk.run(&a, "backup save @after");
-    let other = desk.start("other", None, &key, &[]);
-    desk.add_old_tokens(&other, 1, None);
-    desk.run(&other, "backup restore -only=operator @after");
-    let valid = desk
+    workstation.run(&a, "backup save @after");
+    let other = workstation.start("other", None, &key, &[]);
+    workstation.add_old_tokens(&other, 1, None);
+    workstation.run(&other, "backup restore -only=operator @after");
+    let valid = workstation
         .tokens(&other)
         .into_iter()
         .filter(|token| token == "old:valid");
@@ -443,8 +455,8 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
         2,
         "the checkpoint drops no token that its signer has not seen"
     );
-    let lost = desk.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
-    desk.fails(
+    let lost = workstation.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
+    workstation.fails(
         &lost,
         "operator checkpoint -operator-key=@key",
         "has not reached the other members",

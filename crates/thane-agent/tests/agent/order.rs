@@ -116,13 +116,13 @@ fn a_server_that_is_back_while_its_leave_is_handled_stays_in_the_file() {
     leave(web);
     lb.wait_for("Received event: member-leave");
     let _web = server("web", "127.0.52.2", &lb, &[]);
-    lb.wait_until("the second join", |said| {
-        said.matches("Received event: member-join").count() >= 3
-            || said.matches("EventMemberJoin: web").count() == 2
+    lb.wait_until("the second join", |printed| {
+        printed.matches("Received event: member-join").count() >= 3
+            || printed.matches("EventMemberJoin: web").count() == 2
     });
     wait_for("web to join again", || {
         let done = balancer.done.wait_for("gone web");
-        ensure!(done.matches("join web").count() >= 2, "{}", lb.said());
+        ensure!(done.matches("join web").count() >= 2, "{}", lb.output());
         Ok(())
     });
     assert_eq!(balancer.servers(), ["lb", "web"]);
@@ -285,22 +285,22 @@ fn as_pid_1_the_agent_reaps_the_orphans_of_handlers() {
         client.ask(2 + number, &event("orphan", ""), 1);
         client.ask(20 + number, &event("code", ""), 1);
     }
-    agent.wait_until("the exit codes", |said| {
-        said.matches("'exit 7': exit status 7").count() == 5
+    agent.wait_until("the exit codes", |printed| {
+        printed.matches("'exit 7': exit status 7").count() == 5
     });
     wait_for("five scripts to end", || {
         let log = fs::read_to_string(&path).unwrap_or_default();
-        ensure!(log.matches("ended").count() >= 5, "{}", agent.said());
+        ensure!(log.matches("ended").count() >= 5, "{}", agent.output());
         Ok(())
     });
     let deadline = Instant::now() + DEADLINE;
     for seq in 100.. {
         client.ask(seq, &event("count", ""), 1);
         std::thread::sleep(Duration::from_millis(100));
-        let said = fs::read_to_string(&path).unwrap();
-        if said.contains("zombies: 0") {
+        let printed = fs::read_to_string(&path).unwrap();
+        if printed.contains("zombies: 0") {
             break;
         }
-        assert!(Instant::now() < deadline, "{said}");
+        assert!(Instant::now() < deadline, "{printed}");
     }
 }

@@ -79,9 +79,9 @@ fn every_setting_in_the_example_exists() {
             .replace("what thane keygen prints", KEY),
     );
     let agent = Agent::spawn(&[&format!("-config-file={file}")]);
-    let said = agent.wait_for("Log data will now stream in");
+    let printed = agent.wait_for("Log data will now stream in");
     for shown in ["Node name: 'web-1'", "Encrypted: true", "Snapshot: true"] {
-        assert!(said.contains(shown), "{shown}: {said}");
+        assert!(printed.contains(shown), "{shown}: {printed}");
     }
 }
 

@@ -7,7 +7,7 @@ use thane_wire::rpc::{
 
 use crate::harness::{Agent, Client};
 use crate::topics::agent;
-use crate::voters::{Folders, said, wait_until_said};
+use crate::voters::{Folders, try_command, wait_for_output};
 
 fn voter(folders: &Folders) -> Agent {
     let voter = agent(
@@ -15,7 +15,7 @@ fn voter(folders: &Folders) -> Agent {
         None,
         &["-order-voters=a", &format!("-data-dir={}", folders.of("a"))],
     );
-    wait_until_said(&voter, &["order", "status"], "leads");
+    wait_for_output(&voter, &["order", "status"], "leads");
     voter
 }
 
@@ -71,7 +71,7 @@ impl Burst {
 fn pipelined_keys_are_written_in_order_and_a_read_sees_them() {
     let folders = Folders::new();
     let a = voter(&folders);
-    assert!(said(&a, &["kv", "-consistent", "put", "color", "blue"]).0);
+    assert!(try_command(&a, &["kv", "-consistent", "put", "color", "blue"]).0);
     let mut burst = Burst::default();
     for number in 0..1500 {
         burst.put(&format!("key/{number}"), "value", None);
@@ -132,7 +132,7 @@ fn a_stopping_agent_either_finishes_a_write_or_rejects_it() {
 fn pipelined_messages_keep_their_order_and_share_log_entries() {
     let folders = Folders::new();
     let a = voter(&folders);
-    assert!(said(&a, &["topics", "create", "ledger", "-order=total"]).0);
+    assert!(try_command(&a, &["topics", "create", "ledger", "-order=total"]).0);
     let mut burst = Burst::default();
     for number in 0..600 {
         match number {

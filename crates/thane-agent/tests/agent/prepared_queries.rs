@@ -4,10 +4,11 @@ use std::net::{TcpListener, UdpSocket};
 
 use serde_json::{Value, json};
 
-use crate::cells::http;
+use crate::harness::http::fetch;
+
 use crate::harness::{Agent, DEADLINE};
 use crate::topics::agent;
-use crate::voters::{Folders, wait_until_said};
+use crate::voters::{Folders, wait_for_output};
 
 const NOERROR: u8 = 0;
 const SERVFAIL: u8 = 2;
@@ -34,7 +35,7 @@ impl Site {
 
     /// Sends a request, and returns the body of a response with this status.
     fn expect(&self, status: u16, request: &str, body: &Value) -> String {
-        let response = http(
+        let response = fetch(
             &self.http,
             request,
             &if body.is_null() {
@@ -82,7 +83,7 @@ fn two_cells(flags_of_us: &[&str]) -> (Site, Site) {
     let eu = Site::start("a", None, &["-cell=eu"]);
     let us = Site::start("b", Some(&eu), &[&["-cell=us"], flags_of_us].concat());
     for site in [&eu, &us] {
-        wait_until_said(&site.agent, &["cells"], "2 cells");
+        wait_for_output(&site.agent, &["cells"], "2 cells");
     }
     (eu, us)
 }
@@ -187,7 +188,7 @@ fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
             "{body}"
         );
     }
-    wait_until_said(&us.agent, &["lock", "ready", "echo", "held"], "held");
+    wait_for_output(&us.agent, &["lock", "ready", "echo", "held"], "held");
     let session: Value = serde_json::from_str(&eu.expect(
         200,
         "PUT /v1/session/create?dc=us",
@@ -197,7 +198,7 @@ fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
     let query = json!({"Session": session["ID"], "Service": {"Service": "web"}});
     us.expect(200, "POST /v1/query", &query);
 
-    let listed = http(&us.http, "GET /v1/query", "").to_lowercase();
+    let listed = fetch(&us.http, "GET /v1/query", "").to_lowercase();
     let index = listed
         .lines()
         .find_map(|line| line.strip_prefix("x-consul-index: "))

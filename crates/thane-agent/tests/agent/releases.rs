@@ -8,7 +8,6 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
 use crate::harness::Agent;
-use crate::http::Served;
 use crate::loopback::fresh_host;
 
 #[test]
@@ -101,7 +100,7 @@ fn includes(found: &Value, expected: &Value) -> bool {
 
 /// The current agent, running on an unpacked archive.
 struct Upgraded<'a> {
-    served: Served,
+    agent: Agent,
     directory: &'a TempDir,
 }
 
@@ -113,8 +112,8 @@ impl<'a> Upgraded<'a> {
         command.current_dir(directory);
         let agent = Agent::run(command);
         agent.wait_for("Log data will now stream in");
-        let served = Served { agent, address };
-        Self { served, directory }
+
+        Self { agent, directory }
     }
 
     /// Sends a request such as `GET /v1/kv/first` with the token in this file, and returns the body.
@@ -122,7 +121,7 @@ impl<'a> Upgraded<'a> {
         let (method, path) = request.split_once(' ').unwrap();
         let token = self.directory.read(token_file);
         let header = format!("X-Consul-Token: {}\r\n", token.trim());
-        let stream = self.served.send(method, path, &header, "");
+        let stream = self.agent.send(method, path, &header, "");
         let response = io::read_to_string(stream).unwrap();
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }

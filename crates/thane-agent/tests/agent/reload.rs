@@ -113,7 +113,7 @@ fn reloads_under_load_lose_no_event_and_the_last_configuration_wins() {
     let ran = || fs::read_to_string(config.path("ran")).unwrap_or_default();
     wait_for(&format!("{wanted} scripts"), || {
         let count = ran().lines().count();
-        ensure!(count >= wanted as usize, "{count} ran:\n{}", agent.said());
+        ensure!(count >= wanted as usize, "{count} ran:\n{}", agent.output());
         Ok(())
     });
     assert_eq!(
@@ -185,7 +185,7 @@ fn settings_that_need_a_restart_are_kept_and_named() {
         assert_eq!(answer, [json!({"Error": expected, "Seq": seq})]);
     }
     assert!(
-        !agent.said().contains("joining: [127.0.0.1:1]"),
+        !agent.output().contains("joining: [127.0.0.1:1]"),
         "a reload does not join again"
     );
 }

@@ -6,10 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use thane_test_support::wait_until;
 
 use crate::harness::Agent;
-use crate::http::Served;
 use crate::loopback::fresh_host;
 use crate::topics::{agent, thane};
-use crate::voters::{Folders, wait_until_said};
+use crate::voters::{Folders, wait_for_output};
 
 #[test]
 fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
@@ -51,12 +50,13 @@ fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {
     let a = start("a", Some(&b));
     assert!(thane(&a, &["ready", "-wait=20s"]).0);
     drop((b, c));
-    wait_until_said(&a, &["ready"], "The agent is not ready.");
+    wait_for_output(&a, &["ready"], "The agent is not ready.");
 }
 
 #[test]
 fn a_stopping_agent_refuses_connections_and_finishes_an_http_write() {
-    let Served { agent, address } = Served::start(198, &[]);
+    let agent = Agent::with_http(198, &[]);
+    let address = agent.http_address();
     let mut upload = TcpStream::connect(&address).unwrap();
     let head = "PUT /v1/kv/color HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\nExpect: \
                 100-continue\r\n\r\n";
@@ -80,7 +80,7 @@ fn readiness_needs_no_token() {
     let folders = Folders::new();
     std::fs::write(folders.of("c.json"), r#"{"rpc_auth": "0123456789abcdef"}"#).unwrap();
     let config = format!("-config-file={}", folders.of("c.json"));
-    let get = |served: &Served, path| {
+    let get = |served: &Agent, path| {
         let mut response = String::new();
         served
             .send("GET", path, "", "")
@@ -88,17 +88,17 @@ fn readiness_needs_no_token() {
             .unwrap();
         response.split(' ').nth(1).unwrap().to_owned()
     };
-    let served = Served::start(196, &[&config]);
+    let served = Agent::with_http(196, &[&config]);
     assert_eq!(
-        thane(&served.agent, &["ready", "-wait=20s"]),
+        thane(&served, &["ready", "-wait=20s"]),
         (true, "The agent is ready.\n".to_owned())
     );
-    assert!(!thane(&served.agent, &["info"]).0);
+    assert!(!thane(&served, &["info"]).0);
     assert_eq!(
         ["/v1/thane/ready", "/v1/thane/info", "/v1/status/leader"].map(|path| get(&served, path)),
         ["200", "403", "403"]
     );
-    let alone = Served::start(197, &[&config, "-retry-join=127.0.0.1:1"]);
+    let alone = Agent::with_http(197, &[&config, "-retry-join=127.0.0.1:1"]);
     assert_eq!(get(&alone, "/v1/thane/ready"), "503");
 }
 

@@ -48,9 +48,9 @@ fn a_command_that_hangs_does_not_hold_back_the_other_seeds() {
         ]);
         agent.wait_for("EventMemberJoin: a ");
         assert!(
-            !agent.said().contains("was killed after"),
+            !agent.output().contains("was killed after"),
             "{}",
-            agent.said()
+            agent.output()
         );
         // Unlike SIGKILL, this also ends the command.
         agent.signal("TERM");

@@ -168,7 +168,7 @@ fn members_of_join_and_retry_join_are_joined() {
     let first = Agent::start(&["-node=first"]);
     let address = first.address("Bind addr");
     let second = Agent::start(&["-node=second", &format!("-join={address}"), "-replay"]);
-    let output = second.said();
+    let output = second.output();
     assert!(
         output.contains("==> Joining cluster...(replay: true)\n"),
         "{output}"

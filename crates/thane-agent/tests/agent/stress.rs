@@ -166,7 +166,7 @@ fn a_suspended_agent_resumes_without_accusing_other_members() {
         (&held_up, "ash"),
         (&held_up, "birch"),
     ] {
-        let output = agent.said();
+        let output = agent.output();
         assert!(
             !output.contains(&format!("EventMemberFailed: {accused}")),
             "{output}"
@@ -327,7 +327,12 @@ fn an_agent_without_free_descriptors_logs_once_and_backs_off() {
         spent < 50,
         "the agent used {spent} of 100 CPU ticks while idle"
     );
-    assert_eq!(agent.said().matches(failed).count(), 1, "{}", agent.said());
+    assert_eq!(
+        agent.output().matches(failed).count(),
+        1,
+        "{}",
+        agent.output()
+    );
     drop(clients);
     // Once descriptors are available again, clients are served.
     let mut client = Client::connect(&address);

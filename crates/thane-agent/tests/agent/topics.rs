@@ -37,12 +37,12 @@ pub(crate) fn thane(agent: &Agent, words: &[&str]) -> (bool, String) {
         stdout,
         stderr,
     } = command(agent, words).output().unwrap();
-    let said = if status.success() {
+    let printed = if status.success() {
         stdout
     } else {
         [stdout, stderr].concat()
     };
-    (status.success(), String::from_utf8(said).unwrap())
+    (status.success(), String::from_utf8(printed).unwrap())
 }
 
 /// Waits until the agent knows the topic.
@@ -183,10 +183,11 @@ fn a_subscriber_resumes_from_its_cursor_and_honors_its_timeout() {
         "{ended:?}"
     );
     assert!(thane(&alone, &["topics", "create", "log"]).0);
-    let (is_done, said): (bool, String) = thane(&alone, &["subscribe", "log", "-from=yesterday"]);
+    let (is_done, printed): (bool, String) =
+        thane(&alone, &["subscribe", "log", "-from=yesterday"]);
     assert!(
-        !is_done && said.contains("\"yesterday\" is no cursor"),
-        "{said}"
+        !is_done && printed.contains("\"yesterday\" is no cursor"),
+        "{printed}"
     );
 }
 
@@ -290,10 +291,10 @@ fn an_agent_without_topics_reports_that_they_are_disabled() {
         &["-disable-topics", "-event-handler=topic:deploys=true"],
     );
     without.wait_for("The handler of topic 'deploys' will never run");
-    let (is_done, said): (bool, String) = thane(&without, &["topics"]);
+    let (is_done, printed): (bool, String) = thane(&without, &["topics"]);
     assert!(
-        !is_done && said.contains("it runs with disable_topics"),
-        "{said}"
+        !is_done && printed.contains("it runs with disable_topics"),
+        "{printed}"
     );
 }
 

@@ -13,9 +13,9 @@ pub(crate) fn data_dir_flag(directory: &TempDir) -> String {
 }
 
 fn keys_of(agent: &Agent, member: &str) -> Vec<(String, String)> {
-    let (is_done, said): (bool, String) = thane(agent, &["topics", "keys", "-format=json"]);
-    assert!(is_done, "{said}");
-    let keys: Value = serde_json::from_str(&said).unwrap();
+    let (is_done, printed): (bool, String) = thane(agent, &["topics", "keys", "-format=json"]);
+    assert!(is_done, "{printed}");
+    let keys: Value = serde_json::from_str(&printed).unwrap();
     let own = keys
         .as_array()
         .unwrap()

@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use crate::harness::Agent;
-use crate::voters::{Folders, said};
+use crate::voters::{Folders, try_command};
 
 fn get(socket: &str, path: &str, headers: &str) -> String {
     let mut stream = UnixStream::connect(socket).unwrap();
@@ -44,8 +44,8 @@ fn both_apis_are_served_with_their_token() {
             0o660
         );
     }
-    assert!(said(&agent, &["kv", "put", "-rpc-auth=sesame", "color", "blue"]).0);
-    assert!(!said(&agent, &["members"]).0);
+    assert!(try_command(&agent, &["kv", "put", "-rpc-auth=sesame", "color", "blue"]).0);
+    assert!(!try_command(&agent, &["members"]).0);
     assert!(get(&http, "/v1/kv/color?raw", "X-Consul-Token: sesame\r\n").ends_with("blue"));
     assert!(get(&http, "/v1/kv/color?raw", "").starts_with("HTTP/1.1 403"));
 
@@ -57,7 +57,7 @@ fn both_apis_are_served_with_their_token() {
         );
         assert!(Path::new(taken).exists());
     }
-    assert!(said(&agent, &["leave", "-rpc-auth=sesame"]).0);
+    assert!(try_command(&agent, &["leave", "-rpc-auth=sesame"]).0);
     agent.wait();
     assert!(!Path::new(&rpc).exists() && !Path::new(&http).exists());
 }

@@ -45,10 +45,10 @@ pub(crate) fn output_of(agent: &Agent, words: &[&str]) -> Output {
 }
 
 /// Returns a command's standard output and standard error.
-pub(crate) fn said(agent: &Agent, words: &[&str]) -> (bool, String) {
+pub(crate) fn try_command(agent: &Agent, words: &[&str]) -> (bool, String) {
     let output = output_of(agent, words);
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8(said).unwrap())
+    let printed = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8(printed).unwrap())
 }
 
 /// Runs a command on a terminal, where it must fail with this text.
@@ -74,9 +74,9 @@ pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
 }
 
 /// Reruns a command until its output contains this text, and returns the whole output.
-pub(crate) fn wait_until_said(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
+pub(crate) fn wait_for_output(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
     wait_for(&format!("{words:?} to print {wanted:?}"), || {
-        let all = said(agent, words);
+        let all = try_command(agent, words);
         ensure!(all.1.contains(wanted), "{}", all.1);
         Ok(all)
     })
@@ -141,16 +141,16 @@ fn voters_are_set_up_with_one_flag_and_managed_with_commands() {
     wait_for_status(&d, |status: &Value| {
         state(status, "b") == Some("unreachable") && status["may_fail"] == 0
     });
-    let (is_well, said): (bool, String) = thane(&d, &["doctor", "-format=json"]);
-    assert!(!is_well && said.contains("\"order-voter\""), "{said}");
+    let (is_well, printed): (bool, String) = thane(&d, &["doctor", "-format=json"]);
+    assert!(!is_well && printed.contains("\"order-voter\""), "{printed}");
     assert_eq!(
         thane(&d, &["order", "remove", "b"]),
         (true, "Removed voter 'b'.\n".to_owned())
     );
-    let (_, said): (bool, String) = thane(&d, &["order", "add", "d"]);
+    let (_, printed): (bool, String) = thane(&d, &["order", "add", "d"]);
     assert!(
-        said.contains("is it a live member with a -data-dir?"),
-        "{said}"
+        printed.contains("is it a live member with a -data-dir?"),
+        "{printed}"
     );
     let b: Agent = folders.start("b", Some(&a));
     assert_eq!(
@@ -170,7 +170,7 @@ fn the_next_voter_can_be_stopped_as_soon_as_the_status_says_so() {
     });
     assert!(thane(&b, &["order", "transfer", "a"]).0);
     c.kill();
-    let (_, status) = said(&b, &["order", "status"]);
+    let (_, status) = try_command(&b, &["order", "status"]);
     assert!(
         !status.contains("can tolerate"),
         "the leader has not noticed yet, but c is gone: {status}"
@@ -198,10 +198,10 @@ fn a_voter_without_a_data_directory_reports_it_at_startup() {
     without.wait_for("a is one of the voters, but has no data directory; set data_dir");
     let unordered: Agent = agent("e", None, &[]);
     assert!(thane(&unordered, &["topics", "create", "ledger", "-order=total"]).0);
-    let (is_done, said): (bool, String) = thane(&unordered, &["publish", "ledger", "one"]);
+    let (is_done, printed): (bool, String) = thane(&unordered, &["publish", "ledger", "one"]);
     assert!(
-        !is_done && said.contains("total order is not available yet"),
-        "{said}"
+        !is_done && printed.contains("total order is not available yet"),
+        "{printed}"
     );
     assert!(!thane(&unordered, &["order", "status"]).0);
 }
@@ -214,7 +214,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
     wait_for_status(&a, |status| {
         status["works"] == true && status["may_fail"] == 1
     });
-    let (is_done, all) = said(&a, &["order", "transfer", "d"]);
+    let (is_done, all) = try_command(&a, &["order", "transfer", "d"]);
     assert!(!is_done && all.contains("d is no voter"), "{all}");
     for _ in 0..2 {
         for name in ["c", "b"] {
@@ -240,7 +240,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
                 .as_array()
                 .is_some_and(|missing| missing.len() == 2)
     });
-    let (is_well, all) = wait_until_said(&a, &["order", "status"], "b has been unreachable for");
+    let (is_well, all) = wait_for_output(&a, &["order", "status"], "b has been unreachable for");
     assert!(!is_well, "{all}");
     assert!(
         all.contains("1 of 3 voters are available, and a quorum requires 2"),
@@ -250,7 +250,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
         all.contains("Restart b, c with the same -data-dir"),
         "{all}"
     );
-    let (is_well, all) = said(&a, &["doctor"]);
+    let (is_well, all) = try_command(&a, &["doctor"]);
     assert!(
         !is_well && all.contains("no quorum (1 of the 2 required voters available)"),
         "{all}"
@@ -277,12 +277,12 @@ fn unknown_voter_names_are_reported() {
     let [b, _c] = ["b", "c"].map(|name| start(name, Some(&a)));
     let wanted = "\"A\" (did you mean \"a\"?), \"b:7946\" (did you mean \"b\"?), but no member has \
                   such a name";
-    let (is_done, _) = wait_until_said(&b, &["order", "status"], wanted);
+    let (is_done, _) = wait_for_output(&b, &["order", "status"], wanted);
     assert!(!is_done);
-    assert!(said(&b, &["topics", "create", "ledger", "-order=total"]).0);
-    let (is_done, all) = said(&b, &["publish", "ledger", "one"]);
+    assert!(try_command(&b, &["topics", "create", "ledger", "-order=total"]).0);
+    let (is_done, all) = try_command(&b, &["publish", "ledger", "one"]);
     assert!(!is_done && all.contains(wanted), "{all}");
-    let (is_well, all) = said(&b, &["doctor", "-format=json"]);
+    let (is_well, all) = try_command(&b, &["doctor", "-format=json"]);
     assert!(!is_well && all.contains("order-not-begun"), "{all}");
     b.wait_for("total order is not available yet: the voters include");
 }
@@ -321,7 +321,7 @@ fn messages_get_their_place_while_another_voter_is_elected() {
                 .1
                 .signal("KILL");
         }
-        let (is_done, all) = said(&d, &["publish", "trades", &number.to_string()]);
+        let (is_done, all) = try_command(&d, &["publish", "trades", &number.to_string()]);
         assert!(is_done, "{all}");
     }
     let (_, all) = thane(
@@ -384,13 +384,13 @@ fn recover_lost_disk(above: &str) -> u64 {
     wait_for_topic(&a, "ledger");
     let lost = "the voters have lost their disks";
     for agent in [&a, &b] {
-        let (is_done, all) = wait_until_said(agent, &["publish", "ledger", "three"], lost);
+        let (is_done, all) = wait_for_output(agent, &["publish", "ledger", "three"], lost);
         assert!(!is_done && all.contains("-above=2000000"), "{all}");
-        assert!(!said(agent, &["order", "status"]).0);
-        assert!(said(agent, &["doctor"]).1.contains(lost));
+        assert!(!try_command(agent, &["order", "status"]).0);
+        assert!(try_command(agent, &["doctor"]).1.contains(lost));
     }
     assert_eq!(
-        wait_until_said(
+        wait_for_output(
             &a,
             &[
                 "subscribe",
@@ -407,7 +407,7 @@ fn recover_lost_disk(above: &str) -> u64 {
 
     a.kill();
     let folder = folders.of("a");
-    let (is_done, all) = said(&b, &["order", "recover", "-node=a", above, &folder]);
+    let (is_done, all) = try_command(&b, &["order", "recover", "-node=a", above, &folder]);
     assert!(
         is_done && all.contains("thane topics trust \"(order)\""),
         "{all}"
@@ -416,14 +416,14 @@ fn recover_lost_disk(above: &str) -> u64 {
     wait_for_status(&a, |status| status["works"] == true);
     // No other member trusts the voter's new key yet, and publishers on those members are warned
     // about it.
-    let (is_done, all) = wait_until_said(
+    let (is_done, all) = wait_for_output(
         &b,
         &["publish", "ledger", "unheard"],
         "does not trust their new key",
     );
     assert!(!is_done, "{all}");
-    assert!(said(&b, &["topics", "trust", "(order)"]).0);
-    let (is_done, all) = said(&b, &["publish", "ledger", "three"]);
+    assert!(try_command(&b, &["topics", "trust", "(order)"]).0);
+    let (is_done, all) = try_command(&b, &["publish", "ledger", "three"]);
     assert!(is_done, "{all}");
     wait_for("the same messages at a and b", || {
         let [at_a, at_b] = [&a, &b].map(|agent| {
@@ -441,7 +441,7 @@ fn recover_lost_disk(above: &str) -> u64 {
         Ok(())
     });
     assert!(
-        !said(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
+        !try_command(&a, &["order", "recover", "-node=a", "-above=7", &folder]).0,
         "total order is available now"
     );
     let (_, fence) = thane(
@@ -466,14 +466,14 @@ fn a_voter_that_was_left_out_of_a_rebuild_is_recovered_only_by_force() {
     drop(original);
 
     let mut left_out = old.start("a", None);
-    let (is_joined, all) = said(&left_out, &["join", &rebuilt.address("Bind addr")]);
+    let (is_joined, all) = try_command(&left_out, &["join", &rebuilt.address("Bind addr")]);
     assert!(!is_joined && all.contains("two clusters"), "{all}");
     left_out.wait_for("has met another cluster");
     left_out.kill();
 
     let folder = old.of("a");
     let recover =
-        |flags: &[&str]| said(&rebuilt, &[&["voters", "recover", &folder], flags].concat());
+        |flags: &[&str]| try_command(&rebuilt, &[&["voters", "recover", &folder], flags].concat());
     let before = recover(&["-look"]);
     let (is_done, all) = recover(&["-node=a"]);
     assert!(!is_done && all.contains("two holders"), "{all}");
@@ -492,10 +492,10 @@ fn a_voter_that_has_lost_its_name_is_not_recovered() {
     namesake.wait_for("EventMemberJoin: witness");
     drop(others);
 
-    said(&a, &["join", &namesake.address("Bind addr")]);
+    try_command(&a, &["join", &namesake.address("Bind addr")]);
     let (_, log) = a.wait();
     assert!(log.contains("already has this name"), "{log}");
-    let (is_done, all) = said(
+    let (is_done, all) = try_command(
         &witness,
         &["voters", "recover", "-node=a", &folders.of("a")],
     );
@@ -513,7 +513,8 @@ fn a_recovery_under_another_name_must_be_deliberate() {
     );
     let b = agent("b", Some(&a), &["-order-voters=a"]);
     wait_for_status(&a, |status| status["works"] == true);
-    let recover = |flags: &[&str]| said(&b, &[&["order", "recover", &folder], flags].concat());
+    let recover =
+        |flags: &[&str]| try_command(&b, &[&["order", "recover", &folder], flags].concat());
     assert!(recover(&["-look"]).1.contains("stop that agent"));
     a.kill();
 
@@ -534,18 +535,18 @@ fn doctor_reports_a_log_from_before_a_recovery() {
     let folders = Folders::new();
     let mut a = folders.start("a", None);
     let others = ["b", "c"].map(|name| folders.start(name, Some(&a)));
-    wait_until_said(&others[0], &["lock", "job", "--", "echo", "ran"], "ran\n");
-    wait_until_said(&a, &["lock", "job", "--", "echo", "ran"], "ran\n");
+    wait_for_output(&others[0], &["lock", "job", "--", "echo", "ran"], "ran\n");
+    wait_for_output(&a, &["lock", "job", "--", "echo", "ran"], "ran\n");
     for mut other in others {
         other.kill();
     }
     a.kill();
-    let (is_done, output) = said(&a, &["voters", "recover", "-node=a", &folders.of("a")]);
+    let (is_done, output) = try_command(&a, &["voters", "recover", "-node=a", &folders.of("a")]);
     assert!(is_done, "{output}");
 
     let a = folders.start("a", None);
     let b = folders.start("b", Some(&a));
-    wait_until_said(&b, &["doctor"], "replaced/log.1");
+    wait_for_output(&b, &["doctor"], "replaced/log.1");
     thane(&a, &["voters", "add", "b"]);
 }
 
@@ -558,9 +559,23 @@ fn a_copy_of_a_running_member_changes_nothing() {
     let copy = agent("m", None, &[&format!("-data-dir={}", folders.of("copy"))]);
     thane(&copy, &["kv", "put", "color", "red"]);
 
-    said(&copy, &["join", &a.address("Bind addr")]);
+    try_command(&copy, &["join", &a.address("Bind addr")]);
     assert!(copy.wait().1.contains("already has this name"));
     for agent in [&a, &original] {
-        assert_eq!(said(agent, &["kv", "get", "color"]).1.trim(), "blue");
+        assert_eq!(try_command(agent, &["kv", "get", "color"]).1.trim(), "blue");
     }
+}
+
+#[test]
+fn topics_stay_current_on_the_side_with_the_quorum() {
+    let folders = Folders::new();
+    let data = format!("-data-dir={}", folders.of("a"));
+    let a = agent("a", None, &["-voters=a", &data]);
+    wait_for_output(&a, &["voters"], "leader");
+    let mut b = agent("b", Some(&a), &[]);
+    thane(&a, &["topics", "create", "news"]);
+    wait_for_topic(&b, "news");
+    b.kill();
+    let log = a.wait_for("EventMemberFailed: b");
+    assert!(!log.contains("topics is stale"), "{log}");
 }

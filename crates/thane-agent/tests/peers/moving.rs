@@ -249,6 +249,7 @@ fn check_member_events(cluster: &Cluster, machines: &[Agent], failures: usize) {
 fn tolerate_extensions(cluster: &Cluster) {
     cluster.tolerate("[ERR] memberlist: msg type (128) not supported ");
     cluster.tolerate("[ERR] memberlist: msg type (129) not supported ");
+    cluster.tolerate("[ERR] memberlist: msg type (131) not supported ");
     cluster.tolerate("[ERR] memberlist: msg type (132) not supported ");
     cluster.tolerate("[ERR] memberlist: Received invalid msgType (128) ");
 }

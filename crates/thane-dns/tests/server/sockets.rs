@@ -57,7 +57,7 @@ async fn a_client_that_sends_garbage_is_dropped_and_others_are_served() {
 }
 
 #[tokio::test]
-async fn addresses_take_turns_and_places_keep_their_order() {
+async fn addresses_and_srv_records_rotate() {
     let instance = |i: i64| Service {
         id: format!("web{i}"),
         ..service("web", &format!("10.0.0.{i}"), i)
@@ -83,14 +83,16 @@ async fn addresses_take_turns_and_places_keep_their_order() {
         places.push(
             ask(server.addr(), "web.service.consul", Rtype::SRV)
                 .await
-                .answer,
+                .answer
+                .remove(0),
         );
     }
     first.sort_unstable();
     let expected = [1, 1, 2, 2, 3, 3].map(|i| format!("web.service.consul. 0 IN A 10.0.0.{i}"));
     assert_eq!(first, expected);
+    places.sort_unstable();
     places.dedup();
-    assert_eq!(places.len(), 1);
+    assert_eq!(places.len(), 3);
 }
 
 #[tokio::test]

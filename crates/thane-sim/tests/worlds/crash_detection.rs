@@ -1,5 +1,5 @@
 //! Measures how soon the first and the last member detect a crash, and how often a live member is
-//! declared failed, under Serf's rules and Thane's. `ARCHITECTURE.md` explains
+//! declared failed, under Serf's rules and Thane's. `design/failure-detection.md` explains
 //! why the faster rules are safe.
 
 use std::collections::{BTreeMap, BTreeSet};

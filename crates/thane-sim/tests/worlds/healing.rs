@@ -108,7 +108,7 @@ fn drawn_partitions_heal() {
     all_heal(&small);
 }
 
-/// The figures that `ARCHITECTURE.md` states.
+/// The figures that `design/membership.md` states.
 #[test]
 fn the_bound_follows_the_settings() {
     let lan = Config::lan("a", ([10, 0, 0, 1], 7946).into());

@@ -20,9 +20,9 @@ const READS: [(&str, &str, &str); 5] = [
     ),
 ];
 
-impl Served {
+impl Agent {
     fn with_web(last: u8) -> Self {
-        let served = Self::start(
+        let served = Self::with_http(
             last,
             &["-node=seed", &format!("-bind={}", gossip_address(last))],
         );
@@ -41,7 +41,7 @@ impl Served {
         command
             .args([
                 "template",
-                &format!("-rpc-addr={}", self.agent.address("RPC addr")),
+                &format!("-rpc-addr={}", self.address("RPC addr")),
             ])
             .args(args);
         command.stdout(Stdio::piped()).stderr(Stdio::null());
@@ -73,9 +73,9 @@ fn template_file(folders: &Folders, name: &str, source: &str) -> (String, String
 
 #[test]
 fn every_entrance_waits_for_a_slow_seed() {
-    let seed = Served::with_web(160);
-    seed.agent.signal("STOP");
-    let newcomer = Served::start(
+    let seed = Agent::with_web(160);
+    seed.signal("STOP");
+    let newcomer = Agent::with_http(
         161,
         &["-node=new", &format!("-retry-join={}", gossip_address(160))],
     );
@@ -97,7 +97,7 @@ fn every_entrance_waits_for_a_slow_seed() {
     );
     assert!(newcomer.has_catalog_state("loading"));
 
-    seed.agent.signal("CONT");
+    seed.signal("CONT");
     for (path, mut request) in requests {
         let mut response = String::new();
         request.read_to_string(&mut response).unwrap();
@@ -120,7 +120,7 @@ fn every_entrance_waits_for_a_slow_seed() {
 
 #[test]
 fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
-    let alone = Served::start(
+    let alone = Agent::with_http(
         162,
         &[
             "-node=alone",
@@ -131,14 +131,20 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
         assert_eq!(alone.ask_with(method, path, "", body).status, 200, "{path}");
     }
     let stale = alone.ask_with("GET", "/v1/catalog/services", "", "");
-    assert_eq!(stale.header("x-consul-knownleader"), "true");
-    assert_ne!(stale.header("x-consul-lastcontact"), "0");
+    assert_eq!(
+        stale.header("x-consul-knownleader").unwrap_or_default(),
+        "true"
+    );
+    assert_ne!(
+        stale.header("x-consul-lastcontact").unwrap_or_default(),
+        "0"
+    );
     assert!(alone.has_catalog_state("stale"));
 }
 
 #[test]
 fn a_command_that_hangs_holds_up_only_its_own_file() {
-    let served = Served::with_web(164);
+    let served = Agent::with_web(164);
     let folders = Folders::new();
     let (first, _) = template_file(&folders, "first", "first");
     let (second, second_out) = template_file(&folders, "second", "second");

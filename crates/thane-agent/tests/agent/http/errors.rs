@@ -7,27 +7,20 @@ use thane_wire::rpc::{Request, encode_typed_handshake};
 use super::*;
 use crate::voters::Folders;
 
-impl Answer {
-    pub(super) fn header(&self, name: &str) -> &str {
-        self.head
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
-            .unwrap_or_default()
-    }
-
+impl Response {
     /// Returns the response's status, error kind and error code.
     pub(super) fn error(&self) -> (u16, &str, &str) {
         (
             self.status,
-            self.header("x-thane-error"),
-            self.header("x-thane-error-code"),
+            self.header("x-thane-error").unwrap_or_default(),
+            self.header("x-thane-error-code").unwrap_or_default(),
         )
     }
 }
 
 #[test]
 fn the_name_of_a_key_does_not_change_the_status() {
-    let alpha = Served::start(30, &["-node=alpha", "-cell=east"]);
+    let alpha = Agent::with_http(30, &["-node=alpha", "-cell=east"]);
     for store in ["kv", "shared"] {
         for name in [
             "plain",
@@ -59,7 +52,7 @@ fn the_name_of_a_key_does_not_change_the_status() {
 
 #[test]
 fn errors_name_their_kind_and_their_code() {
-    let alpha = Served::start(31, &["-node=alpha"]);
+    let alpha = Agent::with_http(31, &["-node=alpha"]);
     assert_eq!(alpha.ask("PUT", "topics/t", "").status, 200);
     for (method, path, body, expected) in [
         (
@@ -128,7 +121,7 @@ fn errors_name_their_kind_and_their_code() {
             "{method} {path}"
         );
     }
-    let encrypted = Served::start(35, &["-node=beta", "-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);
+    let encrypted = Agent::with_http(35, &["-node=beta", "-encrypt=cg8StVXbQJ0gPvMd9o7yrg=="]);
     assert_eq!(
         encrypted.ask("POST", "keyring", "YQ==").error(),
         (400, "invalid", "invalid-gossip-key")
@@ -147,14 +140,10 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     let voter = |last, name: &str, join: &[&str]| {
         let node = format!("-node={name}");
         let data = format!("-data-dir={}", folders.of(name));
-        Served::start(last, &[&[&node, &data, "-order-voters=a,b"], join].concat())
+        Agent::with_http(last, &[&[&node, &data, "-order-voters=a,b"], join].concat())
     };
     let a = voter(32, "a", &[]);
-    let mut b = voter(
-        33,
-        "b",
-        &[&format!("-join={}", a.agent.address("Bind addr"))],
-    );
+    let mut b = voter(33, "b", &[&format!("-join={}", a.address("Bind addr"))]);
     assert_eq!(a.ask("PUT", "topics/ledger?order=total", "").status, 200);
     a.until_ok("POST", "topics/ledger/messages");
     a.until_ok("PUT", "consistent/limit");
@@ -186,8 +175,8 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
         "an invalid request has no effect"
     );
 
-    b.agent.kill();
-    a.agent.wait_for("EventMemberFailed: b");
+    b.kill();
+    a.wait_for("EventMemberFailed: b");
     std::thread::scope(|threads| {
         for (method, path) in [
             ("POST", "topics/ledger/messages"),
@@ -225,7 +214,7 @@ fn a_lost_quorum_is_unavailable_or_in_doubt_and_never_a_mistake_of_the_client() 
     let mut read = Command::new(env!("CARGO_BIN_EXE_thane"));
     let read = read
         .args(["kv", "-consistent", "get", "limit"])
-        .env("SERF_RPC_ADDR", a.agent.address("RPC addr"));
+        .env("SERF_RPC_ADDR", a.address("RPC addr"));
     let output = read.output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(
@@ -272,7 +261,7 @@ fn the_rpc_sends_kinds_only_to_clients_that_ask_for_them() {
 fn messages_keep_the_fragments_that_earlier_clients_search_for() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Served::start(34, &["-node=a", "-cell=east", "-order-voters=a", &data]);
+    let a = Agent::with_http(34, &["-node=a", "-cell=east", "-order-voters=a", &data]);
     assert_eq!(a.ask("PUT", "topics/t", "").status, 200);
     a.until_ok("POST", "sessions");
     let long = "x".repeat(2000);

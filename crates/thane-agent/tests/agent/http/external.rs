@@ -1,9 +1,9 @@
 //! External services and the `consul` service, with real agents.
 
 use super::*;
-use crate::voters::{Folders, said, wait_until_said};
+use crate::voters::{Folders, try_command, wait_for_output};
 
-impl Served {
+impl Agent {
     fn catalog(&self, method: &str, path: &str, body: &str) -> Value {
         self.ask_with(method, &format!("/v1/catalog/{path}"), "", body)
             .json()
@@ -27,10 +27,10 @@ impl Served {
 #[test]
 fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() {
     let folders = Folders::new();
-    let a = Served::start(232, &["-node=a"]);
+    let a = Agent::with_http(232, &["-node=a"]);
     let file = folders.of("backup");
     a.register_external("db");
-    assert_eq!(said(&a.agent, &["kv", "export"]), (true, String::new()));
+    assert_eq!(try_command(&a, &["kv", "export"]), (true, String::new()));
     assert_eq!(a.ask_with("DELETE", "/v1/kv/?recurse", "", "").status, 200);
     a.ask_with(
         "POST",
@@ -39,24 +39,24 @@ fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() 
         r#"{"Name": "primary", "Service": {"Service": "db"}}"#,
     )
     .json();
-    let (saved, summary) = said(&a.agent, &["backup", "save", &file]);
+    let (saved, summary) = try_command(&a, &["backup", "save", &file]);
     assert!(saved && summary.contains("2 external records"), "{summary}");
 
-    let b = Served::start(233, &["-node=b"]);
+    let b = Agent::with_http(233, &["-node=b"]);
     b.register_external("later");
-    let (restored, report) = said(&b.agent, &["backup", "restore", "-only=catalog", &file]);
+    let (restored, report) = try_command(&b, &["backup", "restore", "-only=catalog", &file]);
     assert!(
         restored && report.contains("Restored 2 external records"),
         "{report}"
     );
-    wait_until_said(&b.agent, &["services"], "db");
+    wait_for_output(&b, &["services"], "db");
     assert_eq!(b.external_services(), "db");
     assert_eq!(
         b.ask_with("GET", "/v1/query/primary/execute", "", "")
             .status,
         404
     );
-    let (restored, report) = said(&b.agent, &["backup", "restore", "-only=queries", &file]);
+    let (restored, report) = try_command(&b, &["backup", "restore", "-only=queries", &file]);
     assert!(
         restored && report.contains("Restored 1 prepared query"),
         "{report}"
@@ -67,7 +67,7 @@ fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() 
         "hosted"
     );
 
-    let (restored, refusal) = said(
+    let (restored, refusal) = try_command(
         &crate::topics::agent("c", None, &[]),
         &["backup", "restore", &file],
     );
@@ -79,8 +79,8 @@ fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() 
 
 #[test]
 fn the_http_api_is_a_service_for_consul_clients_only() {
-    let a = Served::start(234, &["-node=a"]);
-    wait_until_said(&a.agent, &["services", "show", "consul"], &a.address);
+    let a = Agent::with_http(234, &["-node=a"]);
+    wait_for_output(&a, &["services", "show", "consul"], &a.http_address());
     assert_eq!(a.catalog("GET", "services", ""), json!({"consul": []}));
     assert_eq!(
         a.catalog("GET", "node-services/a", "")["Services"],
@@ -95,7 +95,7 @@ fn the_http_api_is_a_service_for_consul_clients_only() {
         json!([])
     );
     assert!(
-        !said(&a.agent, &["services", "-format=json"])
+        !try_command(&a, &["services", "-format=json"])
             .1
             .contains("consul")
     );

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use thane_wire::rpc::Request;
 
-use super::{Served, own_address};
+use super::own_address;
 use crate::harness::Agent;
 
 #[test]
@@ -26,30 +26,23 @@ fn the_agent_raises_its_file_limit_and_keeps_a_reserve() {
         "-bind=127.0.0.1:0",
         "-rpc-addr=127.0.0.1:0",
     ]);
-    let served = Served {
-        agent: Agent::run(command),
-        address,
-    };
-    served
-        .agent
-        .wait_for("the open file limit of 200 allows only 100 HTTP connections");
-    served.agent.wait_for("Log data will now stream in");
+    let agent = Agent::run(command);
+    agent.wait_for("the open file limit of 200 allows only 100 HTTP connections");
+    agent.wait_for("Log data will now stream in");
 
     let clients: Vec<_> = (0..250)
-        .map(|_| TcpStream::connect(&served.address).unwrap())
+        .map(|_| TcpStream::connect(agent.http_address()).unwrap())
         .collect();
-    served
-        .agent
-        .wait_for("that address has reached its connection limit");
+    agent.wait_for("that address has reached its connection limit");
     assert_eq!(
-        served.agent.client().ask(9, &Request::Members, 2).len(),
+        agent.client().ask(9, &Request::Members, 2).len(),
         2,
         "the RPC still works"
     );
     drop(clients);
     assert!(
-        !served.agent.said().contains("Too many open files"),
+        !agent.output().contains("Too many open files"),
         "{}",
-        served.agent.said()
+        agent.output()
     );
 }

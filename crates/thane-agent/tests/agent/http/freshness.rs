@@ -3,8 +3,8 @@
 use super::*;
 use crate::voters::Folders;
 
-impl Served {
-    fn consul(&self, method: &str, path: &str, body: &str) -> Answer {
+impl Agent {
+    fn consul(&self, method: &str, path: &str, body: &str) -> Response {
         self.ask_with(method, &format!("/v1/{path}"), "", body)
     }
 
@@ -12,7 +12,7 @@ impl Served {
     fn consul_voter(last: u8, folders: &Folders) -> Self {
         let bind = format!("-bind={}:7946", crate::loopback::own_host(last));
         let data = format!("-data-dir={}", folders.of("a"));
-        let voter = Self::start(
+        let voter = Self::with_http(
             last,
             &["-node=a", &bind, "-order-voters=a", "-http-kv=order", &data],
         );
@@ -22,15 +22,15 @@ impl Served {
 
     fn consul_member(last: u8, voter: u8) -> Self {
         let join = format!("-join={}:7946", crate::loopback::own_host(voter));
-        Self::start(last, &["-node=b", &join, "-http-kv=order"])
+        Self::with_http(last, &["-node=b", &join, "-http-kv=order"])
     }
 }
 
 #[test]
 fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     let folders = Folders::new();
-    let mut a = Served::consul_voter(150, &folders);
-    let b = Served::consul_member(151, 150);
+    let mut a = Agent::consul_voter(150, &folders);
+    let b = Agent::consul_member(151, 150);
     let leader = json!(format!("{}:7946", crate::loopback::own_host(150)));
     for value in 0..20 {
         assert_eq!(
@@ -45,12 +45,15 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     assert_eq!(b.consul("GET", "status/leader", "").json(), leader);
     assert_eq!(b.consul("GET", "status/peers", "").json(), json!([leader]));
     let current = b.consul("GET", "kv/primary?stale", "");
-    assert_eq!(current.header("x-consul-knownleader"), "true");
+    assert_eq!(
+        current.header("x-consul-knownleader").unwrap_or_default(),
+        "true"
+    );
 
-    a.agent.kill();
+    a.kill();
     let blocking = format!(
         "kv/primary?index={}&wait=5m",
-        current.header("x-consul-index")
+        current.header("x-consul-index").unwrap_or_default()
     );
     for path in [
         &blocking,
@@ -66,18 +69,26 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
     }
     let stale = b.consul("GET", "kv/primary?raw&stale", "");
     assert_eq!(
-        (stale.body.as_str(), stale.header("x-consul-knownleader")),
+        (
+            stale.body.as_str(),
+            stale.header("x-consul-knownleader").unwrap_or_default()
+        ),
         ("19", "false")
     );
     assert!(
-        stale.header("x-consul-lastcontact").parse::<u64>().unwrap() >= 5000,
+        stale
+            .header("x-consul-lastcontact")
+            .unwrap_or_default()
+            .parse::<u64>()
+            .unwrap()
+            >= 5000,
         "{stale:?}"
     );
     assert_eq!(b.consul("GET", "status/leader", "").json(), "");
 
     // The voter has no seeds, so the member has to rejoin it. The watcher keeps running throughout.
     let mut watcher = b.send("GET", &format!("/v1/{blocking}&stale&raw"), "", "");
-    let a = Served::consul_voter(150, &folders);
+    let a = Agent::consul_voter(150, &folders);
     assert_eq!(a.consul("PUT", "kv/primary", "restarted").body, "true");
     let mut woken = String::new();
     watcher.read_to_string(&mut woken).unwrap();
@@ -87,11 +98,12 @@ fn a_member_reports_a_lost_leader_and_finds_the_restarted_voter_by_itself() {
 #[test]
 fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately() {
     let folders = Folders::new();
-    let a = Served::consul_voter(152, &folders);
+    let a = Agent::consul_voter(152, &folders);
     a.consul("PUT", "kv/app/color", "blue");
     let index = || {
         a.consul("GET", "kv/app/?recurse", "")
             .header("x-consul-index")
+            .unwrap_or_default()
             .to_owned()
     };
     let before = index();
@@ -114,7 +126,8 @@ fn an_identical_value_keeps_its_index_and_a_discarded_index_returns_immediately(
     // revision.
     assert_eq!(
         a.consul("GET", "kv/missing?index=1000&wait=5m", "")
-            .header("x-consul-index"),
+            .header("x-consul-index")
+            .unwrap_or_default(),
         "1"
     );
 }

@@ -5,10 +5,10 @@ use thane_test_support::{ensure, wait_for};
 use super::*;
 use crate::voters::{Folders, output_of};
 
-impl Served {
+impl Agent {
     /// An agent that is the only voter, once it has become the leader.
     pub(super) fn voter(last: u8, folders: &Folders) -> Self {
-        let voter = Self::start(
+        let voter = Self::with_http(
             last,
             &[
                 "-node=a",
@@ -41,7 +41,7 @@ impl Served {
 #[test]
 fn consistent_keys_are_written_conditionally_and_in_transactions() {
     let folders = Folders::new();
-    let a = Served::voter(40, &folders);
+    let a = Agent::voter(40, &folders);
     assert_eq!(a.get("consistent"), json!([]));
     let written = a.ask("PUT", "consistent/db/limit?cas=0", "100").json();
     let version = written["version"].as_str().unwrap();
@@ -51,7 +51,7 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
     );
     assert_eq!(a.ask("GET", "consistent/db/limit?raw", "").body, "100");
     assert_eq!(
-        output_of(&a.agent, &["kv", "-consistent", "get", "db/limit"]).stdout,
+        output_of(&a, &["kv", "-consistent", "get", "db/limit"]).stdout,
         b"100\n"
     );
     assert_eq!(
@@ -107,7 +107,7 @@ fn consistent_keys_are_written_conditionally_and_in_transactions() {
 #[test]
 fn a_lock_has_one_holder_and_excludes_the_command() {
     let folders = Folders::new();
-    let a = Served::voter(41, &folders);
+    let a = Agent::voter(41, &folders);
     let first = a.open_session("name=first&lease=10m");
     let second = a.open_session("lease=10m");
     let lock = |session: &str| format!("locks/db/backup?session={session}");
@@ -128,7 +128,7 @@ fn a_lock_has_one_holder_and_excludes_the_command() {
         (409, "conflict", "")
     );
     assert_eq!(
-        output_of(&a.agent, &["lock", "-wait=100ms", "db/backup", "true"])
+        output_of(&a, &["lock", "-wait=100ms", "db/backup", "true"])
             .status
             .code(),
         Some(75)
@@ -182,7 +182,7 @@ fn a_lock_has_one_holder_and_excludes_the_command() {
 #[test]
 fn a_session_that_is_not_renewed_loses_its_lock() {
     let folders = Folders::new();
-    let a = Served::voter(42, &folders);
+    let a = Agent::voter(42, &folders);
     let waiting = a.open_session("lease=10m");
     let lapsing = a.open_session("lease=3s");
     assert_eq!(
@@ -203,7 +203,7 @@ fn a_session_that_is_not_renewed_loses_its_lock() {
 #[test]
 fn a_waiter_keeps_its_place_between_requests_but_not_after_giving_up() {
     let folders = Folders::new();
-    let a = Served::voter(48, &folders);
+    let a = Agent::voter(48, &folders);
     let [holder, first, second] = [(); 3].map(|()| a.open_session("lease=10m"));
     let take = |session: &str, wait: &str| {
         a.ask(
@@ -234,16 +234,16 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
     let start = || {
-        let a = Served::start(49, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
+        let a = Agent::with_http(49, &["-node=a", "-order-voters=a", "-http-kv=order", &data]);
         a.until_ok("GET", "consistent");
         a
     };
-    let put = |a: &Served, path: &str, body: &str| {
+    let put = |a: &Agent, path: &str, body: &str| {
         let answer = a.ask_with("PUT", &format!("/v1/{path}"), "", body);
         assert_eq!(answer.status, 200, "{path}: {answer:?}");
         answer
     };
-    let session = |a: &Served, check: &str| {
+    let session = |a: &Agent, check: &str| {
         put(a, "session/create", &json!({"Checks": [check]}).to_string()).json()["ID"].clone()
     };
     let mut a = start();
@@ -256,7 +256,7 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
     }
     let _failing = session(&a, "db");
     let unaffected = session(&a, "disk");
-    a.agent.kill();
+    a.kill();
     let a = start();
     put(&a, "agent/check/fail/db", "");
     put(&a, "agent/check/pass/db", "");
@@ -276,7 +276,7 @@ fn a_session_ends_when_its_check_fails_for_a_moment_also_after_a_restart() {
 
 #[test]
 fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
-    let alone = Served::start(43, &["-node=alone"]);
+    let alone = Agent::with_http(43, &["-node=alone"]);
     let session = "00000000-0000-0000-0000-000000000000";
     for (method, path, body, message) in [
         ("POST", "sessions?lease=1s", "", "between 2s and 48h"),

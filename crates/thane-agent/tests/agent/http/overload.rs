@@ -4,14 +4,14 @@ use super::*;
 
 #[test]
 fn stalled_uploads_get_a_refusal_and_delay_no_small_request() {
-    let agent = Served::start(15, &["-node=a"]);
+    let agent = Agent::with_http(15, &["-node=a"]);
     let start_upload = |_| {
-        let mut stream = TcpStream::connect(&agent.address).unwrap();
+        let mut stream = TcpStream::connect(agent.http_address()).unwrap();
         let head = "PUT /v1/kv/large HTTP/1.0\r\nContent-Length: 500000\r\n";
         write!(
             stream,
             "{head}Host: {}\r\n\r\n{}",
-            agent.address,
+            agent.http_address(),
             "x".repeat(10_000)
         )
         .unwrap();

@@ -11,7 +11,7 @@ fn definition(tag: &str) -> String {
     json!({"Name": "web", "Tags": [tag], "Check": {"TTL": "1h"}}).to_string()
 }
 
-impl Served {
+impl Agent {
     /// Registers a process with this tag, and returns its stream and its owner.
     fn attach(&self, tag: &str) -> (EventStream, String) {
         let socket = self.send(
@@ -30,7 +30,7 @@ impl Served {
 
     fn until_shown(&self, words: &[&str], text: &str) {
         wait_for(text, || {
-            let output = output_of(&self.agent, words);
+            let output = output_of(self, words);
             let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             ensure!(shown.contains(text), "{shown}");
             Ok(())
@@ -46,7 +46,7 @@ impl Served {
 fn the_newest_living_process_owns_an_id() {
     let folders = Folders::new();
     let flags = ["-node=a", &format!("-data-dir={}", folders.of("a"))];
-    let a = Served::start(165, &flags);
+    let a = Agent::with_http(165, &flags);
     let (_old_stream, old) = a.attach("old");
     let (failed_deploy, _) = a.attach("broken");
     let heartbeat = a.ask(
@@ -59,9 +59,9 @@ fn the_newest_living_process_owns_an_id() {
     a.until_web_is("passing  old");
 
     let _new = a.attach("new");
-    a.agent.signal("TERM");
-    a.agent.wait();
-    let a = Served::start(165, &flags);
+    a.signal("TERM");
+    a.wait();
+    let a = Agent::with_http(165, &flags);
     a.change("DELETE", &format!("registrations/web?owner={old}"), "");
     a.until_web_is("passing  new");
 
@@ -72,7 +72,7 @@ fn the_newest_living_process_owns_an_id() {
 
 #[test]
 fn a_command_is_registered_while_it_runs() {
-    let a = Served::start(166, &[]);
+    let a = Agent::with_http(166, &[]);
     for (signal, code, state) in [
         (Signal::USR1, 138, "critical"),
         (Signal::TERM, 143, "There is no service"),
@@ -88,7 +88,7 @@ fn a_command_is_registered_while_it_runs() {
             "-u",
         ]);
         let mut run = command
-            .env("SERF_RPC_ADDR", a.agent.address("RPC addr"))
+            .env("SERF_RPC_ADDR", a.address("RPC addr"))
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
@@ -102,7 +102,7 @@ fn a_command_is_registered_while_it_runs() {
 
 #[test]
 fn gateways_wake_for_a_new_port_but_not_for_a_heartbeat() {
-    let a = Served::start(163, &[]);
+    let a = Agent::with_http(163, &[]);
     let register = |port: u16, tag: &str| {
         let tagged = json!({"grpc": {"Address": "grpc://10.0.0.1:9000?isSecure=true"}});
         let service = json!({"Name": "web", "Port": port, "Tags": [tag], "TaggedAddresses": tagged, "Check": {"TTL": "1h", "Status": "passing"}});

@@ -5,8 +5,8 @@ use thane_test_support::{ensure, wait_for};
 use super::*;
 use crate::voters::Folders;
 
-impl Served {
-    fn v1(&self, method: &str, path: &str) -> Answer {
+impl Agent {
+    fn v1(&self, method: &str, path: &str) -> Response {
         self.ask_with(method, &format!("/v1/{path}"), "", "")
     }
 
@@ -22,7 +22,7 @@ impl Served {
 #[test]
 fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
     let folders = Folders::new();
-    let mut voters: Vec<Served> = Vec::new();
+    let mut voters: Vec<Agent> = Vec::new();
     for (name, last) in [("a", 136), ("b", 137), ("c", 138)] {
         let mut flags = vec![
             format!("-node={name}"),
@@ -31,13 +31,13 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         flags.extend(
             voters
                 .first()
-                .map(|first| format!("-join={}", first.agent.address("Bind addr"))),
+                .map(|first| format!("-join={}", first.address("Bind addr"))),
         );
         let flags = flags
             .iter()
             .map(String::as_str)
             .chain(["-order-voters=a,b,c", "-http-kv=order"]);
-        voters.push(Served::start(last, &flags.collect::<Vec<_>>()));
+        voters.push(Agent::with_http(last, &flags.collect::<Vec<_>>()));
     }
     for voter in &voters {
         let health = voter.wait_for_health(200);
@@ -47,7 +47,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         );
     }
     let leader = voters[0].v1("GET", "status/leader").json();
-    let is_leader = |voter: &Served| {
+    let is_leader = |voter: &Agent| {
         let own = voter.v1("GET", "agent/self").json();
         assert_eq!(
             (&own["Config"]["Server"], &own["Member"]["Tags"]["role"]),
@@ -73,13 +73,13 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
         [&leader]
     );
 
-    voters[0].agent.kill();
+    voters[0].kill();
     let health = voters[2].wait_for_health(429);
     assert_eq!(
         (&health["Healthy"], &health["FailureTolerance"]),
         (&json!(false), &json!(0))
     );
-    voters[1].agent.kill();
+    voters[1].kill();
     voters[2].wait_for_health(500);
     assert_eq!(
         voters[2].v1("GET", "operator/raft/configuration").status,
@@ -95,7 +95,7 @@ fn the_leader_recognizes_itself_and_a_failed_voter_is_unhealthy() {
 fn an_index_that_was_never_issued_is_replaced_immediately() {
     let folders = Folders::new();
     let data = format!("-data-dir={}", folders.of("a"));
-    let a = Served::start(
+    let a = Agent::with_http(
         139,
         &["-node=a", "-order-voters=a", "-http-kv=order", &data],
     );

@@ -6,7 +6,7 @@ use crate::voters::Folders;
 #[test]
 fn a_watch_that_reconnects_is_told_that_a_full_listing_follows() {
     let folders = Folders::new();
-    let a = Served::voter(140, &folders);
+    let a = Agent::voter(140, &folders);
     for space in ["kv", "consistent"] {
         assert!(a.ask("PUT", &format!("{space}/c/kept"), "1").status < 300);
         for path in [
@@ -29,7 +29,7 @@ fn a_watch_that_reconnects_is_told_that_a_full_listing_follows() {
 #[test]
 fn consistent_keys_are_watched_by_prefix_and_by_name() {
     let folders = Folders::new();
-    let a = Served::voter(141, &folders);
+    let a = Agent::voter(141, &folders);
     let mut all = a.stream("consistent?prefix=c/", "");
     let mut one = a.stream("consistent/c/a", "");
     assert_eq!(
@@ -57,7 +57,7 @@ fn consistent_keys_are_watched_by_prefix_and_by_name() {
 #[test]
 fn a_request_holds_a_lock_until_it_is_closed_or_the_lock_is_lost() {
     let folders = Folders::new();
-    let a = Served::voter(142, &folders);
+    let a = Agent::voter(142, &folders);
     let mut holders = a.stream("locks/job", "");
     let mut first = a.stream_of("PUT", "locks/job?lease=1m", "");
     let held = first.next().unwrap();
@@ -86,13 +86,10 @@ fn a_request_holds_a_lock_until_it_is_closed_or_the_lock_is_lost() {
 #[test]
 fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
     let folders = Folders::new();
-    let mut a = Served::voter(143, &folders);
-    let b = Served::start(
+    let mut a = Agent::voter(143, &folders);
+    let b = Agent::with_http(
         144,
-        &[
-            "-node=b",
-            &format!("-join={}", a.agent.address("Bind addr")),
-        ],
+        &["-node=b", &format!("-join={}", a.address("Bind addr"))],
     );
     b.until_ok("GET", "consistent");
     let mut watch = b.stream("consistent?prefix=c/", "");
@@ -101,7 +98,7 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
         (watch.next(), &holder.next().unwrap()["name"]),
         (Some(json!({"complete": true})), &json!("job"))
     );
-    a.agent.kill();
+    a.kill();
     assert_eq!(holder.next().unwrap()["lost"], true);
     assert!(
         watch.next().unwrap()["error"]
@@ -114,7 +111,7 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
         b.stream("consistent?prefix=c/&stale", "").next(),
         Some(json!({"complete": true}))
     );
-    let missing = crate::voters::output_of(&b.agent, &["kv", "get", "color"]);
+    let missing = crate::voters::output_of(&b, &["kv", "get", "color"]);
     assert!(
         String::from_utf8_lossy(&missing.stderr).contains("Could not check the consistent keys"),
         "{missing:?}"
@@ -124,7 +121,7 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
 #[test]
 fn a_renewal_fails_once_the_sessions_lock_is_gone() {
     let folders = Folders::new();
-    let a = Served::voter(145, &folders);
+    let a = Agent::voter(145, &folders);
     let session = a.open_session("lease=10m");
     let renewal = format!("sessions/{session}");
     let lock = format!("locks/job?session={session}");
@@ -140,7 +137,7 @@ fn a_renewal_fails_once_the_sessions_lock_is_gone() {
 
 #[test]
 fn a_subscriber_waits_for_a_topic_and_misses_none_of_its_messages() {
-    let a = Served::start(146, &["-node=a"]);
+    let a = Agent::with_http(146, &["-node=a"]);
     let accept = "Accept: text/event-stream\r\n";
     assert_eq!(
         a.ask_with("GET", "/v1/thane/topics/t/messages", accept, "")

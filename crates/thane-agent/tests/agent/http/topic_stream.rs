@@ -14,8 +14,8 @@ struct Stream(BufReader<TcpStream>);
 
 impl Stream {
     /// Returns the status if the agent does not switch protocols.
-    fn try_open(agent: &Served, target: &str, headers: &str) -> Result<Self, String> {
-        let mut socket = TcpStream::connect(&agent.address).unwrap();
+    fn try_open(agent: &Agent, target: &str, headers: &str) -> Result<Self, String> {
+        let mut socket = TcpStream::connect(agent.http_address()).unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         let request = format!(
             "GET /v1/thane/topics/{target} HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\n\
@@ -31,7 +31,7 @@ impl Stream {
         }
     }
 
-    fn open(agent: &Served, target: &str) -> Self {
+    fn open(agent: &Agent, target: &str) -> Self {
         Self::try_open(agent, target, "").unwrap()
     }
 
@@ -118,7 +118,7 @@ fn publish(payloads: &[&str]) -> Vec<u8> {
 
 #[test]
 fn a_stream_has_the_same_ids_and_cursors_as_a_request() {
-    let agent = Served::start(241, &["-node=a", "-dev", "-dns-addr=127.0.0.1:0"]);
+    let agent = Agent::with_http(241, &["-node=a", "-dev", "-dns-addr=127.0.0.1:0"]);
     wait_until("a leader", || {
         agent
             .ask("GET", "order", "")
@@ -151,7 +151,7 @@ fn a_stream_has_the_same_ids_and_cursors_as_a_request() {
 
 #[test]
 fn an_invalid_frame_ends_the_stream_after_the_frames_before_it() {
-    let agent = Served::start(242, &["-node=a"]);
+    let agent = Agent::with_http(242, &["-node=a"]);
     agent.ask("PUT", "topics/t", "").json();
     let invalid = [
         vec![ACK, 0, 0, 0, 0],
@@ -173,7 +173,7 @@ fn an_invalid_frame_ends_the_stream_after_the_frames_before_it() {
 
 #[test]
 fn a_subscriber_that_does_not_read_delays_no_publisher_and_loses_nothing() {
-    let agent = Served::start(243, &["-node=a"]);
+    let agent = Agent::with_http(243, &["-node=a"]);
     agent.ask("PUT", "topics/t?token=none", "").json();
     let mut subscriber = Stream::open(&agent, "t/stream?from=now");
     let mut publisher = Stream::open(&agent, "t/stream");
@@ -200,7 +200,7 @@ fn a_stream_ends_with_its_topic_its_token_or_its_agent() {
     let directory = tempdir().unwrap();
     let file = directory.path().join("agent.json");
     std::fs::write(&file, r#"{"rpc_auth": "old"}"#).unwrap();
-    let agent = Served::start(
+    let agent = Agent::with_http(
         244,
         &["-node=a", &format!("-config-file={}", file.display())],
     );
@@ -222,10 +222,10 @@ fn a_stream_ends_with_its_topic_its_token_or_its_agent() {
     agent.ask_with("PUT", "/v1/thane/topics/t", old, "").json();
     let streams = open(old);
     std::fs::write(&file, r#"{"rpc_auth": "new"}"#).unwrap();
-    agent.agent.signal("HUP");
+    agent.signal("HUP");
     assert_eq!(streams.map(Stream::error), ["denied"; 2]);
 
     let streams = open(new);
-    agent.agent.signal("INT");
+    agent.signal("INT");
     assert_eq!(streams.map(Stream::error), ["unavailable"; 2]);
 }

@@ -5,10 +5,11 @@ use std::net::UdpSocket;
 use serde_json::{Value, json};
 use thane_test_support::{ensure, wait_for};
 
-use super::Served;
-use crate::voters::{Folders, output_of, said};
+use crate::harness::Agent;
 
-impl Served {
+use crate::voters::{Folders, output_of, try_command};
+
+impl Agent {
     fn scrape(&self) -> String {
         self.ask_with("GET", "/metrics", "", "").body
     }
@@ -53,18 +54,18 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
             format!("-node={name}"),
             format!("-data-dir={}", folders.of(name)),
         ];
-        Served::start(
+        Agent::with_http(
             last,
             &[&[&*own[0], &*own[1], "-order-voters=a,b"], flags].concat(),
         )
     };
     let a = start(171, "a", &["-http-kv=order"]);
     a.wait_for_samples(&["thane_raft_voters 0"]);
-    let join = format!("-retry-join={}", a.agent.address("Bind addr"));
+    let join = format!("-retry-join={}", a.address("Bind addr"));
     let mut b = start(172, "b", &[&join, "-http-kv=order"]);
     let client = start(173, "client", &[&join]);
     eventually(
-        || said(&a.agent, &["order", "transfer", "a"]).0,
+        || try_command(&a, &["order", "transfer", "a"]).0,
         |is_done| *is_done,
     );
     a.until_ok("GET", "consistent");
@@ -110,7 +111,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
         [&json!("locks/backup"), &json!("a")]
     );
 
-    b.agent.kill();
+    b.kill();
     a.wait_for_samples(&[
         "thane_raft_is_leader{group=\"0\"} 0",
         "thane_raft_has_leader{group=\"0\"} 0",
@@ -136,7 +137,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
     let template = folders.of("template");
     std::fs::write(&template, "{{ keys('locks/') | length }}").unwrap();
     let rendered = output_of(
-        &a.agent,
+        &a,
         &[
             "template",
             "-consistent",
@@ -166,7 +167,7 @@ fn a_lost_quorum_shows_in_the_metrics_in_doctor_and_in_the_web_ui() {
 #[test]
 fn requests_and_health_checks_are_counted() {
     let dns = format!("{}:8600", crate::loopback::own_host(175));
-    let agent = Served::start(175, &["-node=a", &format!("-dns-addr={dns}")]);
+    let agent = Agent::with_http(175, &["-node=a", &format!("-dns-addr={dns}")]);
     let check = r#"{"Name": "heartbeat", "TTL": "10m"}"#;
     assert_eq!(
         agent
@@ -207,7 +208,7 @@ fn requests_and_health_checks_are_counted() {
 #[test]
 fn metrics_count_unhealthy_services_and_name_them_only_on_request() {
     for shows_names in [false, true] {
-        let agent = Served::start(
+        let agent = Agent::with_http(
             176 + u8::from(shows_names),
             &["-node=a", &format!("-metrics-service-names={shows_names}")],
         );

@@ -1,6 +1,7 @@
 //! Identities across cells.
 
-use super::{Site, entry, http, http_flag, wait_for, wait_for_member};
+use super::{Site, entry, http_flag, wait_for, wait_for_member};
+use crate::harness::http::fetch;
 
 #[test]
 fn a_role_holds_in_other_cells() {
@@ -41,7 +42,7 @@ fn a_role_holds_in_other_cells() {
             "GET /v1/session/list?dc=data",
         ] {
             let status = |agent: &crate::harness::Agent| {
-                http(&agent.address("HTTP addr"), request)[9..12].to_owned()
+                fetch(&agent.address("HTTP addr"), request, "")[9..12].to_owned()
             };
             assert_eq!(
                 [status(&vault), status(&web)],

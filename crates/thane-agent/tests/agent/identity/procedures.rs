@@ -4,8 +4,9 @@ use std::fs;
 
 use thane_test_support::wait_until;
 
-use super::{Site, borrowed, entry, http, http_flag, wait_for, wait_for_member};
+use super::{Site, borrowed, entry, http_flag, wait_for, wait_for_member};
 use crate::harness::Agent;
+use crate::harness::http::fetch;
 use crate::topics::agent;
 
 /// Stops an agent as a reboot does, and waits until `witness` has noticed.
@@ -119,9 +120,9 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         "PUT /v1/event/fire/deploy",
         "PUT /v1/agent/maintenance?enable=true",
     ] {
-        let response = http(&address, request);
+        let response = fetch(&address, request, "");
         assert!(
-            response.starts_with("HTTP/1.1 500") && response.contains("revoked"),
+            response.starts_with("HTTP/1.0 500") && response.contains("revoked"),
             "{request}: {response}"
         );
     }
@@ -131,10 +132,10 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     }
     site.fails(&revoked, "kv get missing", "may be stale");
     for path in ["kv/missing", "topics", "topics/missing"] {
-        let response = http(&address, &format!("GET /v1/thane/{path}")).to_lowercase();
+        let response = fetch(&address, &format!("GET /v1/thane/{path}"), "").to_lowercase();
         assert!(response.contains("x-thane-stale-ms: "), "{response}");
     }
-    let read = http(&address, "GET /v1/kv/color").to_lowercase();
+    let read = fetch(&address, "GET /v1/kv/color", "").to_lowercase();
     assert!(
         read.contains("x-consul-lastcontact: ") && !read.contains("lastcontact: 0"),
         "{read}"

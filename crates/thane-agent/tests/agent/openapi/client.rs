@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use super::validator::{resolve, validate};
-use crate::http::Served;
+use crate::harness::Agent;
 
 const JSON: &str = "application/json";
 pub(super) const STREAM: &str = "text/event-stream";
@@ -22,7 +22,7 @@ pub(super) struct Response {
 
 impl Response {
     pub(super) fn of(
-        agent: &Served,
+        agent: &Agent,
         method: &str,
         target: &str,
         headers: &str,
@@ -135,7 +135,7 @@ impl Events {
 }
 
 impl Client {
-    pub(super) fn new(agent: &Served) -> Self {
+    pub(super) fn new(agent: &Agent) -> Self {
         let document =
             serde_json::from_str(&Response::of(agent, "GET", "/openapi.json", "", "").text())
                 .unwrap();
@@ -147,7 +147,7 @@ impl Client {
 
     /// Sends each line, `STATUS METHOD TARGET [BODY]`, and expects that status. A body that starts
     /// with `{` or `[` is sent as JSON, and `@PATH` sends a file.
-    pub(super) fn run(&mut self, agent: &Served, script: &str) {
+    pub(super) fn run(&mut self, agent: &Agent, script: &str) {
         for line in script
             .lines()
             .map(str::trim)
@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Like [`Client::run`] for one line, but returns the response, or `null` if it is not JSON.
-    pub(super) fn call(&mut self, agent: &Served, line: &str) -> Value {
+    pub(super) fn call(&mut self, agent: &Agent, line: &str) -> Value {
         let (response, schema) = self.send(agent, line, "");
         let is_json = response
             .headers
@@ -177,7 +177,7 @@ impl Client {
         body
     }
 
-    pub(super) fn stream(&mut self, agent: &Served, line: &str) -> Events {
+    pub(super) fn stream(&mut self, agent: &Agent, line: &str) -> Events {
         let (response, schema) = self.send(agent, line, &format!("Accept: {STREAM}\r\n"));
         Events {
             request: line.to_owned(),
@@ -188,7 +188,7 @@ impl Client {
     }
 
     /// Checks everything but the response body, whose schema it returns.
-    fn send(&mut self, agent: &Served, line: &str, headers: &str) -> (Response, Value) {
+    fn send(&mut self, agent: &Agent, line: &str, headers: &str) -> (Response, Value) {
         let mut words = line.splitn(4, ' ');
         let [status, method, target, body] =
             std::array::from_fn(|_| words.next().unwrap_or_default());

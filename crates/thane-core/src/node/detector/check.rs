@@ -12,7 +12,7 @@
 //! one of them gets an ack shortly afterward. The first refusal that counts triggers an accusation,
 //! which is sent directly to several members so that they check too. After a second refusal, about
 //! a quarter of a probe interval later, the member is declared failed if enough other members
-//! accuse it. `ARCHITECTURE.md` explains why this is safe.
+//! accuse it. `design/failure-detection.md` explains why this is safe.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

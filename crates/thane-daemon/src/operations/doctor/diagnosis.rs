@@ -630,7 +630,11 @@ mod tests {
         reported.extend(IdentityCounters::default().named());
         let mut missing = Counters::default().into_wire();
         missing.retain(|name, _| !reported.contains_key(name.as_str()));
-        assert_eq!(missing.into_keys().collect::<Vec<_>>(), ["window_seconds"]);
+        // These two describe the window, and are added to it later.
+        assert_eq!(
+            missing.into_keys().collect::<Vec<_>>(),
+            ["member_restarts", "window_seconds"]
+        );
         node.shutdown().await;
     }
 }

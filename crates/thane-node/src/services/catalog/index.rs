@@ -923,11 +923,19 @@ mod tests {
             told(member("a", Status::Failed)).is_empty(),
             "the instance's own checks are unchanged"
         );
+        assert!(
+            told(service("2", "old", Health::Passing, "")).is_empty(),
+            "a failed member's records are old news"
+        );
+        told(member("a", Status::Alive));
         assert_eq!(
             told(service("1", "db", Health::Critical, "")),
             ["web deregistered", "db registered"]
         );
-        assert_eq!(told(Change::MemberGone("a".into())), ["db deregistered"]);
+        assert_eq!(
+            told(Change::MemberGone("a".into())),
+            ["db deregistered", "old deregistered"]
+        );
     }
 
     #[test]
