@@ -148,7 +148,8 @@ impl ClusterLog {
             .any(|id| *id == other || id.origin == other.origin && id.origin != self.id.origin)
     }
 
-    pub(crate) fn add_replaced(&mut self, ids: &[LogId]) {
+    /// Lets the members of these logs move to this one.
+    pub fn add_replaced(&mut self, ids: &[LogId]) {
         self.replaces
             .extend(ids.iter().filter(|id| **id != self.id));
         // Every member must keep the same entries.

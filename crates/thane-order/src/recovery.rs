@@ -102,11 +102,23 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
     if let Some((stored, recoveries)) = stored.zip(recoveries) {
         // The agent must not start under the old ID, in case this directory is a copy.
         let current = &stored.row.log;
-        let log = replaced::binding(&content)
+        let mut log = replaced::binding(&content)
             .filter(|bound| bound.id != current.id)
             .unwrap_or_else(|| current.clone());
+        let is_return = log.id != current.id && log.id.origin == current.id.origin;
         let tie_break = random_disk_id(&thane::Host::default())? as u32 | 1;
-        let log = log.recovered(former_name, recoveries, tie_break);
+        // Repeating the command must not hide which voter a renamed copy was taken from.
+        let is_repeated = !log.recovered_voter.is_empty() && ends_with_recovery(&content);
+        let original = if is_repeated {
+            log.recovered_voter.clone()
+        } else {
+            former_name
+        };
+        log = log.recovered(original, recoveries, tie_break);
+        if is_return {
+            // The operator has chosen this log over its successor.
+            log.add_replaced(&[current.id]);
+        }
         let value = wire::encode(&log).into();
         stored.replace(log)?;
         file.commit(&[Write::Set {
@@ -116,6 +128,21 @@ pub fn recover(folder: &Path, name: &str, dry_run: bool) -> Result<Recovered, St
         }])?;
     }
     Ok(Recovered { last })
+}
+
+/// A recovery's entry is the only change of the voters that starts a term.
+fn ends_with_recovery(content: &Content) -> bool {
+    let mut entries = content
+        .log
+        .values()
+        .rev()
+        .filter_map(|entry| decode::<Entry>(entry).ok());
+    entries.next().is_some_and(|last| {
+        matches!(last.payload, EntryPayload::Membership(_))
+            && entries
+                .next()
+                .is_none_or(|it| it.log_id.leader_id.term < last.log_id.leader_id.term)
+    })
 }
 
 /// Returns the name under which the Raft log in this data directory lists its own voter. Returns

@@ -36,7 +36,11 @@ fn places(directory: &Path) -> impl Iterator<Item = PathBuf> {
 fn transfer(from: &Path, to: &Path) -> io::Result<()> {
     let journal = Path::new(FILE).with_extension("journal");
     fs::create_dir_all(to)?;
-    fs::copy(from.join(&journal), to.join(&journal))?;
+    fs::copy(from.join(&journal), to.join(&journal)).inspect_err(|_| {
+        // A partial copy would keep the disk full, and look like a saved log.
+        _ = fs::remove_file(to.join(&journal));
+        _ = fs::remove_dir(to);
+    })?;
     fs::File::open(to.join(&journal))?.sync_all()?;
     fs::rename(from.join(FILE), to.join(FILE))?;
     for directory in to

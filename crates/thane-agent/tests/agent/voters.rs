@@ -579,3 +579,23 @@ fn topics_stay_current_on_the_side_with_the_quorum() {
     let log = a.wait_for("EventMemberFailed: b");
     assert!(!log.contains("topics is stale"), "{log}");
 }
+
+#[test]
+fn a_stalled_member_keeps_its_name() {
+    let folders = Folders::new();
+    let data = format!("-data-dir={}", folders.of("a"));
+    let a = agent("a", None, &["-voters=a", &data]);
+    wait_for_output(&a, &["voters"], "leader");
+    let original = agent("b", Some(&a), &[]);
+    original.signal("STOP");
+    let copy = Agent::start(&["-node=b", &format!("-join={}", a.address("Bind addr"))]);
+    copy.wait_for("checking whether it is still running");
+    // Longer than a host that has moved must be silent.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    original.signal("CONT");
+    let (status, log) = copy.wait();
+    assert!(
+        !status.success() && !log.contains("no longer responds"),
+        "{log}"
+    );
+}

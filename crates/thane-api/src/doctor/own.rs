@@ -584,7 +584,8 @@ fn topics(view: &View) -> Vec<Finding> {
                          takes a few seconds after it joins. If this persists, restart {member}.")
             } else if (0..authority::GROUPS_MAX).any(|group| authority::name(group) == *member) {
                 format!(
-                    "If you have started the voters over with empty disks, run \"thane topics \
+                    "If you have started the voters over with empty disks, or adopted this \
+                     member, run \"thane topics \
                      trust '{member}'\". Otherwise, do not trust this key: an agent has joined \
                      with the Raft log of another cluster. If it still has that log, stop it and \
                      move its data directory aside. Then reject the key with 'thane topics \

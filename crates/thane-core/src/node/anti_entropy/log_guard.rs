@@ -439,13 +439,16 @@ impl Node {
             && self.cx.log.expected_voters == their_voters
             && !their_voters.contains(own_name);
 
+        let has_quorum = 2 * our_votes > our_voters.len() && !has_resigned;
+        // The peer names only its last recovery, but the first would have taken one of these voters.
+        let is_intact = has_quorum && our_votes == our_voters.len() && !peer.log.lists(own.id);
         Encounter {
             has_original: if peer.log.recovered_voter.is_empty() {
                 self.raft_log()
                     .zip(trailer.log)
                     .is_some_and(|(ours, theirs)| self.are_rivals(&ours, &theirs, remote))
             } else {
-                is_only_ours(&peer.log.recovered_voter)
+                is_intact || is_only_ours(&peer.log.recovered_voter)
             },
             is_invited: is_member && !is_voter
                 || dialed.is_some_and(|addr| {
@@ -453,7 +456,7 @@ impl Node {
                         || self.cx.log.invited.contains(&addr)
                         || self.resolved_seeds().any(|seed| seed == addr)
                 }),
-            has_quorum: 2 * our_votes > our_voters.len() && !has_resigned,
+            has_quorum,
             is_recovered_voter: trailer.data_origin.has_quorum
                 && peer.name == peer.log.recovered_voter,
             may_have_missed_restore: our_votes == 0
@@ -509,6 +512,12 @@ impl Node {
                 "This side has no quorum. If it is left over from a drill or a copy, move its data \
                  directory aside. If its voters are gone permanently, run 'thane voters adopt {}' on {name}",
                 own.id
+            )
+        } else if own.precedes(&peer.log) && peer.log.recovered_voter.is_empty() {
+            format!(
+                "An earlier release recovered that log from this one. If that was a drill, move \
+                 {name}'s data directory aside. Otherwise, stop all voters here, and start them one \
+                 at a time, each with -retry-join={addr}"
             )
         } else {
             format!(

@@ -305,6 +305,16 @@ impl FailureDetector {
                 self.ping_holder(cx);
                 self.ping_holder_indirectly(cx);
             }
+        } else if cx.log.own.is_some()
+            && cx
+                .streams
+                .get(&holder_check.stream)
+                .is_some_and(|it| it.connected)
+        {
+            // A process is listening there, so the holder may only be stalled. The stream's timeout
+            // bounds the wait.
+            holder_check.timer = cx.timers.set(cx.now + timeout, Timer::ClaimStep);
+            self.ping_holder(cx);
         } else if let Some(holder_check) = self.end_holder_check(cx) {
             self.take_name(cx, holder_check.holder);
         }

@@ -150,7 +150,9 @@ async fn a_recovered_copy_stays_out_even_if_its_original_stops_later() {
     copy_directory(&net, "c", "drill");
     let [c] = start(&net, ["c"]).await;
     allow_for_log_ids().await;
-    recover(&net.data_dir("drill"), "drill", false).unwrap();
+    for _ in 0..2 {
+        recover(&net.data_dir("drill"), "drill", false).unwrap();
+    }
     let drill = Host::start(&net, "drill", &["drill"], &VOTERS).await;
     drill.mark("drill").await;
 
@@ -281,4 +283,23 @@ async fn an_adopted_sole_voter_joins_once_its_settings_name_the_other_voters() {
     let [y] = start(&net, ["y"]).await;
     y.reads("production").await;
     until("the store arrives", async || a.has("alone")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_with_all_its_voters_follows_no_recovery() {
+    let net = Network::new(1);
+    let [a, _b, c] = start(&net, VOTERS).await;
+    c.mark("production").await;
+    c.stop().await;
+    copy_directory(&net, "c", "drill");
+    let _c = start(&net, ["c"]).await;
+    for _ in 0..2 {
+        allow_for_log_ids().await;
+        recover(&net.data_dir("drill"), "drill", false).unwrap();
+        let drill = Host::start(&net, "drill", &["drill"], &VOTERS).await;
+        drill.mark("drill").await;
+        drill.node.join(["a"]).await.unwrap_err();
+        drill.stop().await;
+    }
+    assert!(!a.has("drill") && !has_set_log_aside(&net, "a"));
 }
