@@ -360,6 +360,16 @@ async fn backends_while_cut_off(tests_ports: bool, is_zone_dead: bool) -> Vec<us
             port: addr.port().into(),
             ..Service::default()
         };
+        // These sort first, but the balancers neither use nor reach them.
+        for name in ["a1", "a2", "a3"] {
+            let other = Service {
+                id: name.into(),
+                name: name.into(),
+                port: 9,
+                ..Service::default()
+            };
+            node.services().register(other, &[]).await.unwrap();
+        }
         node.services().register(service, &[]).await.unwrap();
         backends.push(backend);
     }
@@ -368,6 +378,11 @@ async fn backends_while_cut_off(tests_ports: bool, is_zone_dead: bool) -> Vec<us
     })
     .await;
 
+    {
+        let services = nodes[0].services();
+        let index = services.catalog().read();
+        index.select(index.service("api"), |_| true).unwrap();
+    }
     net.partition(names(&nodes[..2]), names(&nodes[2..]));
     if is_zone_dead {
         net.partition(names(&nodes[..2]), names(&backends[1..]));

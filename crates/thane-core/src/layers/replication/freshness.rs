@@ -402,7 +402,7 @@ impl Judge {
         let reach = self.reach(cx, judged);
         let before = self.verdict;
         let has_caught_up =
-            mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged);
+            mem::take(&mut self.has_matched) || self.has_exhausted_peers(cx, judged, reach);
         self.decide(now, reach, has_caught_up);
         self.decided_in = Some(cx.cx.inputs);
         self.log_change(cx, judged, before);
@@ -442,13 +442,17 @@ impl Judge {
             .collect()
     }
 
-    fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged) -> bool {
+    fn has_exhausted_peers(&self, cx: &LayerContext<'_>, judged: Judged, reach: Reach) -> bool {
         let exhausted = &self.exhausted;
+        // A minority ends up stale anyway, so it need not wait until the other side has failed.
+        let is_lost = |name| reach == Reach::Minority && cx.cx.roll_call.unreached.contains(name);
         // A slower seed may yet lead to the members that have the data.
         !exhausted.is_empty()
             && !is_searching(cx, judged)
             && (exhausted.len() >= PEERS_MAX
-                || cx.peers().all(|peer| exhausted.contains(&peer.name)))
+                || cx
+                    .peers()
+                    .all(|peer| exhausted.contains(&peer.name) || is_lost(&peer.name)))
     }
 
     fn reach(&self, cx: &mut LayerContext<'_>, judged: Judged) -> Reach {

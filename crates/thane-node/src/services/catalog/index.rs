@@ -113,6 +113,8 @@ pub struct Index {
     instances: BTreeMap<InstanceKey, Instance>,
     /// The instances of each service, by lowercase name.
     names: BTreeMap<Arc<str>, BTreeSet<InstanceKey>>,
+    /// The services that clients have looked up, whose ports this host can probably reach.
+    pub(super) looked_up: Arc<std::sync::Mutex<BTreeSet<String>>>,
     /// Outputs that are too long for the record of their check's service or node.
     outputs: BTreeMap<(NodeKey, Arc<str>, Arc<str>), String>,
     /// The last change of each subject.

@@ -83,12 +83,16 @@ impl Catalog {
         PortTestResult::Closed
     }
 
-    /// Chooses lost instances on different hosts, for the services that clients are watching and
+    /// Chooses lost instances on different hosts, for the services that clients are using and
     /// then for the largest.
     fn lost_addresses(&self) -> Vec<Vec<SocketAddr>> {
         let watched = self.waited_for().keys().cloned().collect_set();
         let salt = self.0.host.random::<8>().unwrap_or_default();
         let index = self.read();
+        let looked_up = crate::sync::lock(&index.looked_up)
+            .iter()
+            .map(|name| name.to_lowercase())
+            .collect_set();
         let is_lost = |it: &&Instance| {
             index.doubts.silent.contains(&it.node.name)
                 || index.doubts.presumed.contains(&it.node.name)
@@ -114,7 +118,7 @@ impl Catalog {
                 .collect_map();
             if !shuffled.is_empty() {
                 let rank = Reverse((
-                    watched.contains(&Subject::service(name)),
+                    watched.contains(&Subject::service(name)) || looked_up.contains(&**name),
                     shuffled.len(),
                     name,
                 ));

@@ -13,6 +13,9 @@ use crate::services::Health;
 
 const KEPT_OUTPUT: &str = "Agent unreachable; kept because no other instance is available";
 
+/// Maximum number of services that are remembered as looked up.
+const LOOKED_UP_MAX: usize = 256;
+
 impl Index {
     /// Returns the instances to send traffic to: those that `is_wanted` accepts, or else the last
     /// known ones on silent members. `is_wanted` must check the [health](Instance::health), as well
@@ -44,7 +47,8 @@ impl Index {
         instances: impl Iterator<Item = &'a Instance>,
         is_wanted: impl Fn(&Instance) -> bool,
     ) -> Result<Vec<Cow<'a, Instance>>, Error> {
-        let candidates: Vec<_> = instances
+        let candidates: Vec<_> = self
+            .note_lookup(instances)
             .filter(|it| self.is_silent(it) || is_wanted(it))
             .collect();
         let best = self.best_health(candidates.iter().copied());
@@ -99,7 +103,10 @@ impl Index {
     ) -> (Vec<Cow<'a, Instance>>, Vec<Cow<'a, Instance>>) {
         let mut reachable = Vec::new();
         let mut last_known = Vec::new();
-        for instance in instances.map(|instance| self.unkept(instance)) {
+        for instance in self
+            .note_lookup(instances)
+            .map(|instance| self.unkept(instance))
+        {
             if is_wanted(&instance) {
                 reachable.push(instance);
             } else {
@@ -107,6 +114,23 @@ impl Index {
             }
         }
         (reachable, last_known)
+    }
+
+    fn note_lookup<'a, I: Iterator<Item = &'a Instance>>(
+        &self,
+        instances: I,
+    ) -> std::iter::Peekable<I> {
+        let mut instances = instances.peekable();
+        if let Some(first) = instances.peek()
+            && let Ok(mut names) = self.looked_up.try_lock()
+            && !names.contains(&first.service.name)
+        {
+            if names.len() == LOOKED_UP_MAX {
+                names.clear();
+            }
+            names.insert(first.service.name.clone());
+        }
+        instances
     }
 
     fn is_silent(&self, instance: &Instance) -> bool {
