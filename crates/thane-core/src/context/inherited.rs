@@ -66,6 +66,7 @@ impl InheritedFailure {
 pub(crate) struct Inherited {
     /// Whether the layer runs.
     pub(crate) is_on: bool,
+    pub(crate) started: Time,
     pub(crate) failures: BTreeMap<Arc<str>, InheritedFailure>,
     /// The members that have left or were reaped, with the Lamport time of their last intent. A peer
     /// that has missed a removal would otherwise bring the member back.

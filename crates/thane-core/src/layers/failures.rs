@@ -193,6 +193,13 @@ impl Failures {
     }
 }
 
+fn ensure_started(cx: &mut LayerContext<'_>) {
+    if !std::mem::replace(&mut cx.cx.inherited.is_on, true) {
+        cx.cx.inherited.started = cx.now();
+        _ = cx.set_timer(EXPIRY, cx.config().reap_interval);
+    }
+}
+
 fn has_suspects(cx: &Context) -> bool {
     cx.inherited
         .failures
@@ -235,9 +242,7 @@ impl Layer for Failures {
     }
 
     fn member_changed(&mut self, cx: &mut LayerContext<'_>, event: &Event) {
-        if !std::mem::replace(&mut cx.cx.inherited.is_on, true) {
-            _ = cx.set_timer(EXPIRY, cx.config().reap_interval);
-        }
+        ensure_started(cx);
         if !matches!(event, Event::Joined(_)) || self.is_round_scheduled || cx.live() < 2 {
             return;
         }
@@ -310,8 +315,9 @@ impl Layer for Failures {
     fn command(&mut self, cx: &mut LayerContext<'_>, command: &[u8]) -> Result<Bytes, String> {
         let failures: Vec<Failure> =
             wire::decode(&Bytes::copy_from_slice(command)).map_err(|error| error.to_string())?;
+        ensure_started(cx);
         for failure in failures {
-            failure.inherit(cx.cx, None);
+            failure.restore(cx.cx);
         }
         if self.rounds > 0 {
             self.rounds = 1;

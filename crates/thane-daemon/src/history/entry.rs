@@ -183,16 +183,17 @@ impl Entry {
             // The cause names other members.
             self.cause.clear();
         }
+        for lock in self.subjects.iter_mut().map(|it| &mut it.part) {
+            if kind == Kind::SessionLost && !lock.is_empty() && !reader.sees(Key, lock) {
+                lock.clear();
+            }
+        }
         self.affects.retain(|service| reader.sees(Service, service));
         self.narrow(
             |Subject {
-                 member,
-                 service,
-                 part,
+                 member, service, ..
              }| match kind {
-                Kind::SessionLost => {
-                    reader.sees(Session, member) && (part.is_empty() || reader.sees(Key, part))
-                }
+                Kind::SessionLost => reader.sees(Session, member),
                 _ if kind.is_about_raft() => reader.sees(Operator, ""),
                 _ if is_operator && (kind.is_about_member() || kind.is_about_agent()) => true,
                 _ => {

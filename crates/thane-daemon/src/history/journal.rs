@@ -102,7 +102,8 @@ impl Journal {
         );
         let earlier = self
             .latest(kind, subject)
-            .filter(|it| folds && at.abs_diff(it.until) <= FOLD_WINDOW);
+            .filter(|it| folds && at.abs_diff(it.until) <= FOLD_WINDOW)
+            .filter(|it| (it.kind, it.state) != (Kind::Failed, State::Removed));
         let mut entry = Entry {
             id: earlier.map_or_else(
                 || {

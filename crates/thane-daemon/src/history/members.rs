@@ -93,7 +93,7 @@ impl Journal {
         });
     }
 
-    /// The members that have failed and not returned.
+    /// The members that have failed and not returned, including those that were then removed.
     pub(super) fn failures(&self, now: u64) -> Vec<Failure> {
         let open = self
             .entries
@@ -111,7 +111,27 @@ impl Journal {
                 .with_tags(&entry.tags),
             )
         })
+        .chain(self.removals(now))
         .collect()
+    }
+
+    fn removals(&self, now: u64) -> impl Iterator<Item = Failure> {
+        let removed = self
+            .entries
+            .values()
+            .filter(|it| it.state == State::Removed && it.addr.is_some());
+        removed.filter_map(move |entry| {
+            let subject = entry.subjects.first()?;
+            let is_last = |kind| {
+                self.latest(kind, subject)
+                    .is_none_or(|it| it.until <= entry.until)
+            };
+            let age = Duration::from_millis(now.saturating_sub(entry.until));
+            [Kind::Joined, Kind::Failed, Kind::Restarted]
+                .into_iter()
+                .all(is_last)
+                .then(|| Failure::removed(&subject.member, age))
+        })
     }
 
     /// The number of members, including this one, that have stopped or returned since this time.

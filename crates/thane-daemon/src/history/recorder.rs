@@ -98,7 +98,7 @@ struct Recorder {
     undated_crash: Option<u64>,
     first_peer: Option<u64>,
     is_loading_slowly: bool,
-    /// The instances whose failing checks have no output yet, and since when.
+    /// The instances whose failing checks may still get their output, and since when.
     unsettled: BTreeMap<Subject, u64>,
     /// The catalog's last change of a check at the last review. `None` if events were missed.
     checks_seen: Option<u64>,
@@ -257,7 +257,7 @@ impl Recorder {
             // A new check is critical until its first result.
             journal.record_checks(&subject, checks, now);
         }
-        if lacks_output {
+        if failing(checks).next().is_some() {
             self.unsettled.insert(subject, now);
         } else {
             self.unsettled.remove(&subject);

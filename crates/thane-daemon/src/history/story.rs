@@ -31,10 +31,15 @@ pub(crate) struct Excerpt {
 impl Journal {
     pub(crate) fn excerpt(&self, agent: &str, request: &ReadHistory, now: u64) -> Excerpt {
         let since = now.saturating_sub(request.since_ms);
-        let recent = self
-            .entries
-            .values()
-            .filter(|it| it.state == State::Open || it.until >= since);
+        let recent = self.entries.values().filter(|it| {
+            // An end in the future comes from a wrong clock.
+            let end = if it.until > now + MINUTE {
+                it.at
+            } else {
+                it.until
+            };
+            it.state == State::Open || end >= since
+        });
         let mut entries: Vec<_> = recent.cloned().collect();
         entries.retain_mut(|entry| entry.narrow_to(&request.about));
         Excerpt {
@@ -173,6 +178,16 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
         all.cause.clone_from(&latest.cause);
     }
 
+    let is_check = Kind::ILLNESSES.contains(&all.kind) && !all.cause.is_empty();
+    if is_check
+        && line.iter().any(|it| it.cause != all.cause)
+        && let Some(first) = all.subjects.first()
+    {
+        all.cause = format!(
+            "{} (on {}; the other causes differ)",
+            all.cause, first.member
+        );
+    }
     let members = distinct(all.subjects.iter().map(|it| &it.member));
     let services = distinct(
         all.subjects
@@ -251,7 +266,13 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
         Kind::Registered => (" registered", ""),
         Kind::Deregistered => (" deregistered", ""),
         Kind::Changed => (" changed", ""),
-        Kind::Deployed => return format!("{who} deployed ({})", registrations(line)),
+        Kind::Deployed => {
+            return format!(
+                "{who} deployed ({} in {})",
+                registrations(line),
+                length(all)
+            );
+        }
         Kind::Started => (" started", ""),
         Kind::AgentDown => (" was down", "saw nothing"),
         Kind::Stalled => (" stalled", ""),
@@ -283,6 +304,7 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
         State::Removed if all.kind == Kind::Unreachable || all.kind == Kind::Suspected => {
             String::new()
         }
+        State::Removed if line.iter().any(|it| it.count > 1) => " (then removed)".to_owned(),
         State::Removed => format!(" ({condition} until removed after {longest})"),
         State::Recovered if line.iter().any(|it| it.count > 1) => {
             format!(" ({condition} for a while each time)")

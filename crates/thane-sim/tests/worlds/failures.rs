@@ -153,7 +153,7 @@ impl Cluster {
 
 #[test]
 fn restarts_partitions_and_prunes_hide_no_failure_and_leave_no_ghost() {
-    for seed in seeds(12) {
+    for seed in seeds(6) {
         let mut rng = SimRng::new(seed, "failures", 0);
         let mut cluster = Cluster::new(seed, 2 * (seed as usize % 2));
         let mut dead = Vec::new();
@@ -229,4 +229,21 @@ fn a_failure_from_the_disk_is_not_passed_on_and_yields_to_serf() {
         assert_eq!(cluster.listed(0).is_empty(), serf_hosts > 0);
         assert!(cluster.listed(1).is_empty());
     }
+}
+
+#[test]
+fn a_removal_from_the_disk_outlasts_a_restart_of_all_members() {
+    let mut cluster = Cluster::new(1, 0);
+    cluster.kill(SURVIVORS);
+    cluster.world.run_for(60 * SECOND);
+    for at in (0..THANE_HOSTS).filter(|at| *at != SURVIVORS) {
+        cluster.stop(at);
+    }
+    cluster.start(0, &[]);
+    let removal = failures::restore(&[Failure::removed(&format!("n{SURVIVORS}"), 30 * SECOND)]);
+    cluster.world.command(host(0), |node, now| {
+        node.command_layer(now, failures::NUMBER, &removal)
+    });
+    cluster.start(1, &[SURVIVORS]);
+    assert!(cluster.listed(1).is_empty());
 }

@@ -74,6 +74,15 @@ impl Failure {
         }
     }
 
+    /// Describes a failed member that was removed this long ago.
+    pub fn removed(name: &str, age: Duration) -> Self {
+        Self {
+            name: name.into(),
+            age_ms: milliseconds(age),
+            ..Self::default()
+        }
+    }
+
     /// Adds the member's tags.
     #[must_use]
     pub fn with_tags(self, tags: &Tags) -> Self {
@@ -123,6 +132,19 @@ impl Failure {
             &reason,
             cause.is_proof(),
         ))
+    }
+
+    pub(super) fn restore(&self, cx: &mut Context) {
+        if !self.addr.is_empty() {
+            self.inherit(cx, None);
+        } else if !cx.is_listed(&self.name) {
+            // Without a Lamport time, this overrides only what peers have read from their own disks.
+            let at = Moment {
+                learned: cx.now,
+                earlier_by: Duration::from_millis(self.age_ms),
+            };
+            cx.inherited.remove(&self.name, 0, at);
+        }
     }
 
     /// Lists the member, unless this node knows better.
@@ -186,7 +208,7 @@ impl Report {
 
         let removals = cx.inherited.removals.iter().filter(|_| after.is_empty());
         Self {
-            uptime_ms: milliseconds(cx.now.since_start()),
+            uptime_ms: milliseconds(cx.now.since(cx.inherited.started)),
             removals: removals
                 .map(|(name, (ltime, at))| Removal {
                     name: Arc::clone(name),
