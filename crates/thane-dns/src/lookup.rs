@@ -17,7 +17,7 @@ use thane::services::{Health, Index, Instance, Subject};
 use crate::Name;
 use crate::names::{QueryName, digits};
 use crate::query::Query;
-use crate::reply::{Data, Record, Reply};
+use crate::reply::{Data, PLAIN_UDP_BYTES, Record, Reply};
 use crate::zone::{Zone, under};
 
 /// Maximum length of a chain of host names.
@@ -36,6 +36,10 @@ const RECORD_BYTES_MIN: usize = 16;
 /// Clients look up the remaining names themselves.
 const VISITS_MAX: usize = 20_000;
 
+/// By default, `HAProxy` asks for 512 bytes with EDNS, uses a truncated SRV response, and drops each
+/// server that is missing from it. For such a query, only the records that surely fit rotate.
+const STABLE_ROTATION: usize = 3;
+
 /// Returns the reply to a query. `turn` rotates the records. Services and nodes that `principal`
 /// may not read are treated as nonexistent.
 pub(crate) fn reply(
@@ -45,12 +49,18 @@ pub(crate) fn reply(
     principal: &Principal,
     turn: usize,
 ) -> Reply {
+    let is_small_edns = query.edns.is_some() && query.answer_bytes_max <= PLAIN_UDP_BYTES;
     let records_max = query.answer_bytes_max / RECORD_BYTES_MIN + 1;
     Lookup {
         index,
         zone,
         principal,
         turn,
+        rotated_max: if is_small_edns {
+            STABLE_ROTATION
+        } else {
+            usize::MAX
+        },
         records_max,
         visits: Cell::new(0),
     }
@@ -71,6 +81,7 @@ pub(crate) fn reply_with(
         zone,
         principal,
         turn: 0,
+        rotated_max: usize::MAX,
         records_max,
         visits: Cell::new(0),
     };
@@ -85,6 +96,8 @@ struct Lookup<'a> {
     zone: &'a Zone,
     principal: &'a Principal,
     turn: usize,
+    /// The number of leading SRV records that rotate.
+    rotated_max: usize,
     /// Maximum number of records to collect. This is more than fit into a response, so that the
     /// response is still marked as truncated.
     records_max: usize,
@@ -269,8 +282,8 @@ impl Lookup<'_> {
         }
         if rtype == Rtype::SRV {
             let mut instances: Vec<_> = healthy.collect();
-            let turn = self.turn % instances.len();
-            instances.rotate_left(turn);
+            let rotated = instances.len().min(self.rotated_max);
+            instances[..rotated].rotate_left(self.turn % rotated);
             return Found::Records(self.places(instances.into_iter(), aliases));
         }
         let hosts: Vec<_> = healthy

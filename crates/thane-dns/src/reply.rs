@@ -24,7 +24,7 @@ const QUESTION_BYTES: usize = 4;
 /// The size of a record in bytes, excluding its owner name and data.
 const RECORD_BYTES: usize = 10;
 /// Maximum size of a UDP response without EDNS.
-const PLAIN_UDP_BYTES: usize = 512;
+pub(crate) const PLAIN_UDP_BYTES: usize = 512;
 /// The size of the OPT record.
 const OPT_BYTES: usize = 11;
 /// The size of a compression pointer in bytes.
