@@ -6,10 +6,12 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use thane::consistent::lock_key;
 use thane_api::client::{Client, RpcError};
 use thane_term::format::span;
 use thane_term::goflags::Parsed;
+use thane_term::local_time::unix_ms;
 use thane_term::output::Failure;
 use thane_wire::rpc::{ConsistentEdit, ListSessions, ReadConsistentKeys, WriteConsistentKeys};
 
@@ -48,6 +50,29 @@ impl Lock<'_> {
                 _ => {}
             }
         }
+    }
+}
+
+/// The stored start of a run.
+#[derive(Default, Serialize, Deserialize)]
+struct Start {
+    log_ms: u64,
+    host_ms: u64,
+    is_frozen: bool,
+    session: String,
+}
+
+impl Start {
+    /// Returns the time since an earlier start. The log's time never decreases, so it stands still
+    /// after a leader's clock was ahead. Only then do the hosts' clocks count.
+    fn follow(&mut self, earlier: &Self) -> Duration {
+        self.is_frozen = self.log_ms == earlier.log_ms;
+        // A start far in the future comes from a wrong clock, and must not block the job until then.
+        Duration::from_millis(if self.is_frozen || earlier.is_frozen {
+            self.host_ms.abs_diff(earlier.host_ms)
+        } else {
+            self.log_ms.abs_diff(earlier.log_ms)
+        })
     }
 }
 
@@ -94,14 +119,17 @@ impl Run {
             ))
         })?;
 
-        if let Some((time, session)) = String::from_utf8_lossy(&last.value).split_once(' ')
-            && let Ok(time) = time.parse()
-        {
-            if session == self.session {
+        let mut start = Start {
+            log_ms: now,
+            host_ms: unix_ms(),
+            is_frozen: false,
+            session: self.session.clone(),
+        };
+        if let Ok(earlier) = serde_json::from_slice::<Start>(&last.value) {
+            if earlier.session == self.session {
                 return Ok(true);
             }
-            // A start far in the future comes from a wrong clock, and must not block the job until then.
-            let ago = Duration::from_millis(now.abs_diff(time));
+            let ago = start.follow(&earlier);
             if ago < self.interval {
                 // Cron would mail this from every host.
                 if io::stderr().is_terminal() {
@@ -117,11 +145,32 @@ impl Run {
         let edit = ConsistentEdit {
             key: self.key.clone(),
             action: "put".to_owned(),
-            value: format!("{now} {}", self.session).into(),
+            value: serde_json::json!(start).to_string().into(),
             expects: Some(last.version),
             ..ConsistentEdit::default()
         };
         client.call(&WriteConsistentKeys { edits: vec![edit] })?;
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_clocks_count_only_while_the_log_stands_still() {
+        let mut earlier = Start::default();
+        for (log_ms, host_ms, expected) in
+            [(100, 7, 100), (100, 31, 24), (104, 55, 24), (128, 999, 24)]
+        {
+            let mut start = Start {
+                log_ms,
+                host_ms,
+                ..Start::default()
+            };
+            assert_eq!(start.follow(&earlier).as_millis(), expected);
+            earlier = start;
+        }
     }
 }
