@@ -315,7 +315,7 @@ impl Lock<'_> {
             if let Some(Event::Signal(received)) =
                 self.next_event(earliest([lost_at, job.poll_timeout(now)]))
             {
-                job.forward(received);
+                job.forward(received, job::Stop::All);
             }
         }
     }

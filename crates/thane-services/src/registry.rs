@@ -186,6 +186,8 @@ pub(crate) struct State {
     aliases: Aliases,
     /// The registrations whose processes have an open connection.
     attached: Vec<(Owner, Arc<ServiceSpec>)>,
+    /// The processes that could take over each ID, and until when their last heartbeat counts.
+    candidates: BTreeMap<(String, Owner), (tokio::time::Instant, Arc<ServiceSpec>)>,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     /// Entries with a TTL check whose new expiry has not been written.

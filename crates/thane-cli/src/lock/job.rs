@@ -33,6 +33,15 @@ pub(super) enum Background {
     Ignored,
 }
 
+/// Who gets a request to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// Every process, as it would from a terminal.
+    All,
+    /// The command, so that a server can drain its workers. The rest get SIGTERM once it has exited.
+    CommandFirst,
+}
+
 pub(super) struct Job {
     command: RawPid,
     /// Without `/proc`, the negated ID of the job's process group.
@@ -119,21 +128,21 @@ impl Job {
         })
     }
 
-    /// Forwards a signal. A request to stop goes to every process, as it would from a terminal or
-    /// systemd. Other signals go only to the command.
+    /// Forwards a signal. Any but a request to stop goes only to the command.
     pub(super) fn forward(
         &mut self,
         Received {
             signal,
             is_from_terminal,
         }: Received,
+        stop: Stop,
     ) {
         let is_stop = matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT);
         self.is_interrupted |= is_stop || signal == Signal::HUP;
         if is_from_terminal && self.group.is_none() {
             return;
         }
-        let processes = if is_stop || self.status.is_some() {
+        let processes = if is_stop && stop == Stop::All || self.status.is_some() {
             self.processes()
         } else {
             vec![self.command]

@@ -14,13 +14,15 @@ use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::HoldService;
 
 use super::claim::RETRY;
-use super::job::{Background, Job};
-use super::{Event, WITHDRAW_MAX, command, exit_code, lease_time, not_started, report, signals};
+use super::job::{Background, Job, Stop};
+use super::{Event, command, exit_code, lease_time, not_started, report, signals};
 use crate::connection::{RPC_ADDR, connect, failed, try_connect, with_connection};
 use crate::services::{ID, NAME, PORT, described, with_definition};
 
 /// The TTL, and the time between SIGTERM and SIGKILL if this process is killed.
 const TTL: Duration = Duration::from_secs(10);
+/// How long a deregistration waits for an agent that is restarting.
+const RELEASE_MAX: Duration = Duration::from_secs(5);
 const NO_DEADLINE: Duration = Duration::from_secs(1 << 30);
 
 pub fn flags() -> FlagSet {
@@ -90,7 +92,7 @@ fn supervise(mut job: Job, registration: &mut Registration, events: &Receiver<Ev
             if matches!(received.signal, Signal::TERM | Signal::INT | Signal::QUIT) {
                 registration.release();
             }
-            job.forward(received);
+            job.forward(received, Stop::CommandFirst);
         }
     }
 }
@@ -139,7 +141,7 @@ impl Registration {
             .take()
             .is_some_and(|thread| thread.send(done).is_ok())
         {
-            _ = finished.recv_timeout(WITHDRAW_MAX);
+            _ = finished.recv_timeout(RELEASE_MAX);
         }
     }
 }
@@ -151,12 +153,17 @@ fn send_heartbeats(
     stop: &Receiver<Sender<()>>,
 ) {
     let mut renewed = Some(Instant::now());
-    while !request.releases {
-        let done = stop.recv_timeout(RETRY);
-        if matches!(done, Err(RecvTimeoutError::Disconnected)) {
-            return;
+    let mut done = None;
+    while done.is_none() || renewed.is_none() {
+        if done.is_some() {
+            thread::sleep(RETRY);
+        } else {
+            match stop.recv_timeout(RETRY) {
+                Err(RecvTimeoutError::Disconnected) => return,
+                received => done = received.ok(),
+            }
         }
-        request.releases = done.is_ok();
+        request.releases = done.is_some();
         if client.is_open() && !request.releases && renewed.is_some_and(|at| at.elapsed() < TTL / 3)
         {
             continue;

@@ -67,6 +67,12 @@ async fn claim(State(context): State<Context>, mut caller: Caller, request: Requ
     if !request.wants_stream() {
         return document(&result);
     }
+    // A registration can fall back on its TTL, whereas a watch or a lock needs its stream.
+    if context.streams.available_permits() <= super::STREAMS_MAX / 4 {
+        return Err(
+            Error::unavailable("This agent has too many streams; send only heartbeats.").into(),
+        );
+    }
     // Across a network, a closed connection says nothing about the process.
     let lifeline = request.silence.is_none().then_some(lifeline);
     let mut response = context.stream(Registered {

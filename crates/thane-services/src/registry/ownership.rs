@@ -4,18 +4,24 @@
 //! cannot remove it. If the newer one exits first, the ID returns to the older one.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use thane::kv::WriteError;
 use thane::services::{Health, RecordId};
+use tokio::time::Instant;
 
 use super::draft::Draft;
 use super::entry::Entry;
+use super::maintenance::is_maintenance;
 use super::{Disk, ExistingChecks, Registry, RegistryError, Source};
 use crate::definition::{Probe, ServiceSpec};
 
 const CLOSED: &str =
     "The process exited or closed its connection to the agent without deregistering";
+
+const STOPPED: &str = "The process has stopped; the instance is kept because it is in maintenance";
+/// Maximum time for which one heartbeat lets a process inherit an ID.
+const CANDIDACY_MAX: Duration = Duration::from_secs(3600);
 
 /// Identifies the process behind a registration. A later registration has a higher number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,13 +65,22 @@ impl Registry {
         spec: &ServiceSpec,
         owner: Option<Owner>,
     ) -> Result<Claim, RegistryError> {
-        if ttl_checks(spec).next().is_none() {
+        let Some(ttl) = ttl_checks(spec).map(|(_, ttl)| ttl).min() else {
             return Err(RegistryError::Invalid(
                 "the service has no TTL check; add one, so that a hung process expires".to_owned(),
             ));
-        }
+        };
         let shared = &self.0.shared;
         shared.node.ensure_admitted().map_err(WriteError::from)?;
+
+        if owner.is_none() {
+            shared
+                .change(Disk::Later, |draft| {
+                    draft.forget_dead_probes(spec.id());
+                    Ok(())
+                })
+                .await?;
+        }
 
         let mut claim = Claim {
             owner: Owner(0),
@@ -78,10 +93,24 @@ impl Registry {
                 Ok(())
             })
             .await?;
+        self.add_candidate(spec, claim.owner, ttl);
         if claim.is_active {
             self.pass_ttls(spec).await?;
         }
         Ok(claim)
+    }
+
+    /// Clients send three heartbeats per TTL, so a process that is silent for half of it has missed one.
+    fn add_candidate(&self, spec: &ServiceSpec, owner: Owner, ttl: Duration) {
+        let now = Instant::now();
+        let candidates = &mut self.0.shared.state().candidates;
+        let candidate = (now + (ttl / 2).min(CANDIDACY_MAX), Arc::new(spec.clone()));
+        if candidates
+            .insert((spec.id().to_owned(), owner), candidate)
+            .is_none()
+        {
+            candidates.retain(|_, (until, _)| now < *until);
+        }
     }
 
     /// Removes a service, unless another process owns it or is waiting for it.
@@ -89,11 +118,6 @@ impl Registry {
     /// # Errors
     /// If the change cannot be written.
     pub async fn release(&self, id: &str, owner: Owner) -> Result<(), RegistryError> {
-        self.0
-            .shared
-            .state()
-            .attached
-            .retain(|(other, spec)| *other != owner || spec.id() != id);
         self.vacate(id, owner, Exit::Released).await
     }
 
@@ -113,6 +137,11 @@ impl Registry {
     }
 
     async fn vacate(&self, id: &str, owner: Owner, exit: Exit) -> Result<(), RegistryError> {
+        self.0
+            .shared
+            .state()
+            .candidates
+            .remove(&(id.to_owned(), owner));
         let mut heir = None;
         self.change(|draft| {
             let Some(entry) = draft
@@ -122,18 +151,25 @@ impl Registry {
                 return Ok(());
             };
             let checks: Vec<_> = entry.ttl_checks().cloned().collect();
-            let others = draft
+            let is_in_maintenance = entry.checks().iter().any(is_maintenance);
+            let ids = (id.to_owned(), Owner(0))..=(id.to_owned(), Owner(u64::MAX));
+            let newest = draft
                 .state
-                .attached
-                .iter()
-                .filter(|(_, spec)| spec.id() == id);
-            heir = others.max_by_key(|(owner, _)| *owner).cloned();
+                .candidates
+                .range(ids)
+                .rfind(|(_, (until, _))| Instant::now() < *until);
+            heir = newest.map(|((_, owner), (_, spec))| (*owner, Arc::clone(spec)));
             match &heir {
                 Some((heir, spec)) => draft.register_for(*heir, spec)?,
-                None if exit == Exit::Released => draft.remove_service(id)?,
+                None if exit == Exit::Released && !is_in_maintenance => draft.remove_service(id)?,
                 None => {
+                    let output = if exit == Exit::Released {
+                        STOPPED
+                    } else {
+                        CLOSED
+                    };
                     for check in checks {
-                        draft.set_result(&check, Health::Critical, CLOSED.to_owned());
+                        draft.set_result(&check, Health::Critical, output.to_owned());
                     }
                 }
             }
@@ -147,7 +183,7 @@ impl Registry {
     }
 
     async fn pass_ttls(&self, spec: &ServiceSpec) -> Result<(), RegistryError> {
-        for check in ttl_checks(spec) {
+        for (check, _) in ttl_checks(spec) {
             match self.report(&check, Health::Passing, String::new()).await {
                 // Another request has just replaced or removed the service.
                 Err(RegistryError::UnknownCheck(_)) => {}
@@ -165,6 +201,11 @@ impl Attachment {
         let id = self.spec.id().to_owned();
         let owner = self.owner;
         drop(self);
+        let is_same =
+            |(other, spec): &(Owner, Arc<ServiceSpec>)| *other == owner && spec.id() == id;
+        if registry.0.shared.state().attached.iter().any(is_same) {
+            return;
+        }
         // If this fails, the TTL expires.
         _ = registry.vacate(&id, owner, Exit::Disconnected).await;
     }
@@ -194,20 +235,32 @@ impl Draft<'_> {
             Owner(current.map_or(clock, |Owner(last)| clock.max(last.saturating_add(1))))
         });
 
-        let is_vacant = entry.is_none_or(|entry| {
-            entry
-                .ttl_checks()
-                .filter_map(|id| entry.check(id))
-                .any(|it| it.health == Health::Critical)
-        });
+        let is_vacant = entry.is_none_or(Entry::is_vacant);
         let is_active =
             known.is_none() || is_vacant || current.is_some_and(|current| current <= owner);
         let is_registered = current == Some(owner)
-            && ttl_checks(spec).all(|check| self.definition(&check).is_some());
+            && ttl_checks(spec).all(|(check, _)| self.definition(&check).is_some());
         if is_active && !is_registered {
             self.register_for(owner, spec)?;
         }
         Ok(Claim { owner, is_active })
+    }
+
+    /// A probe that a dead process has passed says nothing about its successor.
+    fn forget_dead_probes(&mut self, id: &str) {
+        let Some(entry) = self
+            .entry(&RecordId::service(id))
+            .filter(|it| it.owner.is_some() && it.is_vacant())
+        else {
+            return;
+        };
+        let probes = entry
+            .defined
+            .keys()
+            .filter(|check| entry.ttl_checks().all(|ttl| ttl != *check));
+        for check in probes.cloned().collect::<Vec<_>>() {
+            self.remove_check(&check);
+        }
     }
 
     fn register_for(&mut self, owner: Owner, spec: &ServiceSpec) -> Result<(), RegistryError> {
@@ -220,6 +273,12 @@ impl Draft<'_> {
 }
 
 impl Entry {
+    fn is_vacant(&self) -> bool {
+        self.ttl_checks()
+            .filter_map(|id| self.check(id))
+            .any(|it| it.health == Health::Critical)
+    }
+
     fn ttl_checks(&self) -> impl Iterator<Item = &String> {
         self.defined
             .iter()
@@ -228,7 +287,10 @@ impl Entry {
     }
 }
 
-fn ttl_checks(spec: &ServiceSpec) -> impl Iterator<Item = String> + Send {
+fn ttl_checks(spec: &ServiceSpec) -> impl Iterator<Item = (String, Duration)> + Send {
     let checks = spec.check_ids().into_iter().zip(&spec.checks);
-    checks.filter_map(|(id, check)| matches!(check.definition.probe, Probe::Ttl(_)).then_some(id))
+    checks.filter_map(|(id, check)| match check.definition.probe {
+        Probe::Ttl(ttl) => Some((id, ttl)),
+        _ => None,
+    })
 }

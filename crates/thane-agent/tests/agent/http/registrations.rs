@@ -137,3 +137,43 @@ fn gateways_wake_for_a_new_port_but_not_for_a_heartbeat() {
         json!([])
     );
 }
+
+#[test]
+fn a_process_without_a_stream_inherits_an_id_and_maintenance_outlasts_it() {
+    let a = Agent::with_http(167, &[]);
+    let owners = ["old", "new"].map(|tag| a.ask("PUT", "registrations", &definition(tag)).json());
+    let release = |at: usize| {
+        let owner = owners[at]["owner"].as_str().unwrap();
+        a.change("DELETE", &format!("registrations/web?owner={owner}"), "");
+    };
+    release(1);
+    a.until_web_is("passing  old");
+
+    a.ask_with(
+        "PUT",
+        "/v1/agent/service/maintenance/web?enable=true",
+        "",
+        "",
+    );
+    release(0);
+    let _next = a.attach("next");
+    a.until_web_is("critical  next");
+}
+
+#[test]
+fn a_successor_does_not_inherit_the_probes_of_a_dead_process() {
+    let a = Agent::with_http(168, &[]);
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let probe = json!({"TCP": server.local_addr().unwrap(), "Interval": "1h"});
+    let register = |tag: &str| {
+        let checks = json!([{"CheckID": "alive", "TTL": "1h"}, probe]);
+        let service = json!({"Name": "web", "Tags": [tag], "Checks": checks});
+        a.ask("PUT", "registrations", &service.to_string()).json();
+    };
+    register("old");
+    a.until_web_is("passing  old");
+    drop(server);
+    a.ask_with("PUT", "/v1/agent/check/fail/alive", "", "");
+    register("new");
+    a.until_shown(&["checks"], "refused");
+}
