@@ -58,6 +58,8 @@ impl Lock<'_> {
 struct Start {
     log_ms: u64,
     host_ms: u64,
+    /// The log's time at the latest attempt, even if it was skipped.
+    attempt_ms: u64,
     is_frozen: bool,
     session: String,
 }
@@ -66,7 +68,7 @@ impl Start {
     /// Returns the time since an earlier start. The log's time never decreases, so it stands still
     /// after a leader's clock was ahead. Only then do the hosts' clocks count.
     fn follow(&mut self, earlier: &Self) -> Duration {
-        self.is_frozen = self.log_ms == earlier.log_ms;
+        self.is_frozen = self.log_ms == earlier.attempt_ms;
         // A start far in the future comes from a wrong clock, and must not block the job until then.
         Duration::from_millis(if self.is_frozen || earlier.is_frozen {
             self.host_ms.abs_diff(earlier.host_ms)
@@ -121,6 +123,7 @@ impl Run {
 
         let mut start = Start {
             log_ms: now,
+            attempt_ms: now,
             host_ms: unix_ms(),
             is_frozen: false,
             session: self.session.clone(),
@@ -138,7 +141,10 @@ impl Run {
                         span(ago)
                     ));
                 }
-                return Ok(false);
+                start = Start {
+                    attempt_ms: now,
+                    ..earlier
+                };
             }
         }
 
@@ -150,7 +156,7 @@ impl Run {
             ..ConsistentEdit::default()
         };
         client.call(&WriteConsistentKeys { edits: vec![edit] })?;
-        Ok(true)
+        Ok(start.session == self.session)
     }
 }
 
@@ -167,6 +173,7 @@ mod tests {
             let mut start = Start {
                 log_ms,
                 host_ms,
+                attempt_ms: log_ms,
                 ..Start::default()
             };
             assert_eq!(start.follow(&earlier).as_millis(), expected);
