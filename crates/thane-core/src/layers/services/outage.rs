@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::port_test::{PortTestResult, PortTests};
 use crate::api::event::{Cause, Event};
-use crate::api::member::State;
+use crate::api::member::{State, Status};
 use crate::layer::LayerContext;
 use crate::layers::replication::{Quorum, has_majority};
 use crate::util::formulas::suspicion_timeout;
@@ -291,11 +291,25 @@ fn misses_former_members(cx: &mut LayerContext<'_>) -> bool {
         .search
         .former
         .iter()
-        .filter(|name| !cx.cx.is_listed(name))
+        .filter(|name| is_missing(cx, name))
         .count();
-    missing >= cx.live().max(1)
+    missing
+        >= cx
+            .live()
+            .saturating_sub(cx.cx.roll_call.unreached.len())
+            .max(1)
         && cx.now().since_start() < cx.config().reconnect_timeout
         && Quorum::find(cx) != Quorum::Alive
+}
+
+/// A peer on this side may have introduced a member without its services.
+fn is_missing(cx: &LayerContext<'_>, name: &str) -> bool {
+    let table = &cx.cx.table;
+    !cx.cx.is_listed(name)
+        || cx.cx.roll_call.unreached.contains(name)
+        || table
+            .find(name)
+            .is_some_and(|id| table[id].status == Some(Status::Failed))
 }
 
 /// Returns some of the former members that this node misses, for an error message.
@@ -305,7 +319,7 @@ pub(super) fn missing_members(cx: &LayerContext<'_>) -> Vec<Arc<str>> {
         .search
         .former
         .iter()
-        .filter(|name| !cx.cx.is_listed(name));
+        .filter(|name| is_missing(cx, name));
     missing.take(NAMED_MEMBERS_MAX).cloned().collect()
 }
 
