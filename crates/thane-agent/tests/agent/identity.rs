@@ -555,3 +555,33 @@ fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
     set_mode("required");
     site.fails(&db, "reload", "do not have the role voter: db.");
 }
+
+#[test]
+fn a_stalled_member_keeps_its_name_although_it_completes_no_handshake() {
+    let site = Site::new();
+    site.token("db", "voter", "db");
+    site.token("web", "member", "web");
+    let voter = site.start("db", "db", None, "-order-voters=db");
+    wait_for(&voter, "order status", "leads");
+    site.run(&voter, "kv put -consistent color blue");
+    let original = site.start("web", "web", Some(&voter), "-order-voters=db");
+    wait_for(&original, "order status", "leads");
+    original.signal("STOP");
+    assert!(
+        Command::new("cp")
+            .args(site.words("-a @web @copy"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let copy = site.start("web", "web", Some(&voter), "-data-dir=@copy");
+    copy.wait_for("checking whether it is still running");
+    // Longer than a host that has moved must be silent.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    original.signal("CONT");
+    let (status, log) = copy.wait();
+    assert!(
+        !status.success() && !log.contains("no longer responds"),
+        "{log}"
+    );
+}

@@ -586,6 +586,8 @@ fn a_stalled_member_keeps_its_name() {
     let data = format!("-data-dir={}", folders.of("a"));
     let a = agent("a", None, &["-voters=a", &data]);
     wait_for_output(&a, &["voters"], "leader");
+    // The log has its ID by the first write.
+    thane(&a, &["kv", "put", "-consistent", "color", "blue"]);
     let original = agent("b", Some(&a), &[]);
     original.signal("STOP");
     let copy = Agent::start(&["-node=b", &format!("-join={}", a.address("Bind addr"))]);

@@ -331,8 +331,9 @@ fn other_logs(view: &View) -> impl Iterator<Item = Finding> {
 let remedy = if path.ends_with("backup") {
 format!("To return the cluster to these keys, run 'thane backup restore -only=consistent {path}'. Otherwise, delete the file.")
 } else {
-"To vote again, the member needs 'thane voters add'. To return to the old log instead, stop its \
-             agent and run 'thane voters recover -force'. Delete the directory once you are sure.".to_owned() };
+"Until the member votes again ('thane voters add'), you can return to the old log: \
+             stop its agent, and run 'thane voters recover -force'. Delete the directory once \
+             you are sure.".to_owned() };
 Finding::note("log-set-aside", view.name(), format!("has data from its previous Raft log in {path}"), remedy)
 }))
 }

@@ -105,8 +105,11 @@ impl Context {
     /// Opens a connection that carries no data. It never uses TLS, which a paused process could not
     /// complete.
     pub(crate) fn test_port(&mut self, member: MemberId) {
+        self.test_port_at(member, self.table[member].reached_at());
+    }
+
+    pub(crate) fn test_port_at(&mut self, member: MemberId, to: std::net::SocketAddr) {
         self.counters.streams_dialed += 1;
-        let to = self.table[member].reached_at();
         let stream = self.add_stream(
             to,
             Purpose::PortTest { member },

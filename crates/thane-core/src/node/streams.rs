@@ -82,6 +82,10 @@ impl Node {
                 encoded(|out| stream::encode_talk(*layer, first, out))
             }
             Purpose::Observe { target } => self.cx.encode_ping(OBSERVE_SEQ, target),
+            Purpose::PortTest { member } if *member == self.cx.own => {
+                self.detector.holder_is_listening();
+                return self.cx.drop_stream(id);
+            }
             Purpose::PortTest { member } => {
                 return self.detector.port_is_open(&mut self.cx, id, *member);
             }

@@ -220,8 +220,9 @@ fn a_failure_from_the_disk_is_not_passed_on_and_yields_to_serf() {
         (0..THANE_HOSTS)
             .filter(|at| *at != SURVIVORS)
             .for_each(|at| _ = cluster.stop(at));
-        if serf_hosts > 0 {
-            cluster.prune(THANE_HOSTS, SURVIVORS);
+        // Most gossip now goes to the stopped members.
+        for at in THANE_HOSTS..THANE_HOSTS + serf_hosts {
+            cluster.prune(at, SURVIVORS);
         }
         cluster.start(0, &[SURVIVORS]);
         cluster.start(1, &[]);

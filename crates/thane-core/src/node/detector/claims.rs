@@ -103,10 +103,18 @@ struct HolderCheck {
     timer: TimerKey,
     stream: StreamId,
     has_used_relays: bool,
-    /// Whether the host refused a connection, which means that the process is gone.
-    is_gone: bool,
+    port: HolderPort,
     /// Whether the holder is this node itself, at an earlier address.
     is_local_node: bool,
+}
+
+/// What a connection to the holder's port has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HolderPort {
+    Unknown,
+    Open,
+    /// The process is gone.
+    Refused,
 }
 
 /// The former holder of this node's name.
@@ -242,7 +250,7 @@ impl FailureDetector {
             timer,
             stream,
             has_used_relays: false,
-            is_gone: false,
+            port: HolderPort::Unknown,
             is_local_node: false,
         });
         self.ping_holder(cx);
@@ -294,13 +302,20 @@ impl FailureDetector {
             let silent = holder_check.begun + (timeout * 2).max(HOLDER_SILENCE_MIN);
             let end = cx.now + timeout;
             holder_check.timer = cx.timers.set(
-                if holder_check.is_gone {
+                if holder_check.port == HolderPort::Refused {
                     end
                 } else {
                     end.max(silent)
                 },
                 Timer::ClaimStep,
             );
+            // With TLS, the check's own stream counts as connected only once the holder responds.
+            if cx.identities.is_some()
+                && cx.log.own.is_some()
+                && holder_check.port == HolderPort::Unknown
+            {
+                cx.test_port_at(cx.own, holder_check.holder.addr);
+            }
             if !holder_check.is_local_node {
                 self.ping_holder(cx);
                 self.ping_holder_indirectly(cx);
@@ -309,7 +324,7 @@ impl FailureDetector {
             && cx
                 .streams
                 .get(&holder_check.stream)
-                .is_some_and(|it| it.connected)
+                .is_some_and(|it| it.connected || holder_check.port == HolderPort::Open)
         {
             // A process is listening there, so the holder may only be stalled. The stream's timeout
             // bounds the wait.
@@ -317,6 +332,12 @@ impl FailureDetector {
             self.ping_holder(cx);
         } else if let Some(holder_check) = self.end_holder_check(cx) {
             self.take_name(cx, holder_check.holder);
+        }
+    }
+
+    pub(in crate::node) fn holder_is_listening(&mut self) {
+        if let Some(holder_check) = &mut self.claims.holder_check {
+            holder_check.port = HolderPort::Open;
         }
     }
 
@@ -382,7 +403,7 @@ impl FailureDetector {
         else {
             return false;
         };
-        holder_check.is_gone = true;
+        holder_check.port = HolderPort::Refused;
         if holder_check.has_used_relays {
             cx.timers.cancel(holder_check.timer);
             holder_check.timer = cx

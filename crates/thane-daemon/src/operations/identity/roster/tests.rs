@@ -159,7 +159,7 @@ fn the_roster_outlives_every_agent_and_revoked_members_do_not_return() {
             rng: StdRng::seed_from_u64(seed),
             now: Duration::ZERO,
             agents: Default::default(),
-            known: Snapshot::new(Vec::new(), vec![token.record().clone()]),
+            known: Snapshot::new(vec![operator.public_key()], vec![token.record().clone()]),
             loss: 0.0,
         };
         let mut expected = BTreeSet::new();
@@ -182,7 +182,7 @@ fn the_roster_outlives_every_agent_and_revoked_members_do_not_return() {
             expected.extend(kept.iter().map(|it| it.key));
             let ban = operator.revoke_member(&world.known, &stolen.key, &stolen.name, now);
             let records = [world.known.records(), &[ban.unwrap()]].concat();
-            world.known = Snapshot::new(Vec::new(), records);
+            world.known = Snapshot::new(vec![operator.public_key()], records);
             world.loss = 0.0;
             for agent in &mut world.agents {
                 agent.side = false;
