@@ -3,7 +3,10 @@
 //! They are kept out of the member table, so they cause no event, are never dialed or gossiped, and
 //! count toward no majority. Only applications see them. The `failures` layer fills this list.
 
-#![cfg_attr(not(feature = "layers"), allow(dead_code))]
+#![cfg_attr(
+    not(feature = "layers"),
+    allow(dead_code, reason = "only layers fill the list")
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
