@@ -24,6 +24,7 @@ mod view;
 mod wire_form;
 
 use finding::Finding;
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane::SortExt;
 use thane_term::format::{plural, wrap};
@@ -204,15 +205,18 @@ impl<'a> Report<'a> {
 }
 
 /// The JSON form of a report.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Diagnosis")]
 pub struct Document<'a> {
     agent: &'a str,
-    /// Whether there are neither errors nor warnings.
+    /// Whether there are no errors and no warnings.
     healthy: bool,
     /// The agents whose views were examined.
     views: Vec<&'a str>,
-    /// Errors first, then warnings, then notes.
+    /// Ordered by severity.
+    #[schemars(with = "Vec<FindingEntry>")]
     findings: &'a [Finding],
+    /// The checks that could not be run.
     unchecked: &'a [String],
 }
 

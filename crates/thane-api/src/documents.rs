@@ -1,5 +1,6 @@
 //! The JSON forms of requests and results, which HTTP and `-format=json` share. Clients rely on
-//! their keys and on the order of those keys.
+//! their keys and on the order of those keys. The doc comments of a type that derives `JsonSchema`
+//! appear in `/openapi.json`.
 
 pub mod agent;
 pub mod backup;

@@ -1,5 +1,6 @@
 //! The result of a check.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// Maximum number of members that one finding names.
@@ -124,16 +125,21 @@ impl Finding {
     }
 }
 
-/// A finding as sent to the web UI.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+/// A finding of the doctor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(rename = "Finding")]
 pub struct FindingEntry {
+    #[schemars(extend("enum" = ["error", "warning", "note"]))]
     pub severity: &'static str,
+    /// A stable identifier, such as `member-failed`.
     pub kind: &'static str,
-    /// The member, service or location that the finding is about.
+    /// The member, service or key concerned.
     pub subject: String,
+    /// The problem.
     pub what: String,
+    /// How to fix the problem.
     pub remedy: String,
-    /// When the problem began, as Unix time in milliseconds.
+    /// Unix time in milliseconds. Present only in the web UI's stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
 }

@@ -1,24 +1,31 @@
 //! The cells of a fleet.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::CellEntry;
 
 /// All cells, with total member counts.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct Fleet<'a> {
     cells: Vec<Cell<'a>>,
+    /// The number of live members in all cells.
     pub live: u64,
+    /// The number of failed members in all cells.
     pub failed: u64,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 struct Cell<'a> {
     name: &'a str,
+    /// `silent`: no update for an hour.
+    #[schemars(extend("enum" = ["own", "alive", "unreachable", "silent"]))]
     status: &'a str,
     live: u64,
     failed: u64,
+    /// The age of the last update from the cell.
     heard_seconds_ago: u64,
     rtt_ms: Option<f64>,
+    /// The members that handle requests from other cells.
     contacts: &'a [String],
 }
 

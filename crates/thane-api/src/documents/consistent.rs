@@ -1,5 +1,6 @@
 //! The JSON forms of consistent keys.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thane::Error;
 use thane_wire::rpc::{ConsistentEdit, ConsistentKey, KeyEntry, KeyValue};
@@ -38,9 +39,10 @@ impl ConsistentKeyDocument {
 }
 
 /// A key that a transaction has written, with the version for the next compare-and-set.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct WrittenKey {
     key: String,
+    /// Pass this as `cas`.
     version: String,
     #[serde(flatten)]
     holder: Option<Holder>,
@@ -56,9 +58,11 @@ impl WrittenKey {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 struct Holder {
+    /// The session that holds the key as a lock.
     session: String,
+    /// The holder's fencing token.
     fence: u64,
 }
 
@@ -72,18 +76,20 @@ impl Holder {
 }
 
 /// One step of a transaction.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "ConsistentEdit", extend("required" = ["key", "action"]))]
 pub struct ConsistentEditDocument {
     key: String,
-    /// The action, with the same values as in [`ConsistentEdit`].
+    #[schemars(extend("enum" = ["put", "delete", "delete-tree", "acquire", "release"]))]
     action: String,
     value: String,
-    /// A value that is not UTF-8.
+    /// A binary value. Takes precedence over `value`.
+    #[schemars(extend("contentEncoding" = "base64"))]
     base64: Option<String>,
-    /// The session that acquires or releases the key.
+    /// For `acquire` and `release`.
     session: String,
-    /// The version that the key must have. "0" means that the key must not exist.
+    /// For `put` and `delete`: the `version` that the key must have.
     cas: Option<String>,
 }
 

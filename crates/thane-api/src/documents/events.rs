@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::{EventName, MemberEvent, Record};
 
@@ -23,28 +24,36 @@ pub enum EventDocument<'a> {
 }
 
 /// An event. Keys that do not apply to its kind are omitted.
-#[derive(Default, Serialize)]
+#[derive(Default, Serialize, JsonSchema)]
 pub struct EventEntry<'a> {
+    /// `user`, `query`, or a member event such as `member-join`.
     event: &'a str,
+    /// Present for member events.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Vec<MemberEntry<'a>>>,
+    /// Present for queries. Use it to respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u64>,
+    /// The Lamport time of a user event or query.
     #[serde(skip_serializing_if = "Option::is_none")]
     ltime: Option<u64>,
+    /// The name of a user event or query.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<Payload>,
+    /// Present for user events.
     #[serde(skip_serializing_if = "Option::is_none")]
     coalesce: Option<bool>,
 }
 
 /// A payload of arbitrary bytes.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct Payload {
-    /// The payload as text, with invalid UTF-8 replaced by U+FFFD.
+    /// The payload as text. Invalid UTF-8 is replaced with U+FFFD.
     text: String,
+    /// The exact bytes.
+    #[schemars(extend("contentEncoding" = "base64"))]
     base64: String,
 }
 
@@ -99,7 +108,7 @@ impl<'a> EventDocument<'a> {
 }
 
 /// The result of sending a user event.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SentEvent<'a> {
     pub event: &'a str,
     pub coalesce: bool,

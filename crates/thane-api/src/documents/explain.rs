@@ -1,74 +1,106 @@
 //! The JSON form of an explanation of a member's state.
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::{EvidenceRecord, Explanation};
 
 /// An explanation. Times are RFC 3339 in UTC. Durations are numbers, with the unit in the key.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct ExplanationDocument<'a> {
+    /// The agent whose view this is.
     agent: &'a str,
+    /// 0 is healthy.
     agent_health_score: u32,
+    #[schemars(extend("format" = "date-time"))]
     now: String,
     member: MemberEntry<'a>,
-    /// `null` if the member has never responded to a probe from this agent.
+    /// The member's last ack to a probe from this agent.
     last_answer: Option<AnswerEntry<'a>>,
+    /// The most recent changes, oldest first.
     evidence: Vec<RecordEntry<'a>>,
     advice: &'a [String],
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct MemberEntry<'a> {
     name: &'a str,
     /// The address that the member advertises.
     addr: &'a str,
-    /// The address that the agent uses to reach the member: its address on a shared network, or
-    /// else `addr`.
+    /// The address that this agent uses to reach it.
     reached_at: &'a str,
-    /// The name of the shared network.
+    /// The named network that the agent and the member share, if any.
     network: Option<&'a str>,
+    /// The Serf status: `alive`, `leaving`, `left` or `failed`.
     status: &'a str,
+    /// The failure detector's state: `alive`, `suspect`, `dead`, `left` or `forgotten`.
     state: &'a str,
+    #[schemars(extend("format" = "date-time"))]
     since: String,
     incarnation: u32,
-    /// When the member will be declared failed, if it is a suspect.
+    /// When a suspect member will be declared failed.
+    #[schemars(extend("format" = "date-time"))]
     verdict_at: Option<String>,
+    /// Whether the member is marked as unreachable.
     unreachable: bool,
+    #[schemars(extend("format" = "date-time"))]
     unreachable_since: Option<String>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct AnswerEntry<'a> {
+    #[schemars(extend("format" = "date-time"))]
     at: String,
+    /// `direct`, `relayed`, `tcp` or `tcp-only`.
     way: &'a str,
+    /// Measured only for a direct ack.
     rtt_ms: Option<f64>,
 }
 
-#[derive(Serialize)]
+/// One change in a member's state, and its cause. Strings that do not apply are empty.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Evidence")]
 struct RecordEntry<'a> {
+    #[schemars(extend("format" = "date-time"))]
     at: String,
     seconds_ago: f64,
+    /// The cause, such as `announced`, `refuted`, `probe-failed` or `accused`.
     kind: &'a str,
+    /// The member's state after the change.
     state: &'a str,
     incarnation: u32,
+    /// A human-readable description.
     text: &'a str,
+    /// The accusers.
     by: &'a [String],
+    /// How the update reached this agent.
     path: &'a str,
+    /// The peer that delivered the update.
     from: &'a str,
+    /// This agent's health score at that time.
     agent_health_score: u32,
     rtt_ms: Option<f64>,
+    /// The suspicion timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     timeout_seconds: Option<f64>,
+    /// Present for `probe-failed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     probe: Option<ProbeEntry<'a>>,
+    /// The Lamport time of a join or leave intent.
     #[serde(skip_serializing_if = "Option::is_none")]
     ltime: Option<u64>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct ProbeEntry<'a> {
+    /// The members that were asked to probe indirectly.
     relays: &'a [String],
+    /// The relays that also reported no ack.
     nacked: &'a [String],
+    /// The outcome of the TCP fallback.
     tcp: &'a str,
 }
 

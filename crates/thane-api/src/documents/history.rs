@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::History;
 
@@ -10,23 +11,36 @@ use super::explain::utc;
 /// How far a request looks back by default.
 pub const SINCE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "History")]
 pub struct HistoryDocument<'a> {
     agent: &'a str,
+    #[schemars(extend("format" = "date-time"))]
     now: String,
+    /// The journal knows nothing before this time.
+    #[schemars(extend("format" = "date-time"))]
     begins: String,
+    /// Whether the journal would survive a restart.
     persistent: bool,
+    /// Whether the token hides some entries.
     filtered: bool,
+    /// Oldest first.
     entries: Vec<Entry<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct Entry<'a> {
+    #[schemars(extend("format" = "date-time"))]
     at: String,
+    /// The latest change.
+    #[schemars(extend("format" = "date-time"))]
     until: String,
     ongoing: bool,
     kind: &'a str,
+    #[schemars(extend("enum" = ["info", "warning", "error"]))]
     level: &'a str,
+    /// The number of occurrences.
     count: u64,
     members: &'a [String],
     services: &'a [String],

@@ -1,5 +1,6 @@
 //! The list of identities in JSON.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::{IdentityList, JoinTokenEntry, MemberIdentity, RevokedMember};
 
@@ -11,34 +12,49 @@ pub const UNSIGNED: &str = "unsigned";
 /// such entries.
 pub const PUBLISHER: &str = "publisher";
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct IdentityDocument<'a> {
+    /// This agent's `identity` setting.
+    #[schemars(extend("enum" = ["optional", "required"]))]
     mode: &'a str,
+    /// Whether this agent is cut off from the other members.
     stale: bool,
     members: Vec<MemberEntry<'a>>,
     tokens: Vec<TokenEntry<'a>>,
     revoked: Vec<RevokedEntry<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "MemberIdentity")]
 pub struct MemberEntry<'a> {
     name: &'a str,
+    /// `alive`, `leaving`, `left` or `failed`.
     status: &'a str,
+    /// `unsigned`: its signature has not arrived yet.
+    #[schemars(extend("enum" = ["valid", "refused", "missing", "unsigned"]))]
     identity: &'a str,
+    /// Null unless the identity is valid.
+    #[schemars(extend("enum" = ["member", "locks", "voter", null]))]
     role: Option<&'a str>,
+    /// Its public key, in hexadecimal.
     key: Option<&'a str>,
+    /// The ID of its join token.
     token: Option<&'a str>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct TokenEntry<'a> {
     id: &'a str,
+    /// A name, or a prefix and `*`. Null if the token was never used.
     names: Option<&'a str>,
+    #[schemars(extend("enum" = ["member", "locks", "voter", null]))]
     role: Option<&'a str>,
     closed: bool,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 struct RevokedEntry<'a> {
     name: Option<&'a str>,
     key: &'a str,

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::KeyReply;
 
 /// The members' responses about their keys.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct KeyringReport<'a> {
-    /// `null` unless the request was to list keys.
+    /// The number of members that have each key. Set only when listing.
     keys: Option<&'a BTreeMap<String, u64>>,
+    /// Messages from individual members, by name, and warnings about those that missed a change.
     messages: &'a BTreeMap<String, String>,
+    /// The number of members that were queried.
     nodes: u64,
     responses: u64,
     errors: u64,

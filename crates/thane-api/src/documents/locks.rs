@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane::consistent::{Holder, Waiter};
 use thane_wire::rpc::{LockEntry, SessionEntry};
@@ -17,23 +18,29 @@ pub const LEASE_DEFAULT: Duration = Duration::from_secs(15);
 pub const LEASE_MIN: Duration = Duration::from_secs(2);
 
 /// A session with its locks.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "LockSession")]
 pub struct SessionDocument<'a> {
     id: &'a str,
     name: &'a str,
     member: &'a str,
+    /// Absent if the session has no lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease_seconds: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     since: Option<String>,
     locks: Vec<HeldKey<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 struct HeldKey<'a> {
     key: &'a str,
+    /// The fencing token.
     fence: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     since: Option<String>,
 }
 
@@ -65,7 +72,7 @@ impl<'a> SessionDocument<'a> {
 }
 
 /// A session that was just opened.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct OpenedSession<'a> {
     pub id: String,
     pub name: &'a str,
@@ -73,12 +80,15 @@ pub struct OpenedSession<'a> {
 }
 
 /// A lock that is held.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Lock")]
 pub struct LockDocument {
     name: String,
     session: String,
+    /// The fencing token, which is higher for each later holder.
     fence: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     since: Option<String>,
     /// The value that the holder stored with the lock, usually a description of itself.
     value: Payload,
@@ -104,9 +114,10 @@ impl LockDocument {
 }
 
 /// A lock that was just acquired.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct AcquiredLock<'a> {
     pub name: &'a str,
     pub session: &'a str,
+    /// The fencing token, which is higher for each later holder.
     pub fence: u64,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane::Coordinate;
 use thane_wire::rpc::{Member, MemberList};
@@ -10,30 +11,36 @@ use thane_wire::rpc::{Member, MemberList};
 use crate::distance::round_trip_ms;
 
 /// A list of members.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 pub struct Members<'a> {
-    /// `null` rather than an empty list, to match how Go encodes a nil slice.
+    /// `null` if no member matches, as in Serf.
     members: Option<Vec<MemberEntry<'a>>>,
 }
 
 /// A member, in the form shared by every output.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Member")]
 pub struct MemberEntry<'a> {
+    /// Present only in results that span cells.
     #[serde(skip_serializing_if = "Option::is_none")]
     cell: Option<&'a str>,
     name: &'a str,
+    /// The gossip address, as `IP:PORT`.
     addr: String,
     port: u16,
     tags: &'a BTreeMap<String, String>,
+    #[schemars(extend("enum" = ["alive", "leaving", "left", "failed"]))]
     status: &'a str,
-    /// Omitted unless it is set, so that the entry is otherwise the same as Serf's.
+    /// Present, and true, only while the member is marked as unreachable.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     unreachable: bool,
+    /// The Serf protocol versions that the member supports and uses.
     protocol: Protocol,
 }
 
 /// Versions of Serf's protocol.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Protocol {
     pub max: u8,
     pub min: u8,
@@ -95,21 +102,27 @@ impl<'a> Members<'a> {
 }
 
 /// The result of a forced leave.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct ForcedLeave<'a> {
     pub member: &'a str,
     pub prune: bool,
-    /// Whether the agent knew a member with this name, or `null` if the agent did not report that.
+    /// Whether the agent knew a member with this name.
+    // Only the command prints `null`, for an agent that does not report this.
+    #[schemars(with = "bool")]
     pub known: Option<bool>,
 }
 
 /// A member's network coordinate. Distances are in seconds.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct CoordinateDocument<'a> {
     member: &'a str,
+    /// The position, in seconds.
     vec: &'a [f64],
+    /// The estimated relative error.
     error: f64,
+    /// In seconds.
     adjustment: f64,
+    /// In seconds.
     height: f64,
 }
 
@@ -134,7 +147,7 @@ impl<'a> CoordinateDocument<'a> {
 }
 
 /// An estimated round trip between two members.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct RoundTrip<'a> {
     from: &'a str,
     to: &'a str,

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane::SortExt;
 use thane::access::{BUILT_IN_POLICIES, Record, Rule, Rules, Scope, Snapshot, Token};
@@ -25,34 +26,42 @@ pub fn digest_of(records: &[&Record]) -> String {
 }
 
 /// All policies and tokens, each sorted by name.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct AclDocument<'a> {
     pub policies: Vec<PolicyEntry<'a>>,
     pub tokens: Vec<TokenEntry<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct PolicyEntry<'a> {
     pub name: &'a str,
     pub built_in: bool,
     pub rules: Vec<RuleEntry<'a>>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct RuleEntry<'a> {
+    /// `key`, `service`, `operator` and so on.
     kind: &'static str,
+    /// Empty for a kind without names.
     name: &'a str,
+    /// Whether the rule covers every name that starts with `name`.
     prefix: bool,
+    #[schemars(extend("enum" = ["read", "write", "deny"]))]
     policy: &'static str,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(inline)]
 pub struct TokenEntry<'a> {
     pub name: &'a str,
     pub accessor_id: String,
-    /// `valid`, `expired` or `revoked`.
+    #[schemars(extend("enum" = ["valid", "expired", "revoked"]))]
     pub status: &'static str,
     pub policies: &'a [String],
+    #[schemars(extend("format" = "date-time"))]
     pub expires: Option<String>,
 }
 
@@ -118,12 +127,17 @@ impl<'a> TokenEntry<'a> {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
 pub struct SubmissionDocument {
+    /// The number of records that this agent did not have yet.
     new: u64,
+    /// The number of records that a later one has replaced.
     outdated: u64,
+    /// Whether the records are on this agent's disk.
     durable: bool,
+    /// Members that receive the records when they return.
     failed_members: Vec<String>,
+    /// The reason for each cell that did not accept the records.
     missed_cells: BTreeMap<String, String>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_term::format::span;
 use thane_wire::rpc::{Explanation, OrderVoter, SessionEntry, VoterState};
@@ -10,20 +11,21 @@ use crate::documents::locks::SessionDocument;
 use crate::quorum::Outlook;
 
 /// The status of the voters.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OrderStatus")]
 pub struct OrderDocument<'a> {
-    /// Whether messages can be ordered.
+    /// Whether the voters have a leader and a quorum.
     works: bool,
-    /// The number of additional voter failures that can be tolerated.
+    /// How many more voters can fail without losing the quorum.
     may_fail: usize,
-    /// The number of voters in a quorum.
+    /// The size of a quorum.
     needed: usize,
-    /// The missing voters, if nothing can be ordered.
+    /// The unavailable voters, if there is no quorum.
     missing: &'a [MissingVoter],
     voters: Vec<VoterEntry<'a>>,
     /// Sessions, which can hold locks.
     sessions: Vec<SessionDocument<'a>>,
-    /// Why the sessions are unknown. The list above is then empty.
+    /// The error, if the sessions could not be listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     sessions_error: Option<&'a str>,
 }
@@ -56,18 +58,30 @@ impl<'a> OrderDocument<'a> {
     }
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Voter")]
 struct VoterEntry<'a> {
+    /// The Raft group.
     group: u64,
     member: &'a str,
+    /// `learns`: it has no vote yet. `rests`: its disk has failed.
+    #[schemars(extend("enum" = ["leads", "follows", "learns", "rests", "unreachable"]))]
     state: &'a str,
+    /// The same as `state`, in the terms of `thane voters status`.
+    #[schemars(extend("enum" = ["leader", "follower", "learner", "recovering", "unreachable"]))]
     role: &'a str,
+    /// The number of log entries that the voter knows to be committed.
     decided: u64,
+    /// The number of log entries that it is missing, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     behind: Option<u64>,
+    /// The median duration of a disk write in the last minute.
     write_us: u64,
+    /// The maximum duration of a disk write in the last minute.
     slowest_write_us: u64,
+    /// In bytes.
     disk_used: u64,
+    /// In bytes.
     disk_free: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     problem: &'a str,
@@ -103,10 +117,11 @@ pub fn role(voter: &OrderVoter) -> &str {
 }
 
 /// A voter that is needed but is not participating.
-#[derive(Debug, Serialize, PartialEq, Eq)]
+#[derive(Debug, Serialize, PartialEq, Eq, JsonSchema)]
+#[schemars(inline)]
 pub struct MissingVoter {
     member: String,
-    /// How long the voter has been gone, according to the queried agent.
+    /// How long the voter has been unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     seconds: Option<u64>,
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane::CollectExt;
 
 /// All acknowledgments and responses, once the query has finished.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
+#[schemars(rename = "QueryResult")]
 pub struct QueryAnswers<'a> {
-    /// `null` if there are none, to match how Go encodes a nil slice.
+    /// The members that acknowledged the query, or `null` if none did.
     acks: Option<&'a BTreeSet<String>>,
+    /// The responses as text, by member.
     responses: BTreeMap<&'a str, String>,
 }
 

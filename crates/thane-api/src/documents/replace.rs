@@ -1,29 +1,38 @@
 //! The JSON form of a compare-and-set on keys together with their Consul flags.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 use thane::Error;
 use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
 
 use crate::documents::store::{decoded, version};
 
-/// The JSON form of [`ReplaceKeys`].
-#[derive(Debug, Deserialize)]
+/// Keys to write or delete together.
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceDocument {
+    /// `consistent` or `store`.
     space: String,
     keys: Vec<ReplacedDocument>,
 }
 
 /// Versions and flags are strings, because they exceed JavaScript's integer range.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(inline)]
 struct ReplacedDocument {
     key: String,
+    /// Proceed only if the key has this `version`. 0 requires that the key does not exist.
     cas: String,
+    /// The new value, as text.
     value: Option<String>,
+    /// The new value, if it is not text.
+    #[schemars(extend("contentEncoding" = "base64"))]
     base64: Option<String>,
+    /// Delete the key instead.
     #[serde(default)]
     delete: bool,
+    /// The number that Consul clients store alongside the value.
     flags: Option<String>,
 }
 

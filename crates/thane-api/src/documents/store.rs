@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thane::{CollectExt, Error, kv};
 use thane_term::goflags::{GoDuration, parse_duration};
@@ -276,21 +277,26 @@ impl KeyDocument {
 }
 
 /// One edit in a batch: a change to a key or to part of it.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "KeyEdit", extend("required" = ["key", "action"]))]
 pub struct EditDocument {
     key: String,
-    /// The action, with the same values as in [`KeyEdit`].
+    #[schemars(extend("enum" = ["put", "delete", "delete-tree", "count", "insert", "remove", "put-field", "remove-field"]))]
     action: String,
-    /// The element of a set, or the name of a field.
+    /// The element of a set, or the field of a map.
     name: String,
+    /// For `put` and `put-field`.
     value: String,
-    /// A value that is not UTF-8.
+    /// A binary value. Takes precedence over `value`.
+    #[schemars(extend("contentEncoding" = "base64"))]
     base64: Option<String>,
+    /// For `count`.
     by: i64,
-    /// The version that the key must have. "0" means that the key must not exist.
+    /// Proceed only if the key has this `version`. 0 requires that the key does not exist.
     cas: Option<String>,
-    /// The duration of the lease, such as `30s`.
+    /// Delete the key after this time.
+    #[schemars(example = &"30s")]
     ttl: Option<String>,
 }
 

@@ -3,21 +3,27 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Serialize;
 use thane_wire::rpc::{MemberKey, Message, Published, Topic};
 
 use crate::documents::events::Payload;
 
 /// A topic.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Topic")]
 pub struct TopicEntry<'a> {
     name: &'a str,
+    /// The member that created the topic.
     by: &'a str,
     settings: &'a BTreeMap<String, String>,
+    /// The number of messages that this agent retains.
     messages: u64,
+    /// The size of the retained messages in memory, in bytes.
     bytes: u64,
+    /// The number of messages that are held back until earlier messages arrive.
     waiting: u64,
-    /// How many seconds the topic has differed from other members' copies without making progress.
+    /// How long this copy has been out of sync without making progress, in seconds.
     differs: u64,
 }
 
@@ -45,17 +51,22 @@ impl<'a> TopicEntry<'a> {
 }
 
 /// The result of publishing messages.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Published")]
 pub struct PublishedDocument<'a> {
     topic: &'a str,
+    /// The publisher.
     member: &'a str,
+    /// Identifies the publisher's current run.
     life: u64,
     /// The sequence number of the first message.
     number: u64,
-    /// The authority, if it assigned the sequence numbers.
+    /// The authority that assigned the sequence number, in a totally ordered topic.
     #[serde(skip_serializing_if = "str::is_empty")]
     ordered_by: &'a str,
+    /// The number of messages published.
     count: usize,
+    /// Members that drop the messages because they do not trust the signing key.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     doubted_by: &'a [String],
 }
@@ -86,28 +97,34 @@ impl<'a> PublishedDocument<'a> {
     }
 }
 
-/// A message of a topic, or a gap in its place.
-#[derive(Default, Serialize)]
+/// A message, or a gap where messages are missing. A gap has `missing` instead of `payload`.
+#[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "Message")]
 pub struct MessageDocument<'a> {
     topic: &'a str,
-    /// The message ID. A gap has none.
+    /// Identifies the message across the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
+    /// The publisher. Empty if a gap spans several publishers.
     member: &'a str,
+    /// The sequence number.
     #[serde(skip_serializing_if = "Option::is_none")]
     number: Option<u64>,
-    /// The authority, if it assigned the sequence number.
+    /// The authority that assigned the sequence number, in a totally ordered topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     ordered_by: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
     time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<Payload>,
-    /// For a gap, the number of missing messages.
+    /// The number of missing messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<u64>,
+    /// `trimmed` or `lost` for a gap; `unordered` for a message outside the total order.
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<&'a str>,
+    /// Pass this as `from` to continue after this entry.
     cursor: &'a str,
 }
 
@@ -142,12 +159,18 @@ impl<'a> MessageDocument<'a> {
 }
 
 /// A key that a member signs messages with.
-#[derive(Serialize)]
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MemberKey")]
 pub struct MemberKeyEntry<'a> {
     member: &'a str,
+    /// The public key.
+    #[schemars(extend("contentEncoding" = "base64"))]
     key: &'a str,
-    /// `null` for a key that is known only because an operator entered it.
+    /// When the key was generated, if known.
+    #[schemars(extend("format" = "date-time"))]
     made: Option<String>,
+    /// `doubted`: rejected until an operator trusts the key.
+    #[schemars(extend("enum" = ["trusted", "doubted", "distrusted"]))]
     trust: &'a str,
 }
 

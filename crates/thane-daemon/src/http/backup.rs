@@ -7,10 +7,10 @@ use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
 use thane::Error;
 use thane_api::documents::backup::RestoreDocument;
-use thane_http::openapi::schema::{any, boolean, integer, list, object, string};
+use thane_http::openapi::schema::{any, boolean, integer, string};
 use thane_wire::rpc::{RestoreBackup, RestoreReport};
 
-use super::openapi::{BYTES, common};
+use super::openapi::{BYTES, common, output};
 use super::request::Request;
 use super::response::{Reply, document};
 use super::routes::Routes;
@@ -54,34 +54,7 @@ pub(super) fn routes(api: &mut Routes) {
         .upload()
         .takes_as(BYTES, any())
         .requires_body()
-        .returns(
-            object()
-                .optional("consistent_keys", integer(), "")
-                .optional(
-                    "revision",
-                    integer(),
-                    "The revision at which the consistent keys were restored.",
-                )
-                .optional("store_keys", integer(), "")
-                .optional("catalog_entries", integer(), "")
-                .optional("prepared_queries", integer(), "")
-                .optional(
-                    "operator_records",
-                    integer(),
-                    "The number of records that were missing.",
-                )
-                .optional("topics", integer(), "")
-                .optional(
-                    "messages",
-                    integer(),
-                    "The number of messages that were published again.",
-                )
-                .field(
-                    "kept_topics",
-                    list(string()),
-                    "Topics that have changed since the backup, and were left as they are.",
-                ),
-        )
+        .returns(output::<RestoreDocument>())
         .errors("in-doubt");
 }
 

@@ -13,9 +13,7 @@ use thane::{CollectExt, Error};
 use thane_api::documents::cells::Fleet;
 use thane_api::documents::members::Members;
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    Schema, boolean, integer, list, map, named, number, object, one_of, string,
-};
+use thane_http::openapi::schema::{Schema, boolean, list, map, named, object, string};
 use thane_wire::rpc::{ListCells, RemoveCell};
 
 use super::events::user_event;
@@ -189,44 +187,6 @@ async fn send_event(mut caller: Caller, Path(name): Path<String>, request: Reque
 }
 
 fn schemas(api: &mut Document) {
-    api.schema(
-        "Fleet",
-        object()
-            .field("cells", list(named("Cell")), "")
-            .field(
-                "live",
-                integer(),
-                "The number of live members in all cells.",
-            )
-            .field(
-                "failed",
-                integer(),
-                "The number of failed members in all cells.",
-            ),
-    );
-    api.schema(
-        "Cell",
-        object()
-            .field("name", string(), "")
-            .field(
-                "status",
-                one_of("own alive unreachable silent"),
-                "`silent`: no update for an hour.",
-            )
-            .field("live", integer(), "")
-            .field("failed", integer(), "")
-            .field(
-                "heard_seconds_ago",
-                integer(),
-                "The age of the last update from the cell.",
-            )
-            .field("rtt_ms", number().nullable(), "")
-            .field(
-                "contacts",
-                list(string()),
-                "The members that handle requests from other cells.",
-            ),
-    );
     api.schema(
         "CellMembers",
         partial_result().field("members", list(named("Member")), ""),

@@ -5,9 +5,10 @@ use axum::response::sse::Event;
 use futures_util::stream;
 use thane::Error;
 use thane_api::documents::consistent::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
+use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{KeyDocument, StoreStatus};
 use thane_http::openapi::schema::{
-    Schema, any, base64, boolean, integer, list, named, object, one_of, string,
+    Schema, any, base64, boolean, integer, list, named, object, string,
 };
 use thane_http::openapi::{Document, Operation};
 use thane_term::format::json_line;
@@ -16,7 +17,7 @@ use thane_wire::rpc::{
 };
 
 use super::Context;
-use super::openapi::{BYTES, TEXT, common};
+use super::openapi::{BYTES, TEXT, common, input, output};
 use super::request::Request;
 use super::response::{Reply, deleted, document, raw, streamed, with_stale_age};
 use super::routes::{Route, Routes};
@@ -53,17 +54,7 @@ pub(super) fn routes(api: &mut Routes) {
     .required_body()
     .returns(list(named("WrittenKey")))
     .errors("not-found conflict in-doubt");
-    let replaced = object()
-        .field("key", string(), "")
-        .field("cas", string(), CAS)
-        .optional("value", string(), "The new value, as text.")
-        .optional("base64", base64(), "The new value, if it is not text.")
-        .optional("delete", boolean(), "Delete the key instead.")
-        .optional(
-            "flags",
-            string(),
-            "The number that Consul clients store alongside the value.",
-        );
+
     api.post(
         "/replace-keys",
         "Write or delete keys together with their Consul flags",
@@ -71,11 +62,7 @@ pub(super) fn routes(api: &mut Routes) {
     )
     .rpc("replace-keys")
     .details("Either all keys change, or none does. The request also works on the store.")
-    .takes(
-        object()
-            .field("space", string(), "`consistent` or `store`.")
-            .field("keys", list(replaced), ""),
-    )
+    .takes(input::<ReplaceDocument>())
     .required_body()
     .no_content()
     .errors("conflict in-doubt");
@@ -262,7 +249,6 @@ async fn transact(mut caller: Caller, request: Request) -> Reply {
 }
 
 fn schemas(api: &mut Document) {
-    api.schema("WrittenKey", versioned_key());
     api.schema(
         "ConsistentKeyChange",
         named("ConsistentKey")
@@ -271,48 +257,11 @@ fn schemas(api: &mut Document) {
     );
     api.schema(
         "ConsistentKey",
-        versioned_key()
+        output::<WrittenKey>()
+            .describe("A consistent key.")
             .optional("value", string(), "A value that is valid UTF-8.")
             .optional("base64", base64(), "A value that is not valid UTF-8."),
     );
-    api.schema(
-        "ConsistentEdit",
-        object()
-            .field("key", string(), "")
-            .field(
-                "action",
-                one_of("put delete delete-tree check check-lock acquire release"),
-                "",
-            )
-            .optional("value", string(), "")
-            .optional(
-                "base64",
-                base64(),
-                "A binary value. Takes precedence over `value`.",
-            )
-            .optional(
-                "session",
-                string(),
-                "For `acquire`, `release` and `check-lock`, whose `key` is a lock's name.",
-            )
-            .optional(
-                "cas",
-                string(),
-                "For `put`, `delete` and `check`: the `version` that the key must have.",
-            ),
-    );
-}
-
-fn versioned_key() -> Schema {
-    object()
-        .field("key", string(), "")
-        .field("version", string(), "Pass this as `cas`.")
-        .optional(
-            "session",
-            string(),
-            "The session that holds the key as a lock.",
-        )
-        .optional("fence", integer(), "The holder's fencing token.")
 }
 
 /// The event for an entry that no longer exists, and that this field identifies.

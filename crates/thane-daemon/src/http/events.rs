@@ -9,16 +9,16 @@ use axum::response::sse::Event;
 use thane::access::Principal;
 use thane::sync::lock;
 use thane::{Error, ErrorCode};
-use thane_api::documents::events::{EventDocument, SentEvent};
+use thane_api::documents::events::{EventDocument, EventEntry, SentEvent};
 use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
-    boolean, duration, integer, list, map, named, object, one_of, string,
+    boolean, duration, integer, list, named, object, one_of, string,
 };
 use thane_wire::rpc::Record;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tracing::warn;
 
-use super::openapi::common;
+use super::openapi::{common, output};
 use super::request::Request;
 use super::response::{Reply, document};
 use super::routes::{Route, Routes};
@@ -70,11 +70,7 @@ pub(super) fn routes(api: &mut Routes) {
     api.post("/events/{*name}", "Send a user event", send)
         .rpc("event")
         .with(user_event)
-        .returns(
-            object()
-                .field("event", string(), "")
-                .field("coalesce", boolean(), ""),
-        );
+        .returns(output::<SentEvent<'_>>());
     api.post(
         "/queries/{*name}",
         "Send a query and collect the responses",
@@ -320,26 +316,7 @@ fn schemas(api: &mut Document) {
     let record = |kinds: &str| object().field("record", one_of(kinds), "");
     api.schema(
         "EventRecord",
-        record("event")
-            .field(
-                "event",
-                string(),
-                "`user`, `query`, or a member event such as `member-join`.",
-            )
-            .optional(
-                "members",
-                list(named("Member")),
-                "Present for member events.",
-            )
-            .optional("id", integer(), "Present for queries. Use it to respond.")
-            .optional(
-                "ltime",
-                integer(),
-                "The Lamport time of a user event or query.",
-            )
-            .optional("name", string(), "The name of a user event or query.")
-            .optional("payload", named("Payload"), "")
-            .optional("coalesce", boolean(), "Present for user events."),
+        output::<EventEntry<'_>>().field("record", one_of("event"), ""),
     );
     api.schema("LogRecord", record("log").field("line", string(), ""));
     api.schema(
@@ -349,20 +326,6 @@ fn schemas(api: &mut Document) {
             integer(),
             "The number of records dropped because the client read too slowly.",
         ),
-    );
-    api.schema(
-        "QueryResult",
-        object()
-            .field(
-                "Acks",
-                list(string()).nullable(),
-                "The members that acknowledged the query, or `null` if none did.",
-            )
-            .field(
-                "Responses",
-                map(string()),
-                "The responses as text, by member.",
-            ),
     );
     api.schema(
         "QueryRecord",

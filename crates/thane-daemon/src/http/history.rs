@@ -2,10 +2,7 @@
 
 use thane::{Error, milliseconds};
 use thane_api::documents::history::{HistoryDocument, SINCE_DEFAULT};
-use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    boolean, duration, integer, list, named, object, one_of, string, timestamp,
-};
+use thane_http::openapi::schema::{boolean, duration, named, string};
 use thane_wire::rpc::ReadHistory;
 
 use super::request::Request;
@@ -30,7 +27,6 @@ pub(super) fn routes(api: &mut Routes) {
         )
         .returns(named("History"))
         .errors("not-found");
-    api.schemas(schemas);
 }
 
 async fn read(mut caller: Caller, request: Request) -> Reply {
@@ -48,38 +44,4 @@ impl Request {
             all: self.flag("all")?,
         })
     }
-}
-
-fn schemas(api: &mut Document) {
-    let entry = object()
-        .field("at", timestamp(), "")
-        .field("until", timestamp(), "The latest change.")
-        .field("ongoing", boolean(), "")
-        .field("kind", string(), "")
-        .field("level", one_of("info warning error"), "")
-        .field("count", integer(), "The number of occurrences.")
-        .field("members", list(string()), "")
-        .field("services", list(string()), "")
-        .field("text", string(), "")
-        .field("cause", string(), "");
-    let history = object()
-        .field("agent", string(), "")
-        .field("now", timestamp(), "")
-        .field(
-            "begins",
-            timestamp(),
-            "The journal knows nothing before this time.",
-        )
-        .field(
-            "persistent",
-            boolean(),
-            "Whether the journal would survive a restart.",
-        )
-        .field(
-            "filtered",
-            boolean(),
-            "Whether the token hides some entries.",
-        )
-        .field("entries", list(entry), "Oldest first.");
-    api.schema("History", history);
 }

@@ -1,11 +1,10 @@
 //! The identities of the members.
 
 use thane_api::documents::identity::IdentityDocument;
-use thane_http::openapi::Document;
-use thane_http::openapi::schema::{Schema, boolean, integer, list, named, object, one_of, string};
+use thane_http::openapi::schema::{integer, string};
 use thane_wire::rpc::{ListIdentities, ListIdentityRecords};
 
-use super::openapi::optional_feature;
+use super::openapi::{optional_feature, output};
 use super::operator::{page, page_document};
 use super::request::Request;
 use super::response::{Reply, document};
@@ -18,19 +17,7 @@ pub(super) fn routes(api: &mut Routes) {
         "The identities of the members, their join tokens, and revocations.",
         optional_feature,
     );
-    api.schemas(schemas);
-    let token = object()
-        .field("id", string(), "")
-        .field(
-            "names",
-            string().nullable(),
-            "A name, or a prefix and `*`. Null if the token was never used.",
-        )
-        .field("role", role(), "")
-        .field("closed", boolean(), "");
-    let revoked = object()
-        .field("name", string().nullable(), "")
-        .field("key", string(), "");
+
     api.get(
         "/identities",
         "List the identities of this cell's members",
@@ -43,22 +30,7 @@ pub(super) fn routes(api: &mut Routes) {
         string(),
         "Only the members that may have joined with this token.",
     )
-    .returns(
-        object()
-            .field(
-                "mode",
-                one_of("optional required"),
-                "This agent's `identity` setting.",
-            )
-            .field(
-                "stale",
-                boolean(),
-                "Whether this agent is cut off from the other members.",
-            )
-            .field("members", list(named("MemberIdentity")), "")
-            .field("tokens", list(token), "")
-            .field("revoked", list(revoked), ""),
-    );
+    .returns(output::<IdentityDocument<'_>>());
     api.get(
         "/identities/records",
         "Read a page of the operator records about identities",
@@ -80,31 +52,4 @@ async fn list_identities(mut caller: Caller, request: Request) -> Reply {
 async fn records(mut caller: Caller, request: Request) -> Reply {
     let from = request.number("from")?.unwrap_or_default();
     page_document(caller.call(ListIdentityRecords { from }).await?)
-}
-
-fn schemas(api: &mut Document) {
-    let member = object()
-        .field("name", string(), "")
-        .field(
-            "status",
-            string(),
-            "`alive`, `leaving`, `left` or `failed`.",
-        )
-        .field(
-            "identity",
-            one_of("valid refused missing unsigned"),
-            "`unsigned`: its signature has not arrived yet.",
-        )
-        .field("role", role(), "Null unless the identity is valid.")
-        .field(
-            "key",
-            string().nullable(),
-            "Its public key, in hexadecimal.",
-        )
-        .field("token", string().nullable(), "The ID of its join token.");
-    api.schema("MemberIdentity", member);
-}
-
-fn role() -> Schema {
-    one_of("member locks voter").nullable()
 }

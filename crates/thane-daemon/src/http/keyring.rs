@@ -5,10 +5,7 @@ use serde::Deserialize;
 use thane::{Error, Status};
 use thane_api::documents::keyring::KeyringReport;
 use thane_api::documents::topics::MemberKeyEntry;
-use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    base64, boolean, integer, list, map, named, object, one_of, string, timestamp,
-};
+use thane_http::openapi::schema::{base64, boolean, list, named, object};
 use thane_wire::rpc::{DistrustMemberKey, MemberKey, MemberKeys, RenewMemberKey, TrustMemberKey};
 
 use super::openapi::{BYTES, common};
@@ -80,7 +77,6 @@ pub(super) fn routes(api: &mut Routes) {
     .with(takes_key)
     .requires_body()
     .errors("not-found conflict overloaded");
-    api.schemas(schemas);
 }
 
 fn takes_key(route: &mut Route) {
@@ -182,51 +178,4 @@ async fn distrust(mut caller: Caller, Path(member): Path<String>, request: Reque
 
 fn show(keys: &[MemberKey]) -> Reply {
     document(&keys.iter().map(MemberKeyEntry::of).collect::<Vec<_>>())
-}
-
-fn schemas(api: &mut Document) {
-    api.schema(
-        "KeyringReport",
-        object()
-            .field(
-                "keys",
-                map(integer()).nullable(),
-                "The number of members that have each key. Set only when listing.",
-            )
-            .field(
-                "messages",
-                map(string()),
-                "Messages from individual members, by name, and warnings about those that missed a \
-                 change.",
-            )
-            .field(
-                "nodes",
-                integer(),
-                "The number of members that were queried.",
-            )
-            .field("responses", integer(), "")
-            .field("errors", integer(), "")
-            .field(
-                "not_asked",
-                list(string()),
-                "Failed members, which did not receive the change.",
-            )
-            .field("error", string().nullable(), ""),
-    );
-    api.schema(
-        "MemberKey",
-        object()
-            .field("member", string(), "")
-            .field("key", base64(), "The public key.")
-            .field(
-                "made",
-                timestamp().nullable(),
-                "When the key was generated, if known.",
-            )
-            .field(
-                "trust",
-                one_of("trusted doubted distrusted"),
-                "`doubted`: rejected until an operator trusts the key.",
-            ),
-    );
 }

@@ -15,14 +15,13 @@ use thane_api::documents::locks::{
     AcquiredLock, LEASE_DEFAULT, LEASE_MIN, LockDocument, OpenedSession, SessionDocument, WAIT_MAX,
 };
 use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    Schema, boolean, duration, integer, list, named, number, object, string, timestamp,
-};
+use thane_http::openapi::schema::{boolean, duration, list, named, object, string};
 use thane_wire::rpc::{LockTaken, TakeLock};
 
 use self::holding::Holding;
 use super::Context;
 use super::consistent::{defaults, gone, reads};
+use super::openapi::output;
 use super::request::Request;
 use super::response::{Reply, document, done};
 use super::routes::{Route, Routes};
@@ -54,12 +53,7 @@ pub(super) fn routes(api: &mut Routes) {
             duration(),
             "The session ends unless it is renewed within this time: 2s to 48h. Defaults to 15s.",
         )
-        .returns(
-            object()
-                .field("id", string(), "")
-                .field("name", string(), "")
-                .field("lease_seconds", number(), ""),
-        )
+        .returns(output::<OpenedSession<'_>>())
         .errors("in-doubt");
     api.get(session, "Get a session", show_session)
         .with(reads)
@@ -126,9 +120,9 @@ pub(super) fn routes(api: &mut Routes) {
             "The lease of the stream's session. Defaults to 15s.",
         )
         .takes_payload()
-        .returns(held_lock())
+        .returns(output::<AcquiredLock<'_>>())
         .streams(
-            held_lock().or(object().field("lost", boolean(), "").field(
+            output::<AcquiredLock<'_>>().or(object().field("lost", boolean(), "").field(
                 "error",
                 string(),
                 "The reason.",
@@ -371,26 +365,4 @@ fn holder(request: &Request) -> Result<&str, Error> {
 
 fn schemas(api: &mut Document) {
     api.schema("LockChange", named("Lock").or(gone("name")));
-    api.schema(
-        "Lock",
-        held_lock()
-            .optional("since", timestamp(), "")
-            .field("value", named("Payload"), "")
-            .optional(
-                "waiters",
-                list(string()),
-                "The sessions that wait for the lock, in order.",
-            ),
-    );
-}
-
-fn held_lock() -> Schema {
-    object()
-        .field("name", string(), "")
-        .field("session", string(), "")
-        .field(
-            "fence",
-            integer(),
-            "The fencing token, which is higher for each later holder.",
-        )
 }

@@ -5,19 +5,17 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::Path;
 use axum::response::IntoResponse;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use thane::{Coordinate, Error};
 use thane_api::documents::agent::{Joined, Left, ReloadDocument, TagsChange};
 use thane_api::documents::explain::ExplanationDocument;
 use thane_api::documents::members::{CoordinateDocument, ForcedLeave, Members, RoundTrip};
-use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    boolean, integer, list, map, named, number, object, one_of, string, timestamp,
-};
+use thane_http::openapi::schema::{boolean, list, map, named, object, one_of, string};
 use thane_wire::rpc::{CheckReady, Explain, Reload};
 use tracing::error;
 
-use super::openapi::common;
+use super::openapi::{common, output};
 use super::request::Request;
 use super::response::{Reply, document};
 use super::routes::{Route, Routes};
@@ -37,11 +35,7 @@ pub(super) fn routes(api: &mut Routes) {
     api.get("/members", "List members", list_members)
         .rpc("members members-filtered")
         .with(member_filters)
-        .returns(object().field(
-            "members",
-            list(named("Member")).nullable(),
-            "`null` if no member matches.",
-        ));
+        .returns(output::<Members<'_>>());
     api.delete(
         "/members/{*member}",
         "Mark a failed member as left",
@@ -69,14 +63,7 @@ pub(super) fn routes(api: &mut Routes) {
         coordinate,
     )
     .rpc("get-coordinate")
-    .returns(
-        object()
-            .field("member", string(), "")
-            .field("vec", list(number()), "The position, in seconds.")
-            .field("error", number(), "The estimated relative error.")
-            .field("adjustment", number(), "In seconds.")
-            .field("height", number(), "In seconds."),
-    )
+    .returns(output::<CoordinateDocument<'_>>())
     .errors("not-found");
     api.get(
         "/rtt/{*member}",
@@ -84,12 +71,7 @@ pub(super) fn routes(api: &mut Routes) {
         round_trip,
     )
     .query("to", string(), "The other member. Defaults to this agent.")
-    .returns(
-        object()
-            .field("from", string(), "")
-            .field("to", string(), "")
-            .field("rtt_ms", number(), ""),
-    )
+    .returns(output::<RoundTrip<'_>>())
     .errors("not-found");
     api.get(
         "/doctor",
@@ -140,27 +122,11 @@ pub(super) fn routes(api: &mut Routes) {
         .errors("unreachable");
     api.post("/leave", "Leave the cluster and shut down the agent", leave)
         .rpc("leave")
-        .returns(object().field("left", boolean(), ""))
+        .returns(output::<Left>())
         .errors("conflict in-doubt");
     api.post("/reload", "Reload the configuration files", reload)
         .rpc("reload")
-        .returns(
-            object()
-                .field(
-                    "restart_required",
-                    list(string()),
-                    "The changed keys that take effect only after a restart.",
-                )
-                .field(
-                    "errors",
-                    list(string()),
-                    "Why individual settings were rejected. The rest were applied.",
-                )
-                .field("warnings", list(string()), ""),
-        );
-    api.schemas(membership);
-    api.schemas(explanation);
-    api.schemas(diagnosis);
+        .returns(output::<ReloadDocument<'_>>());
 }
 
 pub(super) fn member_filters(route: &mut Route) {
@@ -297,10 +263,13 @@ async fn change_tags(mut caller: Caller, request: Request) -> Reply {
     document(&change)
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct JoinBody {
+#[schemars(rename = "JoinRequest")]
+pub(super) struct JoinBody {
+    /// One or more members to contact.
     addresses: Vec<String>,
+    /// Also deliver the user events that were sent before the join.
     #[serde(default)]
     replay: bool,
 }
@@ -335,239 +304,4 @@ async fn leave(mut caller: Caller) -> Reply {
         document(&Left { left: true })?,
     )
         .into_response())
-}
-
-fn membership(api: &mut Document) {
-    let protocol = object()
-        .field("max", integer(), "")
-        .field("min", integer(), "")
-        .field("version", integer(), "");
-    api.schema(
-        "Member",
-        object()
-            .optional("cell", string(), "Present only in results that span cells.")
-            .field("name", string(), "")
-            .field("addr", string(), "The gossip address, as `IP:PORT`.")
-            .field("port", integer(), "")
-            .field("tags", map(string()), "")
-            .field("status", one_of("alive leaving left failed"), "")
-            .optional(
-                "unreachable",
-                boolean(),
-                "Present, and true, only while the member is marked as unreachable.",
-            )
-            .field(
-                "protocol",
-                protocol,
-                "The Serf protocol versions that the member supports and uses.",
-            ),
-    );
-    api.schema(
-        "ForcedLeave",
-        object()
-            .field("member", string(), "")
-            .field("prune", boolean(), "")
-            .field(
-                "known",
-                boolean(),
-                "Whether the agent knew a member with this name.",
-            ),
-    );
-    api.schema(
-        "TagsChange",
-        object()
-            .optional("set", map(string()), "The tags to add or change.")
-            .optional(
-                "deleted",
-                list(string()),
-                "The names of the tags to remove.",
-            ),
-    );
-    api.schema(
-        "JoinRequest",
-        object()
-            .field(
-                "addresses",
-                list(string()),
-                "One or more members to contact.",
-            )
-            .optional(
-                "replay",
-                boolean(),
-                "Also deliver the user events that were sent before the join.",
-            ),
-    );
-    api.schema(
-        "JoinResult",
-        object()
-            .field(
-                "asked",
-                integer(),
-                "The number of addresses in the request.",
-            )
-            .field(
-                "contacted",
-                integer(),
-                "The number of members that responded. A host name may resolve to several.",
-            ),
-    );
-}
-
-fn explanation(api: &mut Document) {
-    let member = object()
-        .field("name", string(), "")
-        .field("addr", string(), "The address that the member advertises.")
-        .field(
-            "reached_at",
-            string(),
-            "The address that this agent uses to reach it.",
-        )
-        .field(
-            "network",
-            string().nullable(),
-            "The named network that the agent and the member share, if any.",
-        )
-        .field(
-            "status",
-            string(),
-            "The Serf status: `alive`, `leaving`, `left` or `failed`.",
-        )
-        .field(
-            "state",
-            string(),
-            "The failure detector's state: `alive`, `suspect`, `dead`, `left` or `forgotten`.",
-        )
-        .field("since", timestamp(), "")
-        .field("incarnation", integer(), "")
-        .field(
-            "verdict_at",
-            timestamp().nullable(),
-            "When a suspect member will be declared failed.",
-        )
-        .field(
-            "unreachable",
-            boolean(),
-            "Whether the member is marked as unreachable.",
-        )
-        .field("unreachable_since", timestamp().nullable(), "");
-    let last_answer = object()
-        .field("at", timestamp(), "")
-        .field("way", string(), "`direct`, `relayed`, `tcp` or `tcp-only`.")
-        .field(
-            "rtt_ms",
-            number().nullable(),
-            "Measured only for a direct ack.",
-        );
-    api.schema(
-        "Explanation",
-        object()
-            .field("agent", string(), "The agent whose view this is.")
-            .field("agent_health_score", integer(), "0 is healthy.")
-            .field("now", timestamp(), "")
-            .field("member", member, "")
-            .field(
-                "last_answer",
-                last_answer.nullable(),
-                "The member's last ack to a probe from this agent.",
-            )
-            .field(
-                "evidence",
-                list(named("Evidence")),
-                "The most recent changes, oldest first.",
-            )
-            .field("advice", list(string()), "")
-            .optional(
-                "identity",
-                named("MemberIdentity"),
-                "Only for the web UI, if this agent has an identity.",
-            ),
-    );
-    let probe = object()
-        .field(
-            "relays",
-            list(string()),
-            "The members that were asked to probe indirectly.",
-        )
-        .field(
-            "nacked",
-            list(string()),
-            "The relays that also reported no ack.",
-        )
-        .field("tcp", string(), "The outcome of the TCP fallback.");
-    api.schema(
-        "Evidence",
-        object()
-            .describe(
-                "One change in a member's state, and its cause. Strings that do not apply \
-                       are empty.",
-            )
-            .field("at", timestamp(), "")
-            .field("seconds_ago", number(), "")
-            .field(
-                "kind",
-                string(),
-                "The cause, such as `announced`, `refuted`, `probe-failed` or `accused`.",
-            )
-            .field("state", string(), "The member's state after the change.")
-            .field("incarnation", integer(), "")
-            .field("text", string(), "A human-readable description.")
-            .field("by", list(string()), "The accusers.")
-            .field("path", string(), "How the update reached this agent.")
-            .field("from", string(), "The peer that delivered the update.")
-            .field(
-                "agent_health_score",
-                integer(),
-                "This agent's health score at that time.",
-            )
-            .field("rtt_ms", number().nullable(), "")
-            .optional("timeout_seconds", number(), "The suspicion timeout.")
-            .optional("probe", probe, "Present for `probe-failed`.")
-            .optional(
-                "ltime",
-                integer(),
-                "The Lamport time of a join or leave intent.",
-            ),
-    );
-}
-
-fn diagnosis(api: &mut Document) {
-    api.schema(
-        "Diagnosis",
-        object()
-            .field("agent", string(), "")
-            .field(
-                "healthy",
-                boolean(),
-                "Whether there are no errors and no warnings.",
-            )
-            .field(
-                "views",
-                list(string()),
-                "The agents whose views were examined.",
-            )
-            .field("findings", list(named("Finding")), "Ordered by severity.")
-            .field(
-                "unchecked",
-                list(string()),
-                "The checks that could not be run.",
-            ),
-    );
-    api.schema(
-        "Finding",
-        object()
-            .field("severity", one_of("error warning note"), "")
-            .field(
-                "kind",
-                string(),
-                "A stable identifier, such as `member-failed`.",
-            )
-            .field("subject", string(), "The member, service or key concerned.")
-            .field("what", string(), "The problem.")
-            .field("remedy", string(), "How to fix the problem.")
-            .optional(
-                "since",
-                integer(),
-                "Unix time in milliseconds. Present only in the web UI's stream.",
-            ),
-    );
 }

@@ -4,12 +4,14 @@
 //! when the document is first requested. The tests in `tests/agent/openapi.rs` of `thane-agent`
 //! fail if a response field is missing.
 
+mod derived;
 mod ui;
 
 use thane::ErrorKind;
-use thane_http::openapi::schema::{base64, object, one_of, string};
+use thane_http::openapi::schema::{one_of, string};
 use thane_http::openapi::{Document, Operation};
 
+pub(super) use self::derived::{input, output};
 use super::declared;
 use super::response::status;
 
@@ -24,7 +26,7 @@ pub(crate) fn describe(api: &mut Document) {
          `X-Thane-Error` header. Some errors also name a specific cause in `X-Thane-Error-Code`.",
     );
     errors(api);
-    payloads(api);
+    derived::define(api);
     declared().describe(api);
     ui::describe(api);
 
@@ -62,29 +64,6 @@ fn errors(api: &mut Document) {
             Some(("X-Thane-Error", one_of(kind.name()))),
         );
     }
-}
-
-fn payloads(api: &mut Document) {
-    api.schema(
-        "Payload",
-        object()
-            .field(
-                "text",
-                string(),
-                "The payload as text. Invalid UTF-8 is replaced with U+FFFD.",
-            )
-            .field("base64", base64(), "The exact bytes."),
-    );
-    api.schema(
-        "PayloadInput",
-        object()
-            .describe(
-                "A payload wrapped in JSON. To send JSON as the payload itself, use \
-                       `Content-Type: text/plain`.",
-            )
-            .optional("text", string(), "")
-            .optional("base64", base64(), "Takes precedence over `text`."),
-    );
 }
 
 /// Adds the parameters and errors that every operation under `/v1/thane/` has.

@@ -5,12 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use thane::Error;
 use thane_api::documents::operator::{AclDocument, SubmissionDocument};
-use thane_http::openapi::schema::{
-    Schema, base64, boolean, integer, list, map, object, one_of, string, timestamp,
-};
+use thane_http::openapi::schema::{Schema, base64, boolean, integer, list, object};
 use thane_wire::rpc::{ListOperatorRecords, OperatorRecordPage, SubmitOperatorRecords};
 
-use super::openapi::optional_feature;
+use super::openapi::{optional_feature, output};
 use super::request::Request;
 use super::response::{Reply, document};
 use super::routes::Routes;
@@ -23,33 +21,11 @@ pub(super) fn routes(api: &mut Routes) {
         "Policies and tokens, and the signed records that define them.",
         optional_feature,
     );
-    let rule = object()
-        .field("kind", string(), "`key`, `service`, `operator` and so on.")
-        .field("name", string(), "Empty for a kind without names.")
-        .field(
-            "prefix",
-            boolean(),
-            "Whether the rule covers every name that starts with `name`.",
-        )
-        .field("policy", one_of("read write deny"), "");
-    let policy = object()
-        .field("name", string(), "")
-        .field("built_in", boolean(), "")
-        .field("rules", list(rule), "");
-    let token = object()
-        .field("name", string(), "")
-        .field("accessor_id", string(), "")
-        .field("status", one_of("valid expired revoked"), "")
-        .field("policies", list(string()), "")
-        .field("expires", timestamp().nullable(), "");
+
     api.get("/acl", "List policies and tokens", acl)
         .rpc("operator-records")
         .details("The response contains no secrets.")
-        .returns(
-            object()
-                .field("policies", list(policy), "")
-                .field("tokens", list(token), ""),
-        );
+        .returns(output::<AclDocument<'_>>());
     api.get(
         "/operator/records",
         "Read a page of operator records",
@@ -66,34 +42,7 @@ pub(super) fn routes(api: &mut Routes) {
     .rpc("operator-submit")
     .takes(object().field("records", list(base64()), ""))
     .requires_body()
-    .returns(
-        object()
-            .field(
-                "new",
-                integer(),
-                "The number of records that this agent did not have yet.",
-            )
-            .field(
-                "outdated",
-                integer(),
-                "The number of records that a later one has replaced.",
-            )
-            .field(
-                "durable",
-                boolean(),
-                "Whether the records are on this agent's disk.",
-            )
-            .field(
-                "failed_members",
-                list(string()),
-                "Members that receive the records when they return.",
-            )
-            .field(
-                "missed_cells",
-                map(string()),
-                "The reason for each cell that did not accept the records.",
-            ),
-    )
+    .returns(output::<SubmissionDocument>())
     .errors("conflict too-large");
 }
 

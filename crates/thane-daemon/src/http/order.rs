@@ -4,10 +4,7 @@ use axum::extract::Path;
 use thane::topics::authority::Change;
 use thane_api::documents::order::{MissingVoter, OrderDocument};
 use thane_api::quorum::Outlook;
-use thane_http::openapi::Document;
-use thane_http::openapi::schema::{
-    boolean, integer, list, named, number, object, one_of, string, timestamp,
-};
+use thane_http::openapi::schema::named;
 use thane_wire::rpc::{ChangeOrder, Explain, ListSessions, OrderStatus};
 
 use super::openapi::optional_feature;
@@ -49,7 +46,6 @@ pub(super) fn routes(api: &mut Routes) {
     )
     .rpc("change-order")
     .with(changes_voters);
-    api.schemas(schemas);
 }
 
 fn changes_voters(route: &mut Route) {
@@ -102,99 +98,4 @@ async fn lead(caller: Caller, Path(member): Path<String>) -> Reply {
 async fn change(mut caller: Caller, change: Change) -> Reply {
     caller.call(ChangeVoters(change)).await?;
     done()
-}
-
-fn schemas(api: &mut Document) {
-    let missing = object()
-        .field("member", string(), "")
-        .optional(
-            "seconds",
-            integer(),
-            "How long the voter has been unreachable.",
-        )
-        .optional("problem", string(), "");
-    api.schema(
-        "OrderStatus",
-        object()
-            .field(
-                "works",
-                boolean(),
-                "Whether the voters have a leader and a quorum.",
-            )
-            .field(
-                "may_fail",
-                integer(),
-                "How many more voters can fail without losing the quorum.",
-            )
-            .field("needed", integer(), "The size of a quorum.")
-            .field(
-                "missing",
-                list(missing),
-                "The unavailable voters, if there is no quorum.",
-            )
-            .field("voters", list(named("Voter")), "")
-            .field("sessions", list(named("LockSession")), "")
-            .optional(
-                "sessions_error",
-                string(),
-                "The error, if the sessions could not be listed.",
-            ),
-    );
-    api.schema(
-        "Voter",
-        object()
-            .field("group", integer(), "The Raft group.")
-            .field("member", string(), "")
-            .field(
-                "state",
-                one_of("leads follows learns rests unreachable"),
-                "`learns`: it has no vote yet. `rests`: its disk has failed.",
-            )
-            .field(
-                "role",
-                one_of("leader follower learner recovering unreachable"),
-                "The same as `state`, in the terms of `thane voters status`.",
-            )
-            .field(
-                "decided",
-                integer(),
-                "The number of log entries that the voter knows to be committed.",
-            )
-            .optional(
-                "behind",
-                integer(),
-                "The number of log entries that it is missing, if known.",
-            )
-            .field(
-                "write_us",
-                integer(),
-                "The median duration of a disk write in the last minute.",
-            )
-            .field(
-                "slowest_write_us",
-                integer(),
-                "The maximum duration of a disk write in the last minute.",
-            )
-            .field("disk_used", integer(), "In bytes.")
-            .field("disk_free", integer(), "In bytes.")
-            .optional("problem", string(), ""),
-    );
-    let lock = object()
-        .field("key", string(), "")
-        .field("fence", integer(), "The fencing token.")
-        .optional("since", timestamp(), "");
-    api.schema(
-        "LockSession",
-        object()
-            .field("id", string(), "")
-            .field("name", string(), "")
-            .field("member", string(), "")
-            .optional(
-                "lease_seconds",
-                number(),
-                "Absent if the session has no lease.",
-            )
-            .optional("since", timestamp(), "")
-            .field("locks", list(lock), ""),
-    );
 }

@@ -10,6 +10,7 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use thane::{Error, MemberFilter, Tags};
@@ -226,11 +227,14 @@ impl Request {
 
 const PAYLOAD: &str = r#"{"text": "..."} or {"base64": "..."}; to send JSON itself as payload, say Content-Type: text/plain"#;
 
-/// A payload in the form that responses use. `base64` takes precedence, since `text` may be lossy.
-#[derive(Deserialize)]
+/// A payload wrapped in JSON. To send JSON as the payload itself, use `Content-Type: text/plain`.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct JsonPayload {
+#[schemars(rename = "PayloadInput")]
+pub(super) struct JsonPayload {
     text: Option<String>,
+    /// Takes precedence over `text`.
+    #[schemars(extend("contentEncoding" = "base64"))]
     base64: Option<String>,
 }
 

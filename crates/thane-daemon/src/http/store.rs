@@ -12,8 +12,7 @@ use thane::{Error, milliseconds};
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
 use thane_http::openapi::schema::{
-    Schema, any, base64, boolean, duration, integer, list, map, named, object, one_of, string,
-    timestamp,
+    Schema, any, base64, boolean, duration, integer, list, map, named, object, string, timestamp,
 };
 use thane_http::openapi::{Document, Operation};
 use thane_term::format::json_line;
@@ -535,30 +534,6 @@ fn schemas(api: &mut Document) {
             "Exactly one of `value`, `base64`, `counter`, `set` and `map`. A `Key` is accepted \
              too.",
         ),
-    );
-    api.schema(
-        "KeyEdit",
-        object()
-            .field("key", string(), "")
-            .field(
-                "action",
-                one_of("put delete delete-tree count insert remove put-field remove-field"),
-                "",
-            )
-            .optional(
-                "name",
-                string(),
-                "The element of a set, or the field of a map.",
-            )
-            .optional("value", string(), "For `put` and `put-field`.")
-            .optional(
-                "base64",
-                base64(),
-                "A binary value. Takes precedence over `value`.",
-            )
-            .optional("by", integer(), "For `count`.")
-            .optional("cas", string(), CAS)
-            .optional("ttl", duration(), TTL),
     );
     api.schema(
         "WatchMarker",

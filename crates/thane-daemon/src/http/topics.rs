@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::sse::Event;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thane::{Error, ErrorCode};
 use thane_api::documents::topics::{MessageDocument, PublishedDocument, TopicEntry};
-use thane_http::openapi::Document;
 use thane_http::openapi::schema::{
-    boolean, duration, integer, list, map, named, object, one_of, string, timestamp,
+    boolean, duration, integer, list, map, named, object, one_of, string,
 };
 use thane_wire::rpc::{CreateTopic, DeleteTopic, ListTopics, Publish, ReadTopic, Topic, TopicPart};
 use tokio::time::{Instant, sleep};
@@ -125,7 +125,6 @@ pub(super) fn routes(api: &mut Routes) {
     .returns(named("Published"))
     .errors("not-found conflict overloaded in-doubt");
     super::topic_stream::route(api);
-    api.schemas(schemas);
 }
 
 fn takes_settings(route: &mut Route) {
@@ -278,12 +277,13 @@ async fn publish(mut caller: Caller, Path(topic): Path<String>, request: Request
 }
 
 /// A batch of a topic's messages.
-#[derive(Serialize)]
-struct PartDocument<'a> {
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "MessageBatch")]
+pub(super) struct PartDocument<'a> {
     messages: Vec<MessageDocument<'a>>,
-    /// The position from which to continue reading.
+    /// Pass this as `from` to continue after this batch.
     cursor: &'a str,
-    /// Why reading did not resume exactly at the given cursor.
+    /// Explains why reading did not resume exactly at the given cursor.
     #[serde(skip_serializing_if = "str::is_empty")]
     note: &'a str,
 }
@@ -450,100 +450,4 @@ impl Source for Messages {
             }
         })
     }
-}
-
-fn schemas(api: &mut Document) {
-    const ORDERED_BY: &str =
-        "The authority that assigned the sequence number, in a totally ordered topic.";
-    api.schema(
-        "Topic",
-        object()
-            .field("name", string(), "")
-            .field("by", string(), "The member that created the topic.")
-            .field("settings", map(string()), "")
-            .field(
-                "messages",
-                integer(),
-                "The number of messages that this agent retains.",
-            )
-            .field(
-                "bytes",
-                integer(),
-                "The size of the retained messages in memory, in bytes.",
-            )
-            .field(
-                "waiting",
-                integer(),
-                "The number of messages that are held back until earlier messages arrive.",
-            )
-            .field(
-                "differs",
-                integer(),
-                "How long this copy has been out of sync without making progress, in seconds.",
-            ),
-    );
-    api.schema(
-        "Published",
-        object()
-            .field("topic", string(), "")
-            .field("member", string(), "The publisher.")
-            .field("life", integer(), "Identifies the publisher's current run.")
-            .field(
-                "number",
-                integer(),
-                "The sequence number of the first message.",
-            )
-            .optional("ordered_by", string(), ORDERED_BY)
-            .field("count", integer(), "The number of messages published.")
-            .optional(
-                "doubted_by",
-                list(string()),
-                "Members that drop the messages because they do not trust the signing key.",
-            ),
-    );
-    api.schema(
-        "Message",
-        object()
-            .describe(
-                "A message, or a gap where messages are missing. A gap has `missing` instead of \
-                 `payload`.",
-            )
-            .field("topic", string(), "")
-            .optional("id", string(), "Identifies the message across the cluster.")
-            .field(
-                "member",
-                string(),
-                "The publisher. Empty if a gap spans several publishers.",
-            )
-            .optional("number", integer(), "The sequence number.")
-            .optional("ordered_by", string(), ORDERED_BY)
-            .optional("time", timestamp(), "")
-            .optional("payload", named("Payload"), "")
-            .optional("missing", integer(), "The number of missing messages.")
-            .optional(
-                "why",
-                string(),
-                "`trimmed` or `lost` for a gap; `unordered` for a message outside the total order.",
-            )
-            .field(
-                "cursor",
-                string(),
-                "Pass this as `from` to continue after this entry.",
-            ),
-    );
-    api.schema(
-        "MessageBatch",
-        object()
-            .field("messages", list(named("Message")), "")
-            .field(
-                "cursor",
-                string(),
-                "Pass this as `from` to continue after this batch.",
-            )
-            .optional(
-                "note",
-                string(),
-                "Explains why reading did not resume exactly at the given cursor.",
-            ),
-    );
 }

@@ -1,6 +1,6 @@
 //! JSON Schemas for parameters and bodies.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 /// A JSON Schema. Build one with the functions of this module.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +45,12 @@ impl Schema {
     pub fn optional(mut self, name: &str, schema: Self, description: &str) -> Self {
         self.0["properties"][name] = schema.describe(description).0;
         self
+    }
+}
+
+impl From<Map<String, Value>> for Schema {
+    fn from(keywords: Map<String, Value>) -> Self {
+        Self(keywords.into())
     }
 }
 
