@@ -70,6 +70,7 @@ use crate::gossip::nonces::{Entropy, KeyUse};
 use crate::layer::Layer;
 use crate::layer::registry::Layers;
 use crate::membership::entry::Entry;
+use crate::node::anti_entropy::raft_log;
 use crate::timers::Timer;
 use crate::util::rng::Seed;
 use crate::util::time::Time;
@@ -684,7 +685,9 @@ impl Node {
             Timer::ProbeDeadline { seq } => self.detector.probe_deadline(&mut self.cx, seq),
             Timer::CheckStep { seq } => self.detector.check_step(&mut self.cx, seq),
             Timer::TrialStep { number } => self.detector.trial_step(&mut self.cx, number),
-            Timer::RollCall => self.cx.roll_call_round(self.active_voters()),
+            Timer::RollCall => self
+                .cx
+                .roll_call_round(raft_log::active_voters(&self.cx, &self.layers)),
             Timer::SteadyTick => self.detector.steady_tick(&mut self.cx),
             Timer::RelayExpired { seq } => self.detector.relay_expired(&mut self.cx, seq),
             Timer::GossipTick => self
@@ -714,11 +717,11 @@ impl Node {
             Timer::PruneWait { name } => Serf::prune_wait_ended(&mut self.cx, &name),
             Timer::RejoinTick => self.rejoin_step(),
             Timer::JoinTurn => self.next_join_turn(),
-            Timer::SeedsTick => self.seeds_step(),
+            Timer::SeedsTick => self.seeds.advance(&mut self.cx, &self.detector),
             Timer::LostTick => self.serf.lost.tick(&mut self.cx),
             Timer::Layer { number, timer } => self.layers.timer_fired(&mut self.cx, number, timer),
             Timer::ClaimStep => self.detector.claim_step(&mut self.cx),
-            Timer::Greet => self.greet_next(),
+            Timer::Greet => self.gatekeeper.greet_next(&mut self.cx),
             Timer::SpotCheck => self.abandon_spot_check(),
             Timer::IdentityUpkeep => self.identity_upkeep(),
         }

@@ -13,11 +13,11 @@
 pub(super) mod digests;
 mod join_queue;
 mod leftovers;
-mod log_guard;
+pub(super) mod log_guard;
 mod newcomers;
 mod own_member_list;
-mod push_pull;
-mod raft_log;
+pub(super) mod push_pull;
+pub(super) mod raft_log;
 pub(super) mod trailer;
 
 use self::newcomers::Newcomers;

@@ -10,7 +10,9 @@ use std::time::Duration;
 use super::Node;
 use super::detector::claims::Holder;
 use crate::api::notice::{Level, Subsystem};
+use crate::context::Context;
 use crate::context::search::Attempt;
+use crate::node::detector::FailureDetector;
 use crate::util::time::Time;
 
 /// Maximum time after startup for which a node that is contacting its seeds ignores unknown peers.
@@ -85,20 +87,28 @@ impl Node {
         self.cx.config = config;
         self.cx.counters.address_changes += 1;
         self.detector.announce_move(&mut self.cx, holder);
-        self.moved_from(former);
+        self.arrival
+            .moved_from(&mut self.cx, &mut self.detector, former);
         // The other members were unreachable while this node had no address, and they retry only
         // its old one.
         self.rejoin_failed_members();
     }
+}
 
+impl Arrival {
     /// Records that this node had a different address until now.
-    pub(super) fn moved_from(&mut self, former: SocketAddr) {
-        self.arrival.former_addr = Some(former);
-        self.arrival.is_unlisted = true;
+    pub(super) fn moved_from(
+        &mut self,
+        cx: &mut Context,
+        detector: &mut FailureDetector,
+        former: SocketAddr,
+    ) {
+        self.former_addr = Some(former);
+        self.is_unlisted = true;
         // A cell's members find each other through the directory, so a peer that this node does not
         // know is expected.
-        if self.cx.config.cell.is_none() {
-            self.detector.last_misdirected_ping = Some(self.cx.now);
+        if cx.config.cell.is_none() {
+            detector.last_misdirected_ping = Some(cx.now);
         }
     }
 
@@ -106,12 +116,12 @@ impl Node {
     /// would take it for a restarted member that knows no one. If this node has moved, its own
     /// cluster does not have this address yet. If it has just started, its seeds are about to show
     /// which cluster it belongs to.
-    pub(super) fn avoids_strangers(&self) -> bool {
-        let awaits_seeds = matches!(self.cx.search.seeds, Attempt::Pending { .. })
-            && self.cx.now.since(self.arrival.started) < SEEDS_FIRST;
-        self.cx.guards_reconnects()
-            && self.cx.config.cell.is_none()
-            && !self.cx.detector_has_peers()
-            && (self.arrival.is_unlisted || awaits_seeds)
+    pub(super) fn avoids_strangers(&self, cx: &Context) -> bool {
+        let awaits_seeds = matches!(cx.search.seeds, Attempt::Pending { .. })
+            && cx.now.since(self.started) < SEEDS_FIRST;
+        cx.guards_reconnects()
+            && cx.config.cell.is_none()
+            && !cx.detector_has_peers()
+            && (self.is_unlisted || awaits_seeds)
     }
 }

@@ -9,7 +9,7 @@
 //! | `report` | getters |
 
 mod announcements;
-mod handshake;
+pub(super) mod handshake;
 pub(crate) mod report;
 mod spot_check;
 mod upkeep;
@@ -32,9 +32,11 @@ use crate::api::identity::{Mode, PacketFault};
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, StreamId};
+use crate::context::Context;
 use crate::context::identities::crowd::Crowd;
 use crate::context::identities::refusals::is_ban;
 use crate::context::identities::{Identities, Peer, Sender};
+use crate::layer::registry::Layers;
 use crate::membership::capabilities::Capabilities;
 use crate::trust::credential::Identity;
 use crate::trust::record::{self, Record};
@@ -102,7 +104,7 @@ impl Node {
             self.cx.config.compression,
         )?));
         self.cx.config.abilities = self.cx.config.abilities | Capabilities::IDENTITY;
-        self.merge_records(&[]);
+        merge_records(&mut self.cx, &mut self.layers, &[]);
         // After a change of the operator key, peers supply the record that was signed again.
         if self
             .cx
@@ -110,10 +112,10 @@ impl Node {
             .as_mut()
             .is_some_and(|identities| identities.directory.offer(&token).is_ok())
         {
-            self.share_token(&token.id);
+            share_token(&mut self.cx, &mut self.layers, &token.id);
         }
         self.announce_again();
-        self.schedule_upkeep();
+        upkeep::schedule_upkeep(&mut self.cx);
         Ok(())
     }
 
@@ -147,7 +149,7 @@ impl Node {
             self.close_streams(plain.collect(), "this node now requires identities");
             // Earlier releases may have dropped the signature on its way to some members.
             self.announce_again();
-            self.greet_all();
+            self.gatekeeper.greet_all(&mut self.cx);
             self.layers.tell_identities_required(&mut self.cx);
         }
         self.cx.notice(
@@ -175,8 +177,6 @@ impl Node {
             self.detector.announce_update(&mut self.cx, None);
         }
     }
-
-    // ---- packets ----
 
     /// Handles a datagram that the driver has decrypted.
     pub(crate) fn secure_packet_arrived(
@@ -237,51 +237,8 @@ impl Node {
                 format!("dropped a packet from {from}: {problem}")
             });
         if fault == PacketFault::UnknownKey {
-            self.replace_unknown_keys(from);
+            self.gatekeeper.replace_unknown_keys(&mut self.cx, from);
         }
-    }
-
-    /// Returns whether a packet without datagram keys must be dropped, and reports it if so.
-    pub(super) fn refuses_plain_packet(&mut self, from: SocketAddr) -> bool {
-        if !self.cx.requires_identities() {
-            return false;
-        }
-        self.cx
-            .count_identity(|counters| &mut counters.plain_packets_refused);
-        self.cx.notice(
-            Level::Warn,
-            Subsystem::Memberlist,
-            "plain_packet_refused",
-            None,
-            || {
-                format!(
-                    "dropped a packet from {from}: identities are required, and it is not \
-                     authenticated"
-                )
-            },
-        );
-        true
-    }
-
-    // ---- operator records ----
-
-    /// Passes records to the layer that verifies, stores and spreads them. The layer then updates
-    /// the directory.
-    fn merge_records(&mut self, records: &[Record]) {
-        self.layers.call(&mut self.cx, record::LAYER, |layer, cx| {
-            layer.merge_operator_records(cx, records);
-        });
-    }
-
-    /// Spreads the record of a token that a credential has introduced.
-    fn share_token(&mut self, id: &PublicKey) {
-        let token = self
-            .cx
-            .identities
-            .as_ref()
-            .and_then(|identities| identities.directory.token(id));
-        let record = token.map(|token| token.record.clone());
-        self.merge_records(record.as_slice());
     }
 
     /// Runs at the end of every input.
@@ -361,4 +318,43 @@ impl Node {
         }
         self.release_held_announcements();
     }
+}
+
+/// Returns whether a packet without datagram keys must be dropped, and reports it if so.
+pub(super) fn refuses_plain_packet(cx: &mut Context, from: SocketAddr) -> bool {
+    if !cx.requires_identities() {
+        return false;
+    }
+    cx.count_identity(|counters| &mut counters.plain_packets_refused);
+    cx.notice(
+        Level::Warn,
+        Subsystem::Memberlist,
+        "plain_packet_refused",
+        None,
+        || {
+            format!(
+                "dropped a packet from {from}: identities are required, and it is not \
+                     authenticated"
+            )
+        },
+    );
+    true
+}
+
+/// Passes records to the layer that verifies, stores and spreads them. The layer then updates
+/// the directory.
+fn merge_records(cx: &mut Context, layers: &mut Layers, records: &[Record]) {
+    layers.call(cx, record::LAYER, |layer, cx| {
+        layer.merge_operator_records(cx, records);
+    });
+}
+
+/// Spreads the record of a token that a credential has introduced.
+fn share_token(cx: &mut Context, layers: &mut Layers, id: &PublicKey) {
+    let token = cx
+        .identities
+        .as_ref()
+        .and_then(|identities| identities.directory.token(id));
+    let record = token.map(|token| token.record.clone());
+    merge_records(cx, layers, record.as_slice());
 }

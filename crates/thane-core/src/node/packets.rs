@@ -13,13 +13,15 @@ use super::Node;
 use crate::api::event::{AnswerWay, Cause, Path};
 use crate::api::measure::Measure;
 use crate::api::notice::Subsystem;
+use crate::node::anti_entropy::log_guard;
 use crate::node::detector::FailureDetector;
+use crate::node::{cell_guard, identities};
 
 impl Node {
     pub(super) fn packet_arrived(&mut self, from: SocketAddr, packet: Bytes) {
         self.cx.counters.packets_received += 1;
         self.cx.counters.packet_bytes_received += packet.len() as u64;
-        if !self.refuses_plain_packet(from) {
+        if !identities::refuses_plain_packet(&mut self.cx, from) {
             self.packet_opened(from, self.cx.codec.open_packet(packet));
         }
     }
@@ -40,7 +42,10 @@ impl Node {
 
     pub(super) fn handle_messages(&mut self, from: SocketAddr, opened: &OpenedPacket) {
         self.cx.last_packet = self.cx.now;
-        if self.is_refused_leftover() {
+        if self
+            .anti_entropy
+            .is_refused_leftover(&mut self.cx, &self.layers)
+        {
             self.cx.counters.messages_dropped += opened.messages.len() as u64;
             return;
         }
@@ -55,10 +60,10 @@ impl Node {
         if messages.len() > 1 {
             self.cx
                 .table
-                .fetch(messages.iter().flatten().filter_map(accessed_member));
+                .fetch(messages.iter().flatten().filter_map(missing));
         }
-        self.cx.fleet.withholds_gossip =
-            self.is_quarantined(from, &messages) || self.is_from_other_log(from, &messages);
+        self.cx.fleet.withholds_gossip = cell_guard::is_quarantined(&mut self.cx, from, &messages)
+            || self.is_from_other_log(from, &messages);
         let is_for_another = self.is_for_another(from, &messages)
             || self.cx.fleet.withholds_gossip
             || self.is_from_lost_member(&messages);
@@ -210,13 +215,18 @@ impl Node {
 
     /// Handles an announcement that a member is alive.
     pub(super) fn announced(&mut self, alive: &Alive<'_>, via: Path) {
-        if self.refuses_for_cell(alive, via)
-            || self.refuses_for_log(alive)
-            || self.doubts_move(alive, via)
+        if cell_guard::refuses_announcement(&mut self.cx, &mut self.detector, alive, via)
+            || log_guard::refuses_announcement(&mut self.cx, alive)
+            || self
+                .rejoin
+                .doubts_move(&mut self.cx, &self.arrival, alive, via)
         {
             return;
         }
-        let Some(provenance) = self.verify_announcement(alive, via) else {
+        let Some(provenance) =
+            self.gatekeeper
+                .verify_announcement(&mut self.cx, &mut self.detector, alive, via)
+        else {
             return;
         };
         let announcement = self.detector.alive(&mut self.cx, alive, provenance, via);
@@ -225,7 +235,8 @@ impl Node {
         }
         if announcement.is_new {
             self.newcomer(matches!(via, Path::PushPull(_)));
-            self.greet_newcomer(alive.node, via);
+            self.gatekeeper
+                .greet_newcomer(&mut self.cx, &self.detector, alive.node, via);
         }
         self.contest_name();
     }
@@ -273,7 +284,7 @@ fn names_target(message: &Message<'_>) -> Option<u32> {
 }
 
 /// The member whose entry this message will access.
-fn accessed_member<'a>(message: &Message<'a>) -> Option<&'a str> {
+fn missing<'a>(message: &Message<'a>) -> Option<&'a str> {
     let Message::User(payload) = message else {
         return message.about();
     };

@@ -31,10 +31,13 @@ use crate::api::delegate::{Candidate, Veto};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
+use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Requirement};
 use crate::layer::VOTERS_MAX;
 use crate::membership::networks;
+use crate::node::anti_entropy::raft_log;
+use crate::node::cell_guard;
 use crate::util::encoded;
 
 /// The payload of a TCP ack whose sender remembers the node that sent the ping. Serf ignores it.
@@ -70,8 +73,6 @@ wire! {
 }
 
 impl Node {
-    // ---- reconnecting ----
-
     /// Continues a reconnection after the node at `peer` has responded to the name `target`.
     pub(super) fn found_by_name(
         &mut self,
@@ -101,10 +102,10 @@ impl Node {
             .is_some_and(|id| self.cx.table[id].is_live());
         let listed = self.cx.table.iter().map(|(_, entry)| &entry.name);
         let knows_others = listed
-            .chain(self.previous_run_names())
+            .chain(self.rejoin.previous_run_names())
             .any(|name| **name != *target && **name != *self.cx.config.name);
         // A seed that restarts without its disk may meet new members before it meets the old ones.
-        if is_live || !knows_others || self.was_joined_through(peer) {
+        if is_live || !knows_others || self.seeds.was_joined_through(&self.cx, peer) {
             Requirement::NoNamesakes
         } else {
             Requirement::SharedMember
@@ -125,7 +126,7 @@ impl Node {
         // has moved there.
         let difference = self
             .difference_from(peer, remote, &seeds, required)
-            .filter(|_| self.veto_for(remote).is_none());
+            .filter(|_| cell_guard::veto_for(&self.cx, remote).is_none());
         let Some(difference) = difference else {
             self.cx
                 .dial(peer, Receiver::Sender, self.cx.join_purpose(op));
@@ -135,7 +136,7 @@ impl Node {
             return self.join_exchange_finished(op, peer, Err(ExchangeError::Resolving));
         }
         let reason = format!("it belongs to another cluster: {difference}");
-        let is_visit = op.is_some_and(|op| self.is_visit(op));
+        let is_visit = op.is_some_and(|op| self.seeds.is_visit(op));
         // A lone seed may be about to join. Until it does, it is listed as a foreign seed.
         if !is_visit || remote.header.nodes > 1 {
             self.cx.counters.reconnects_refused += 1;
@@ -181,7 +182,7 @@ impl Node {
             return None;
         }
         // A join would refuse these too, but only once both logs have been used.
-        let voters = self.active_voters();
+        let voters = raft_log::active_voters(&self.cx, &self.layers);
         if !voters.is_empty()
             && !seeds.voters.is_empty()
             && !voters.iter().any(|name| seeds.voters.contains(name))
@@ -190,11 +191,12 @@ impl Node {
         }
         let has_no_seeds = seeds.addrs.is_empty() && !seeds.is_resolving;
         let is_seed = self
-            .resolved_seeds()
+            .seeds
+            .resolved()
             .any(|addr| self.cx.is_own_address(addr));
         let difference = match required {
             Requirement::NoNamesakes | Requirement::Rival => return None,
-            Requirement::SharedMember if overlap.live == 0 || self.is_named_in(remote) => {
+            Requirement::SharedMember if overlap.live == 0 || is_named_in(&self.cx, remote) => {
                 return None;
             }
             Requirement::SharedMember => "this node knows none of its other members",
@@ -210,7 +212,7 @@ impl Node {
             // disk.
             Requirement::CommonSeeds {
                 has_live_seed: false,
-            } if self.is_named_in(remote)
+            } if is_named_in(&self.cx, remote)
                 || has_no_seeds && (overlap.live == 0 || overlap.knows_peer) =>
             {
                 return None;
@@ -241,7 +243,8 @@ impl Node {
             .filter_map(|addr| addr.parse().ok())
             .collect_set();
         let (common, only_ours): (Vec<_>, Vec<_>) = self
-            .resolved_seeds()
+            .seeds
+            .resolved()
             .partition(|addr| theirs.contains(addr));
         // Some lists name all seeds except the node itself.
         let has_all = !common.is_empty() && only_ours.iter().all(|addr| *addr == peer);
@@ -255,7 +258,7 @@ impl Node {
     }
 
     fn knew_address(&self, addr: SocketAddr) -> bool {
-        self.knew_member_at(addr)
+        self.rejoin.knew_member_at(addr)
             || self
                 .cx
                 .table
@@ -301,18 +304,6 @@ impl Node {
         overlap
     }
 
-    /// Whether a peer lists this node's name in any status. A state exchange has no address for a
-    /// member that failed more than a few seconds ago.
-    fn is_named_in(&self, remote: &PushPull) -> bool {
-        let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else {
-            return false;
-        };
-        state
-            .status_ltimes
-            .iter()
-            .any(|(name, _)| *name == self.cx.config.name)
-    }
-
     /// Whether the last address that this node has for a member matches. For this node's own name,
     /// the address before the last move matches too.
     fn remembers(&self, name: &str, matches: impl Fn(SocketAddr) -> bool) -> bool {
@@ -328,14 +319,13 @@ impl Node {
                     .any(matches)
             }
             None => self
+                .rejoin
                 .previous_run_addr(name)
                 .into_iter()
                 .chain(self.serf.lost.addr_of(name))
                 .any(matches),
         }
     }
-
-    // ---- being reconnected to ----
 
     /// Whether this node remembers the sender of a TCP ping.
     pub(super) fn remembers_sender(&self, peer: SocketAddr, ping: &Ping<'_>) -> bool {
@@ -349,16 +339,9 @@ impl Node {
             && self.remembers(ping.source_node, matches)
     }
 
-    /// Whether a state exchange is an inspection, which must not count as contact with a cluster.
-    pub(super) fn is_inspection(&self, remote: &PushPull) -> bool {
-        self.cx.guards_reconnects()
-            && remote.header.nodes == 0
-            && remote.user_state == empty_serf_state()
-    }
-
     /// Responds to a visit with this node's members and seeds.
     pub(super) fn answer_visit(&mut self, id: StreamId) {
-        let current = self.refresh_seeds();
+        let current = self.seeds.refresh(&mut self.cx);
         let addrs = current
             .iter()
             .flatten()
@@ -367,11 +350,28 @@ impl Node {
         let seeds = PeerSeeds {
             is_resolving: current.is_none(),
             addrs,
-            voters: self.active_voters(),
+            voters: raft_log::active_voters(&self.cx, &self.layers),
         };
         let message = self.state_with(false, &trailer::encode(Trailer::Seeds, &seeds));
         self.cx.write_records(id, Role::Acceptor, &message);
     }
+}
+
+/// Whether a peer lists this node's name in any status. A state exchange has no address for a
+/// member that failed more than a few seconds ago.
+fn is_named_in(cx: &Context, remote: &PushPull) -> bool {
+    let Ok(SerfMessage::PushPull(state)) = SerfMessage::decode(&remote.user_state) else {
+        return false;
+    };
+    state
+        .status_ltimes
+        .iter()
+        .any(|(name, _)| *name == cx.config.name)
+}
+
+/// Whether a state exchange is an inspection, which must not count as contact with a cluster.
+pub(super) fn is_inspection(cx: &Context, remote: &PushPull) -> bool {
+    cx.guards_reconnects() && remote.header.nodes == 0 && remote.user_state == empty_serf_state()
 }
 
 /// Encodes the request of an inspection: a state exchange without members. Serf's part

@@ -20,7 +20,11 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::packets::Receiver;
 use crate::context::streams::{PROGRESS_BYTES, Purpose, Requirement, Stream};
+use crate::node::anti_entropy::{log_guard, push_pull, raft_log};
+use crate::node::cell_guard;
 use crate::node::detector::verification::Ending;
+use crate::node::identities::handshake;
+
 use crate::util::encoded;
 
 /// Maximum number of concurrent inbound streams. memberlist rejects the 128th, but the seed of a
@@ -62,15 +66,15 @@ impl Node {
             | Purpose::Ping { seq, target }
             | Purpose::Check { seq, target } => self.cx.encode_ping(*seq, target),
             Purpose::HandOver => {
-                self.send_records_first(id);
+                handshake::send_records_first(&mut self.cx, id);
                 self.detector.encode_name_transfer(&self.cx)
             }
-            Purpose::Handshake => return self.finish_handshake(id),
+            Purpose::Handshake => return handshake::finish_handshake(&mut self.cx, id),
             Purpose::Compare { .. } | Purpose::Talk { .. } if self.cx.log.withholds_data => {
                 return self.withhold(id);
             }
             Purpose::Compare { target, events } => {
-                self.send_records_first(id);
+                handshake::send_records_first(&mut self.cx, id);
                 let body = self.digest_request(events.clone());
                 let mut sections = self.layers.open_sections(&mut self.cx);
                 if !sections.is_empty() {
@@ -98,7 +102,7 @@ impl Node {
     /// Sends the whole state.
     pub(super) fn write_state(&mut self, id: StreamId, role: Role, join: bool) {
         if self.cx.is_secure(id) {
-            self.send_records_first(id);
+            handshake::send_records_first(&mut self.cx, id);
             let message = self.whole_state(join);
             self.anti_entropy.local_state_bytes = message.len();
             return self.cx.write_records(id, role, &message);
@@ -163,7 +167,7 @@ impl Node {
             self.cx.extend_transfer(id);
         }
         let mut pushed = self.buffer_input(id, bytes);
-        if self.retries_with_tls(id, &pushed, bytes) {
+        if handshake::retries_with_tls(&mut self.cx, id, &pushed, bytes) {
             return;
         }
         while let Ok(Some(StreamMessage::Talk { layer, message })) = pushed {
@@ -301,7 +305,7 @@ impl Node {
         // An inspection needs the records that both sides have, too.
         let is_inspection = matches!(stream.purpose, Purpose::Inspect { .. });
         let known = if is_first {
-            self.shared_message(role, bytes).map(|message| (message, 0))
+            push_pull::shared_message(&self.cx, role, bytes).map(|message| (message, 0))
         } else {
             followed
         };
@@ -363,7 +367,9 @@ impl Node {
                 .measure(Measure::RemoteState, stream.bytes_received as f64);
         }
         match (&stream.purpose, message) {
-            (Purpose::Inbound, StreamMessage::PushPull(remote)) if self.is_inspection(&remote) => {
+            (Purpose::Inbound, StreamMessage::PushPull(remote))
+                if reconnect_guard::is_inspection(&self.cx, &remote) =>
+            {
                 if remote.header.join {
                     self.answer_visit(id);
                 } else {
@@ -372,7 +378,7 @@ impl Node {
                 self.cx.close(id);
             }
             (Purpose::Inbound, StreamMessage::PushPull(remote))
-                if self.answer_for_cell(id, stream.peer, &remote) => {}
+                if cell_guard::respond(&mut self.cx, id, stream.peer, &remote) => {}
             (Purpose::Inbound, StreamMessage::PushPull(remote))
                 if self.is_meant_for_another(stream.peer, &remote) =>
             {
@@ -449,7 +455,7 @@ impl Node {
                 self.tcp_ping_finished(stream, *seq, &answer);
             }
             (_, StreamMessage::Error(text)) => {
-                self.note_remote_error(&text);
+                raft_log::note_remote_error(&mut self.cx, &text);
                 self.report_stream_failure(id, stream, ExchangeError::Remote(text));
             }
             _ => self.report_stream_failure(id, stream, ExchangeError::Unexpected),
@@ -459,7 +465,10 @@ impl Node {
     /// Responds to a full state exchange that a peer started, and merges the peer's state.
     fn respond_to_exchange(&mut self, id: StreamId, peer: SocketAddr, remote: &PushPull) {
         if let Err(veto) = self.admit_exchange(remote, remote.header.join, None) {
-            if self.needs_own_verdict(remote) {
+            if self
+                .anti_entropy
+                .needs_own_verdict(&self.cx, &self.layers, remote)
+            {
                 self.write_state(id, Role::Acceptor, remote.header.join);
             } else {
                 // Differs from Serf: it replies with its state anyway, so the peer believes that
@@ -492,7 +501,7 @@ impl Node {
     ) {
         let verdict = self
             .surveyed(stream.peer, remote, joins)
-            .and_then(|()| self.check_contact(remote, op));
+            .and_then(|()| cell_guard::check_contact(&self.cx, remote, op));
         match (verdict, op) {
             (Ok(()), _) if joins => {
                 self.cx.dial(
@@ -560,7 +569,10 @@ impl Node {
     fn ack_stream_ping(&mut self, id: StreamId, peer: SocketAddr, ping: &Ping<'_>) {
         let is_remembered = self.remembers_sender(peer, ping);
         // Another node with this node's name must find out that the name is in use.
-        if !is_remembered && ping.source_node != self.cx.config.name && self.avoids_strangers() {
+        if !is_remembered
+            && ping.source_node != self.cx.config.name
+            && self.arrival.avoids_strangers(&self.cx)
+        {
             return self.cx.notice(
                 Level::Info,
                 Subsystem::Memberlist,
@@ -592,11 +604,11 @@ impl Node {
         let Purpose::PushPull { join, op } = &stream.purpose else {
             return Ok(());
         };
-        self.guard_cell(remote, *join)?;
+        cell_guard::admit_list(&mut self.cx, remote, *join)?;
         self.admit_exchange(remote, *join, Some(stream.peer))?;
         self.merge(stream.peer, remote, *op)?;
         if *join {
-            self.withhold_if_disputed(remote);
+            log_guard::withhold_if_disputed(&mut self.cx, &mut self.detector, remote);
         }
         if self.detector.lists_former_address(&self.cx, remote) {
             self.cx

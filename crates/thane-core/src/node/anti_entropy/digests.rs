@@ -25,13 +25,14 @@ use crate::api::event::Comparison;
 use crate::api::member::{State, Status};
 use crate::api::notice::Subsystem;
 use crate::api::output::ExchangeError;
-use crate::context::LifeState;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
+use crate::context::{Context, LifeState};
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
-use crate::node::Node;
+use crate::node::anti_entropy::AntiEntropy;
 use crate::node::anti_entropy::push_pull::encode_record;
+use crate::node::{Node, cell_guard};
 use crate::util::digest::mix;
 use crate::util::encoded;
 use crate::util::member_id::MemberId;
@@ -60,18 +61,6 @@ impl Move {
 }
 
 impl Node {
-    /// Handles a member that has closed the stream instead of responding to a digest, as Serf does.
-    /// If Serf has replaced Thane on that host before any member noticed, only a full exchange
-    /// makes it refute the capabilities of its predecessor.
-    pub(in crate::node) fn rejoin_without_digest(&mut self, name: &Arc<str>, addr: SocketAddr) {
-        let purpose = Purpose::Ask {
-            seq: self.cx.next_seq(),
-            target: name.clone(),
-            op: None,
-        };
-        self.cx.dial(addr, Receiver::Named(name), purpose);
-    }
-
     /// Returns whether an exchange may begin with a digest. A full exchange is needed for a
     /// delegate, which must see all members; for a command, which may need to know which members
     /// were found; and for a leave, which has special rules.
@@ -100,7 +89,11 @@ impl Node {
             .buffer()
             .first_remembered(self.serf.user_events.time());
         let event_times: Range<u64> = events.start.max(first)..events.end;
-        let members = self.cx.table.iter().map(|(_, entry)| self.digest_of(entry));
+        let members = self
+            .cx
+            .table
+            .iter()
+            .map(|(_, entry)| digest_of(&self.cx, entry));
         Digest {
             members: members.fold(0, u64::wrapping_add),
             clocks: [
@@ -110,28 +103,6 @@ impl Node {
             ],
             events: self.serf.user_events.buffer().digest(&event_times),
             event_times,
-        }
-    }
-
-    /// Hashes everything that an exchange carries about a member. A suspect's hash differs on every
-    /// node.
-    fn digest_of(&self, entry: &Entry) -> u64 {
-        let status = entry.status.map_or(7, |status| status as u64);
-        let states = u64::from(entry.incarnation) << 8 | (entry.state as u64) << 4 | status;
-        let accuser = match entry.state {
-            State::Suspect => self.cx.table[self.cx.own].identity().digest(),
-            _ => 0,
-        };
-        [states, entry.status_ltime, accuser]
-            .iter()
-            .fold(entry.identity().digest(), |sum, part| mix(sum ^ part))
-    }
-
-    fn short_digest_of(&self, entry: &Entry) -> MemberDigest {
-        let state = self.digest_of(entry);
-        MemberDigest {
-            name: short_name(&entry.name),
-            state: (state ^ state >> 32) as u32,
         }
     }
 
@@ -153,7 +124,7 @@ impl Node {
                     .cx
                     .table
                     .iter()
-                    .map(|(_, entry)| self.short_digest_of(entry))
+                    .map(|(_, entry)| short_digest_of(&self.cx, entry))
                     .collect();
                 Ok(Move::Send(Body::List {
                     digest: ours,
@@ -164,7 +135,7 @@ impl Node {
                 Ok(Move::nothing())
             }
             // A partial list does not show whether the peer belongs to another cell.
-            Body::Differ { state, .. } if self.veto_for(&state).is_some() => {
+            Body::Differ { state, .. } if cell_guard::veto_for(&self.cx, &state).is_some() => {
                 Ok(Move::Last(Body::Whole))
             }
             Body::Differ {
@@ -192,19 +163,6 @@ impl Node {
         }
     }
 
-    /// Ends an exchange that was meant for the previous owner of this node's address. The peer may
-    /// be in another cluster.
-    pub(in crate::node) fn end_misdirected_exchange(&mut self, peer: SocketAddr) -> Move {
-        self.cx
-            .drop_message(Subsystem::Memberlist, "state_for_another", || {
-                format!(
-                    "{peer} tried to exchange state with a member that previously had this node's \
-                 address; no state was sent"
-                )
-            });
-        Move::nothing()
-    }
-
     /// Handles the next turn of an exchange that this node started.
     pub(in crate::node) fn continue_comparison(
         &mut self,
@@ -215,7 +173,7 @@ impl Node {
             Body::Same(theirs) => {
                 self.cx.counters.push_pulls_same += 1;
                 self.cx.note_same_state();
-                self.compared(peer, 0);
+                self.anti_entropy.compared(&mut self.cx, peer, 0);
                 self.merge_clocks(peer, &theirs)?;
                 Ok(Move::Over)
             }
@@ -227,7 +185,7 @@ impl Node {
                 let mut differ = Vec::new();
                 let mut same = BTreeSet::new();
                 for (id, entry) in self.cx.table.iter() {
-                    let held = self.short_digest_of(entry);
+                    let held = short_digest_of(&self.cx, entry);
                     if theirs_by_name.contains(&held) {
                         same.insert(held);
                     } else {
@@ -238,7 +196,8 @@ impl Node {
                     .difference(&same)
                     .map(|member| member.name)
                     .collect();
-                self.compared(peer, differ.len().max(wanted.len()));
+                self.anti_entropy
+                    .compared(&mut self.cx, peer, differ.len().max(wanted.len()));
                 let ours = self.digest(theirs.event_times.clone());
                 let events = if same_events(&ours, &theirs) {
                     0..0
@@ -270,14 +229,6 @@ impl Node {
             Body::Nothing => Ok(Move::Over),
             Body::Ask(_) | Body::Differ { .. } => Err(ExchangeError::Unexpected),
         }
-    }
-
-    fn compared(&mut self, with: SocketAddr, differing: usize) {
-        self.anti_entropy.last_comparison = Some(Comparison {
-            at: self.cx.now,
-            with,
-            differing,
-        });
     }
 
     /// Ends an exchange between equal states: only the Lamport clocks are merged.
@@ -327,6 +278,62 @@ impl Node {
             .count();
         PushPull::new(false, count, records.into(), user_state.into())
     }
+}
+
+impl AntiEntropy {
+    fn compared(&mut self, cx: &mut Context, with: SocketAddr, differing: usize) {
+        self.last_comparison = Some(Comparison {
+            at: cx.now,
+            with,
+            differing,
+        });
+    }
+}
+
+/// Handles a member that has closed the stream instead of responding to a digest, as Serf does.
+/// If Serf has replaced Thane on that host before any member noticed, only a full exchange
+/// makes it refute the capabilities of its predecessor.
+pub(in crate::node) fn rejoin_without_digest(cx: &mut Context, name: &Arc<str>, addr: SocketAddr) {
+    let purpose = Purpose::Ask {
+        seq: cx.next_seq(),
+        target: name.clone(),
+        op: None,
+    };
+    cx.dial(addr, Receiver::Named(name), purpose);
+}
+
+/// Hashes everything that an exchange carries about a member. A suspect's hash differs on every
+/// node.
+fn digest_of(cx: &Context, entry: &Entry) -> u64 {
+    let status = entry.status.map_or(7, |status| status as u64);
+    let states = u64::from(entry.incarnation) << 8 | (entry.state as u64) << 4 | status;
+    let accuser = match entry.state {
+        State::Suspect => cx.table[cx.own].identity().digest(),
+        _ => 0,
+    };
+    [states, entry.status_ltime, accuser]
+        .iter()
+        .fold(entry.identity().digest(), |sum, part| mix(sum ^ part))
+}
+
+fn short_digest_of(cx: &Context, entry: &Entry) -> MemberDigest {
+    let state = digest_of(cx, entry);
+    MemberDigest {
+        name: short_name(&entry.name),
+        state: (state ^ state >> 32) as u32,
+    }
+}
+
+/// Ends an exchange that was meant for the previous owner of this node's address. The peer may
+/// be in another cluster.
+pub(in crate::node) fn end_misdirected_exchange(cx: &mut Context, peer: SocketAddr) -> Move {
+    cx.drop_message(Subsystem::Memberlist, "state_for_another", || {
+        format!(
+            "{peer} tried to exchange state with a member that previously had this node's \
+                 address; no state was sent"
+        )
+    });
+    Move::nothing()
 }
 
 /// Returns whether both digests cover the same user events.

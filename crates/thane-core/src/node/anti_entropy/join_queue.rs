@@ -31,7 +31,7 @@ impl Node {
         let may_mix = !self.layers.is_empty()
             && self.cx.config.cell.is_none()
             && self.cx.log.own.is_none()
-            && self.raft_log().is_none();
+            && self.anti_entropy.raft_log(&self.cx, &self.layers).is_none();
         let queue = &mut self.anti_entropy.join_queue;
         // A stream connects a second time if it falls back to another transport.
         if !may_mix || queue.current.is_some_and(|(current, _)| current == id) {

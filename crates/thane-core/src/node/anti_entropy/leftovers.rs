@@ -10,8 +10,11 @@ use thane_wire::stream::PushPull;
 
 use super::raft_log::LogTrailer;
 use crate::api::delegate::Veto;
+use crate::context::Context;
+use crate::layer::registry::Layers;
 use crate::layer::{Layer, RaftLog};
-use crate::node::Node;
+
+use crate::node::anti_entropy::{AntiEntropy, raft_log};
 
 /// Where a member's data comes from.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,59 +49,70 @@ impl DataOrigin {
     }
 }
 
-impl Node {
-    pub(super) fn data_origin(&self) -> DataOrigin {
-        let log = self.layers.raft_log();
-        let restore = self.layers.iter().find_map(Layer::latest_restore);
+impl AntiEntropy {
+    pub(super) fn data_origin(&self, cx: &Context, layers: &Layers) -> DataOrigin {
+        let log = layers.raft_log();
+        let restore = layers.iter().find_map(Layer::latest_restore);
         DataOrigin {
             log: log.as_ref().map_or(0, |log| log.id),
             restore: restore.unwrap_or(0),
-            has_quorum: log.is_some_and(|log| self.has_quorum(&log)),
-            has_user_data: self.layers.iter().any(Layer::has_user_data),
-            was_refused: self.anti_entropy.was_refused,
+            has_quorum: log.is_some_and(|log| raft_log::has_quorum(cx, &log)),
+            has_user_data: layers.iter().any(Layer::has_user_data),
+            was_refused: self.was_refused,
         }
     }
 
     /// Returns whether this node must ignore everything but full exchanges. If it has the name and
     /// address of a member, the cluster that has refused it still sends it gossip. The refusal ends
     /// once most voters of the restored cluster are alive.
-    pub(in crate::node) fn is_refused_leftover(&mut self) -> bool {
-        if self.anti_entropy.was_refused && self.data_origin().has_quorum {
-            self.anti_entropy.was_refused = false;
+    pub(in crate::node) fn is_refused_leftover(
+        &mut self,
+        cx: &mut Context,
+        layers: &Layers,
+    ) -> bool {
+        if self.was_refused && self.data_origin(cx, layers).has_quorum {
+            self.was_refused = false;
         }
-        self.anti_entropy.was_refused
+        self.was_refused
     }
 
     /// Returns whether a refused peer needs this node's state to find out why.
-    pub(in crate::node) fn needs_own_verdict(&self, remote: &PushPull) -> bool {
+    pub(in crate::node) fn needs_own_verdict(
+        &self,
+        cx: &Context,
+        layers: &Layers,
+        remote: &PushPull,
+    ) -> bool {
         let theirs = LogTrailer::of(remote);
         let has_other_log = theirs
             .sender
-            .zip(self.cx.log.own.as_ref())
+            .zip(cx.log.own.as_ref())
             .is_some_and(|((peer, _), own)| peer.log.id != own.id);
-        has_other_log || theirs.data_origin.endangers(self.data_origin())
+        has_other_log || theirs.data_origin.endangers(self.data_origin(cx, layers))
     }
 
     pub(super) fn admit_data_origin(
         &mut self,
+        cx: &mut Context,
+        layers: &Layers,
         theirs: DataOrigin,
         remote: &PushPull,
     ) -> Result<(), Veto> {
-        let ours = self.data_origin();
+        let ours = self.data_origin(cx, layers);
         let name = if ours.endangers(theirs) {
-            self.anti_entropy.was_refused |= theirs.has_quorum;
-            self.cx.config.name.as_str()
+            self.was_refused |= theirs.has_quorum;
+            cx.config.name.as_str()
         } else if theirs.endangers(ours) {
             let mut records = remote.nodes().flatten();
             let live = records.find(|record| record.state == NodeStateKind::Alive);
             live.map_or("the peer", |record| record.name)
         } else {
             if theirs.has_quorum {
-                self.anti_entropy.was_refused = false;
+                self.was_refused = false;
             }
             return Ok(());
         };
-        self.cx.counters.merges_refused += 1;
+        cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
             "{name} has data from a restore in another cluster, which could replace topics and keys \
              on the other side. If that restore was a drill, or its clock was ahead, \

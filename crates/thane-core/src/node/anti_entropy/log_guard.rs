@@ -20,8 +20,12 @@ use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
 use crate::cluster_log::{ClusterLog, Encounter, LogCommand, LogId, LogRefusal, Succession};
+use crate::context::Context;
 use crate::context::log::{Introduction, LogMessage};
 use crate::context::packets::Receiver;
+use crate::layer::registry::Layers;
+use crate::node::anti_entropy::{AntiEntropy, digests, raft_log};
+use crate::node::serf::seeds;
 
 use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
@@ -118,19 +122,8 @@ impl Node {
         for id in peers {
             let to = self.cx.table[id].reached_at();
             if self.cx.checks_logs(to, Receiver::Member(id)) {
-                self.introduce(to, Receiver::Member(id));
+                introduce(&mut self.cx, to, Receiver::Member(id));
             }
-        }
-    }
-
-    fn introduce(&mut self, to: SocketAddr, receiver: Receiver<'_>) {
-        if let Some(own) = self.cx.introduction() {
-            self.cx.send(
-                to,
-                receiver,
-                Checksum::Omit,
-                &[LogMessage::Full(own).framed()],
-            );
         }
     }
 
@@ -142,31 +135,19 @@ impl Node {
         );
     }
 
-    pub(in crate::node) fn withhold_if_disputed(&mut self, remote: &PushPull) {
-        let is_held = || {
-            remote
-                .nodes()
-                .flatten()
-                .any(|record| FailureDetector::holder_in(&self.cx, &record).is_some())
-        };
-        self.cx.log.withholds_data |= self.detector.name_is_disputed() && is_held();
-    }
-
     /// A peer that has just restarted cannot tell a copy that its original is running, so a node that
     /// has moved checks its former address itself.
     pub(in crate::node) fn check_former_address(&mut self, peer: SocketAddr, remote: &PushPull) {
         if let Some(former) = self.arrival.former_addr()
             && self.cx.log.own.is_some()
             && remote.header.nodes == 1
-            && self.knew_member_at(peer)
+            && self.rejoin.knew_member_at(peer)
             && !self.detector.has_taken_name()
         {
             let holder = Holder::new(former, self.detector.own_incarnation, None);
             self.cx.log.withholds_data |= self.detector.name_is_held(&mut self.cx, holder);
         }
     }
-
-    // ---- data ----
 
     pub(in crate::node) fn is_from_other_log(
         &mut self,
@@ -208,12 +189,12 @@ impl Node {
             (Ok(LogMessage::Stamp { id, .. }), Some(LogMessage::Stamp { id: own, .. }))
                 if id == own =>
             {
-                self.introduce(from, Receiver::Sender);
+                introduce(&mut self.cx, from, Receiver::Sender);
                 return true;
             }
             (Ok(LogMessage::Stamp { .. }), _) => (from, None),
             (Ok(LogMessage::Full(peer)), _) => {
-                (self.address_of(&peer).unwrap_or(from), Some(peer.log))
+                (address_of(&self.cx, &peer).unwrap_or(from), Some(peer.log))
             }
             (Err(_), _) => return false,
         };
@@ -225,58 +206,17 @@ impl Node {
                 self.cx.log.refusals.remove(&addr);
             }
             (Some(_), _) => {
-                self.meet(addr);
+                meet(&mut self.cx, addr);
                 return false;
             }
             // This node may have taken over the address of one of the sender's members.
-            (None, _) if !self.is_member_at(addr) => {
-                return !self.cx.detector_has_peers() && !self.avoids_strangers();
+            (None, _) if !seeds::is_member_at(&self.cx, addr) => {
+                return !self.cx.detector_has_peers() && !self.arrival.avoids_strangers(&self.cx);
             }
-            (None, Some(theirs)) if self.fits_voters(&theirs) => self.update_log(theirs),
-            (None, _) => self.meet(addr),
+            (None, Some(theirs)) if fits_voters(&self.layers, &theirs) => self.update_log(theirs),
+            (None, _) => meet(&mut self.cx, addr),
         }
         true
-    }
-
-    /// Whether the list of voters that this node has, if any, belongs to this log.
-    fn fits_voters(&self, log: &ClusterLog) -> bool {
-        let listed = LogId::of_raft(self.layers.raft_log().map_or(0, |log| log.id));
-        listed == LogId::UNKNOWN
-            || (listed.origin, listed.recoveries) == (log.birth, log.id.recoveries)
-    }
-
-    fn address_of(&self, peer: &Introduction) -> Option<SocketAddr> {
-        let announced = self
-            .cx
-            .sender()
-            .map(|sender| sender.addr)
-            .or_else(|| peer.addr.parse().ok())?;
-        Some(self.cx.address_of(&peer.name, announced))
-    }
-
-    /// Rejects the announcement of a refused peer, which a Serf member may have forwarded. The
-    /// machine may have been reinstalled since, so this node checks again.
-    pub(in crate::node) fn refuses_for_log(&mut self, alive: &Alive<'_>) -> bool {
-        if self.cx.log.refusals.is_empty() {
-            return false;
-        }
-        let addr = Candidate::announced(alive, self.cx.config.bind_port).map(|it| it.addr);
-        let Some(addr) = addr.filter(|addr| self.cx.log.refusals.contains_key(addr)) else {
-            return false;
-        };
-        if self.cx.may_meet(addr) {
-            self.rejoin_without_digest(&alive.node.into(), addr);
-        }
-        true
-    }
-
-    // ---- meetings ----
-
-    fn meet(&mut self, addr: SocketAddr) {
-        if self.cx.config.abilities.has(Capabilities::CHECKS_LOGS) && self.cx.may_meet(addr) {
-            self.cx
-                .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
-        }
     }
 
     pub(in crate::node) fn rival_inspected(&mut self, addr: SocketAddr, remote: &PushPull) {
@@ -286,14 +226,6 @@ impl Node {
         {
             self.refuse(&own, (&peer, &voters), addr);
         }
-    }
-
-    pub(super) fn known_voters(&self) -> Vec<String> {
-        self.layers
-            .raft_log()
-            .or_else(|| self.raft_log())
-            .map(|log| log.voters)
-            .unwrap_or_default()
     }
 
     /// Decides whether to merge a peer's state. `dialed` is its address, if this node has called it.
@@ -313,9 +245,7 @@ impl Node {
         else {
             return self.admit_without_id(remote, trailer, dialed, is_trusted);
         };
-        let addr = self
-            .address_of(peer)
-            .filter(|_| !self.cx.is_from_another(&peer.name));
+        let addr = address_of(&self.cx, peer).filter(|_| !self.cx.is_from_another(&peer.name));
         let addr = addr.ok_or_else(|| Veto::new("the peer's name or address is invalid"))?;
         if own.id == peer.log.id {
             own.merge(&peer.log);
@@ -336,16 +266,15 @@ impl Node {
                 return Ok(());
             }
             Some(_) => {
-                let voter = self
-                    .live_in(remote)
-                    .find(|it| voters.iter().any(|name| name == it.name));
+                let voter =
+                    live_in(&self.cx, remote).find(|it| voters.iter().any(|name| name == it.name));
                 if let Some(addr) = voter.map(|it| it.addr).filter(|addr| Some(*addr) != dialed) {
                     self.cx.log.invited = [addr].into();
                     self.cx
                         .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
                 }
                 return Err(Veto::new(
-                    "only a voter can confirm that the Raft log was replaced",
+                    "only a voter can confirm that the Raft log was replaced; join a voter instead",
                 ));
             }
             None => {}
@@ -374,11 +303,12 @@ impl Node {
         dialed: Option<SocketAddr>,
         is_trusted: bool,
     ) -> Result<(), Veto> {
-        let has_voter = self.raft_log().is_some();
-        self.admit_raft_log(remote)?;
+        let has_voter = self.anti_entropy.raft_log(&self.cx, &self.layers).is_some();
+        self.anti_entropy
+            .admit_raft_log(&mut self.cx, &self.layers, remote)?;
         dialed.map(|addr| self.cx.log.refusals.remove(&addr));
         match (trailer.sender, trailer.log.zip(self.cluster_log())) {
-            (Some((peer, _)), _) if is_trusted || self.fits_voters(&peer.log) => {
+            (Some((peer, _)), _) if is_trusted || fits_voters(&self.layers, &peer.log) => {
                 self.update_log(peer.log);
             }
             // An earlier release has rebuilt the cluster.
@@ -395,14 +325,6 @@ impl Node {
         Ok(())
     }
 
-    fn live_in<'a>(&self, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
-        let listed = remote
-            .nodes()
-            .flatten()
-            .filter_map(|record| Candidate::recorded(&record, self.cx.config.bind_port));
-        listed.filter(|it| matches!(it.state, State::Alive | State::Suspect))
-    }
-
     fn encounter(
         &self,
         own: &ClusterLog,
@@ -411,27 +333,26 @@ impl Node {
         dialed: Option<SocketAddr>,
     ) -> Encounter {
         // A machine that both sides list has changed sides, and one of the lists is outdated.
-        let listed: Vec<_> = self.live_in(remote).collect();
+        let listed: Vec<_> = live_in(&self.cx, remote).collect();
         let is_only_ours = |name: &String| {
-            let entry = self
-                .live_entry(name)
-                .filter(|_| !self.cx.is_unreachable(name));
+            let entry =
+                raft_log::live_entry(&self.cx, name).filter(|_| !self.cx.is_unreachable(name));
             *name == self.cx.config.name
                 || entry.is_some_and(|entry| !listed.iter().any(|it| it.addr == entry.addr()))
         };
-        let our_voters = self.known_voters();
+        let our_voters = self.anti_entropy.known_voters(&self.cx, &self.layers);
         let our_votes = our_voters.iter().filter(|name| is_only_ours(name)).count();
         let their_votes = listed
             .iter()
             .filter(|it| {
-                their_voters.iter().any(|name| name == it.name) && !self.is_member_at(it.addr)
+                their_voters.iter().any(|name| name == it.name)
+                    && !seeds::is_member_at(&self.cx, it.addr)
             })
             .count();
         let trailer = LogTrailer::of(remote);
         let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
-        let is_member = self
-            .live_entry(&peer.name)
-            .is_some_and(|entry| Some(entry.reached_at()) == self.address_of(peer));
+        let is_member = raft_log::live_entry(&self.cx, &peer.name)
+            .is_some_and(|entry| Some(entry.reached_at()) == address_of(&self.cx, peer));
         let is_voter = their_voters.contains(&peer.name);
         // A sole voter always has a quorum, until its settings name the other side's voters instead.
         let own_name = &self.cx.config.name;
@@ -444,9 +365,12 @@ impl Node {
         let is_intact = has_quorum && our_votes == our_voters.len() && !peer.log.lists(own.id);
         Encounter {
             has_original: if peer.log.recovered_voter.is_empty() {
-                self.raft_log()
+                self.anti_entropy
+                    .raft_log(&self.cx, &self.layers)
                     .zip(trailer.log)
-                    .is_some_and(|(ours, theirs)| self.are_rivals(&ours, &theirs, remote))
+                    .is_some_and(|(ours, theirs)| {
+                        raft_log::are_rivals(&self.cx, &ours, &theirs, remote)
+                    })
             } else {
                 is_intact || is_only_ours(&peer.log.recovered_voter)
             },
@@ -454,13 +378,17 @@ impl Node {
                 || dialed.is_some_and(|addr| {
                     !has_seeds
                         || self.cx.log.invited.contains(&addr)
-                        || self.resolved_seeds().any(|seed| seed == addr)
+                        || self.seeds.resolved().any(|seed| seed == addr)
                 }),
             has_quorum,
             is_recovered_voter: trailer.data_origin.has_quorum
                 && peer.name == peer.log.recovered_voter,
             may_have_missed_restore: our_votes == 0
-                && trailer.data_origin.restore > self.data_origin().restore,
+                && trailer.data_origin.restore
+                    > self
+                        .anti_entropy
+                        .data_origin(&self.cx, &self.layers)
+                        .restore,
             is_expected: if is_member && peer.log.lists(own.id) {
                 true
             } else if our_voters == their_voters {
@@ -500,14 +428,22 @@ impl Node {
         addr: SocketAddr,
     ) -> Veto {
         let name = &peer.name;
-        let is_awaited = own.lists(peer.log.id) && self.data_origin().has_quorum;
+        let is_awaited = own.lists(peer.log.id)
+            && self
+                .anti_entropy
+                .data_origin(&self.cx, &self.layers)
+                .has_quorum;
         let remedy = if is_awaited {
             format!(
                 "If this cluster is that log's successor and not a drill, stop the old voters \
                  (or give a sole voter this cluster's -voters), and run 'thane join {}' on {name}",
                 self.cx.own_addr()
             )
-        } else if !self.data_origin().has_quorum {
+        } else if !self
+            .anti_entropy
+            .data_origin(&self.cx, &self.layers)
+            .has_quorum
+        {
             format!(
                 "This side has no quorum. If it is left over from a drill or a copy, move its data \
                  directory aside. If its voters are gone permanently, run 'thane voters adopt {}' on {name}",
@@ -529,7 +465,9 @@ impl Node {
         let reason = format!(
             "{TWO_CLUSTERS}, each with its own voters ({}; {}): {name} has Raft log {}, and {} has {}. {remedy}",
             voters.join(", "),
-            self.known_voters().join(", "),
+            self.anti_entropy
+                .known_voters(&self.cx, &self.layers,)
+                .join(", "),
             peer.log.id,
             self.cx.config.name,
             own.id,
@@ -554,4 +492,83 @@ impl Node {
         }
         Veto::new(reason)
     }
+}
+
+impl AntiEntropy {
+    pub(super) fn known_voters(&self, cx: &Context, layers: &Layers) -> Vec<String> {
+        layers
+            .raft_log()
+            .or_else(|| self.raft_log(cx, layers))
+            .map(|log| log.voters)
+            .unwrap_or_default()
+    }
+}
+
+fn introduce(cx: &mut Context, to: SocketAddr, receiver: Receiver<'_>) {
+    if let Some(own) = cx.introduction() {
+        cx.send(
+            to,
+            receiver,
+            Checksum::Omit,
+            &[LogMessage::Full(own).framed()],
+        );
+    }
+}
+
+pub(in crate::node) fn withhold_if_disputed(
+    cx: &mut Context,
+    detector: &mut FailureDetector,
+    remote: &PushPull,
+) {
+    let is_held = || {
+        remote
+            .nodes()
+            .flatten()
+            .any(|record| FailureDetector::holder_in(cx, &record).is_some())
+    };
+    cx.log.withholds_data |= detector.name_is_disputed() && is_held();
+}
+
+/// Whether the list of voters that this node has, if any, belongs to this log.
+fn fits_voters(layers: &Layers, log: &ClusterLog) -> bool {
+    let listed = LogId::of_raft(layers.raft_log().map_or(0, |log| log.id));
+    listed == LogId::UNKNOWN || (listed.origin, listed.recoveries) == (log.birth, log.id.recoveries)
+}
+
+fn address_of(cx: &Context, peer: &Introduction) -> Option<SocketAddr> {
+    let announced = cx
+        .sender()
+        .map(|sender| sender.addr)
+        .or_else(|| peer.addr.parse().ok())?;
+    Some(cx.address_of(&peer.name, announced))
+}
+
+/// Rejects the announcement of a refused peer, which a Serf member may have forwarded. The
+/// machine may have been reinstalled since, so this node checks again.
+pub(in crate::node) fn refuses_announcement(cx: &mut Context, alive: &Alive<'_>) -> bool {
+    if cx.log.refusals.is_empty() {
+        return false;
+    }
+    let addr = Candidate::announced(alive, cx.config.bind_port).map(|it| it.addr);
+    let Some(addr) = addr.filter(|addr| cx.log.refusals.contains_key(addr)) else {
+        return false;
+    };
+    if cx.may_meet(addr) {
+        digests::rejoin_without_digest(cx, &alive.node.into(), addr);
+    }
+    true
+}
+
+fn meet(cx: &mut Context, addr: SocketAddr) {
+    if cx.config.abilities.has(Capabilities::CHECKS_LOGS) && cx.may_meet(addr) {
+        cx.dial(addr, Receiver::Anyone, cx.join_purpose(None));
+    }
+}
+
+fn live_in<'a>(cx: &Context, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
+    let listed = remote
+        .nodes()
+        .flatten()
+        .filter_map(|record| Candidate::recorded(&record, cx.config.bind_port));
+    listed.filter(|it| matches!(it.state, State::Alive | State::Suspect))
 }

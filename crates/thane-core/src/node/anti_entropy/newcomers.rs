@@ -24,8 +24,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::api::member::State;
+use crate::context::Context;
 use crate::membership::capabilities::Capabilities;
 use crate::node::Node;
+use crate::node::anti_entropy::AntiEntropy;
 use crate::timers::Timer;
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
@@ -75,7 +77,7 @@ impl Node {
             return;
         }
         self.cx.note_newcomer(in_exchange);
-        self.exchange_soon_in_crowd();
+        self.anti_entropy.exchange_soon_in_crowd(&mut self.cx);
         if in_exchange {
             self.anti_entropy.newcomers.brought += 1;
             return;
@@ -92,7 +94,7 @@ impl Node {
         self.anti_entropy.newcomers.heard = 0;
         if was_catching_up && self.cx.table.known() > SMALL {
             self.cx.presume_crowd();
-            self.exchange_soon_in_crowd();
+            self.anti_entropy.exchange_soon_in_crowd(&mut self.cx);
         }
         let has_brought = std::mem::take(&mut self.anti_entropy.newcomers.brought) > 0;
         if has_brought || was_catching_up && self.next_comparison_peer().is_some() {
@@ -126,33 +128,8 @@ impl Node {
             return;
         }
         self.anti_entropy.newcomers.used += 1;
-        self.schedule_extra(self.base_gap() / quick);
-    }
-
-    /// These exchanges do not count against [`EXTRA_MAX`], since only new members prolong a crowd.
-    fn exchange_soon_in_crowd(&mut self) {
-        if self.cx.is_in_crowd() && !self.anti_entropy.newcomers.due {
-            self.schedule_extra(self.base_gap() / QUICK_IN_CROWD);
-        }
-    }
-
-    fn base_gap(&self) -> Duration {
-        let members = u32::try_from(self.cx.table.known()).unwrap_or(u32::MAX);
-        (self.cx.config.push_pull_interval / PART).max(EACH * members)
-    }
-
-    fn schedule_extra(&mut self, gap: Duration) {
-        self.anti_entropy.newcomers.due = true;
-        // Add jitter, so that nodes do not all exchange at the same moment.
-        let wait = gap.mul_f64(1.0 + self.cx.rng.unit());
-        self.cx.timers.set(self.cx.now + wait, Timer::ExtraPushPull);
-    }
-
-    /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy
-    /// network.
-    pub(in crate::node) fn pause_after_exchange(&mut self, took: Duration) {
-        self.anti_entropy.newcomers.paused_until =
-            self.cx.now + took.min(self.base_gap()) * BACKOFF;
+        let gap = base_gap(&self.cx) / quick;
+        self.anti_entropy.schedule_extra(&mut self.cx, gap);
     }
 
     pub(in crate::node) fn extra_push_pull(&mut self) {
@@ -163,7 +140,8 @@ impl Node {
         if !is_paused && !self.cx.push_pull_must_wait() {
             self.cx.note_extra_exchange();
             // Assume the longest pause until the exchange is over.
-            self.pause_after_exchange(Duration::MAX);
+            self.anti_entropy
+                .pause_after_exchange(&mut self.cx, Duration::MAX);
             self.cx.counters.extra_push_pulls += 1;
             match self.next_comparison_peer() {
                 Some(id) => {
@@ -173,7 +151,7 @@ impl Node {
                 None => self.push_pull_with_random_peer(),
             }
         }
-        self.exchange_soon_in_crowd();
+        self.anti_entropy.exchange_soon_in_crowd(&mut self.cx);
     }
 
     /// Retries a failed extra exchange with a different member. A new member does not yet know
@@ -189,9 +167,36 @@ impl Node {
             self.exchange_soon();
         }
     }
+}
+
+impl AntiEntropy {
+    /// These exchanges do not count against [`EXTRA_MAX`], since only new members prolong a crowd.
+    fn exchange_soon_in_crowd(&mut self, cx: &mut Context) {
+        if cx.is_in_crowd() && !self.newcomers.due {
+            self.schedule_extra(cx, base_gap(cx) / QUICK_IN_CROWD);
+        }
+    }
+
+    fn schedule_extra(&mut self, cx: &mut Context, gap: Duration) {
+        self.newcomers.due = true;
+        // Add jitter, so that nodes do not all exchange at the same moment.
+        let wait = gap.mul_f64(1.0 + cx.rng.unit());
+        cx.timers.set(cx.now + wait, Timer::ExtraPushPull);
+    }
+
+    /// Delays the next exchange in a crowd. A slow exchange indicates busy machines or a busy
+    /// network.
+    pub(in crate::node) fn pause_after_exchange(&mut self, cx: &mut Context, took: Duration) {
+        self.newcomers.paused_until = cx.now + took.min(base_gap(cx)) * BACKOFF;
+    }
 
     /// Resets the budget of extra exchanges when a scheduled exchange is due.
     pub(in crate::node) fn allow_extra_push_pulls(&mut self) {
-        self.anti_entropy.newcomers.used = 0;
+        self.newcomers.used = 0;
     }
+}
+
+fn base_gap(cx: &Context) -> Duration {
+    let members = u32::try_from(cx.table.known()).unwrap_or(u32::MAX);
+    (cx.config.push_pull_interval / PART).max(EACH * members)
 }

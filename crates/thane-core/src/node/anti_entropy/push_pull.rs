@@ -19,6 +19,7 @@ use crate::api::event::{Cause, Path};
 use crate::api::member::{State, Status};
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId};
+use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::{Purpose, Stream};
 use crate::gossip::nonces::Sealed;
@@ -26,6 +27,7 @@ use crate::membership::entry::Entry;
 use crate::membership::identity::Identity;
 use crate::membership::shared_state::{Form, Listed, SharedMessage};
 use crate::node::Node;
+use crate::node::anti_entropy::log_guard;
 use crate::node::anti_entropy::own_member_list::SHARED_MEMBERS_MIN;
 use crate::node::detector::FailureDetector;
 use crate::timers::Timer;
@@ -43,9 +45,9 @@ impl Node {
             self.cx.now + self.cx.config.push_pull_interval * scale,
             Timer::PushPullTick,
         );
-        self.allow_extra_push_pulls();
+        self.anti_entropy.allow_extra_push_pulls();
         if !self.cx.push_pull_must_wait()
-            && let Some(id) = self.choose_partner()
+            && let Some(id) = choose_partner(&mut self.cx)
             && !self.begin_spot_check(id)
         {
             self.exchange_state_with(id);
@@ -53,17 +55,9 @@ impl Node {
     }
 
     pub(in crate::node) fn push_pull_with_random_peer(&mut self) {
-        if let Some(id) = self.choose_partner() {
+        if let Some(id) = choose_partner(&mut self.cx) {
             self.exchange_state_with(id);
         }
-    }
-
-    fn choose_partner(&mut self) -> Option<MemberId> {
-        let own = self.cx.own;
-        self.cx
-            .choose_near(1, |id, entry| id != own && entry.state == State::Alive)
-            .first()
-            .copied()
     }
 
     pub(in crate::node) fn exchange_state_with(&mut self, id: MemberId) {
@@ -72,8 +66,6 @@ impl Node {
         let purpose = self.cx.exchange_with(id, may_compare);
         self.cx.dial(to, Receiver::Member(id), purpose);
     }
-
-    // ---- encoding ----
 
     /// Returns a push/pull message with the full state, framed for the stream and encrypted if
     /// required.
@@ -88,7 +80,10 @@ impl Node {
 
     /// Returns a push/pull message with the full state.
     pub(in crate::node) fn whole_state(&self, join: bool) -> Vec<u8> {
-        self.state_with(join, &self.raft_log_trailer())
+        self.state_with(
+            join,
+            &self.anti_entropy.raft_log_trailer(&self.cx, &self.layers),
+        )
     }
 
     pub(in crate::node) fn state_with(&self, join: bool, trailer: &[u8]) -> Vec<u8> {
@@ -116,7 +111,7 @@ impl Node {
         {
             return None;
         }
-        let trailer = self.raft_log_trailer();
+        let trailer = self.anti_entropy.raft_log_trailer(&self.cx, &self.layers);
         let form = Form {
             role,
             join,
@@ -142,28 +137,6 @@ impl Node {
         let bytes = Bytes::from(self.cx.codec.seal_stream(role, &message, [0; 12]));
         interner.states(|states| states.add(member_list, form, bytes.clone()));
         Some(bytes)
-    }
-
-    /// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.
-    pub(in crate::node) fn shared_message(
-        &self,
-        role: Role,
-        bytes: &[u8],
-    ) -> Option<Arc<SharedMessage>> {
-        let message = self
-            .cx
-            .config
-            .interner
-            .as_ref()?
-            .states(|states| states.find(bytes))?;
-        let form = &message.form;
-        let config = self.cx.codec.config();
-        let is_readable = form.role != role
-            && form.label == config.label
-            && !config.skip_inbound_label_check
-            && config.keyring.is_empty()
-            && self.cx.identities.is_none();
-        is_readable.then_some(message)
     }
 
     /// Reduces a shared state exchange to the records that differ from this node's. Merging them
@@ -275,8 +248,6 @@ impl Node {
         bytes
     }
 
-    // ---- merging ----
-
     /// Merges a peer's state. `part_of` is the command that started the exchange, if any.
     ///
     /// Differs from Serf, which accepts or rejects an exchange as a whole: here, a member with
@@ -291,7 +262,7 @@ impl Node {
         let own_name = self.cx.own_name();
         // Check this before merging, since afterward every member is known.
         let is_history = self.declines_history_of(remote, part_of);
-        self.detector.catching_up = self.is_new_only_locally();
+        self.detector.catching_up = is_new_only_locally(&self.cx);
         if self.detector.catching_up {
             self.cx.table.expect(remote.header.nodes);
         }
@@ -305,7 +276,7 @@ impl Node {
         {
             match record {
                 Ok(record)
-                    if record.state == NodeStateKind::Alive && !self.record_fits(&record) =>
+                    if record.state == NodeStateKind::Alive && !record_fits(&self.cx, &record) =>
                 {
                     misfit = Some(self.cx.table.intern(record.name));
                 }
@@ -346,24 +317,10 @@ impl Node {
             self.arrival.listed();
             if was_alone {
                 self.check_former_address(peer, remote);
-                self.withhold_if_disputed(remote);
+                log_guard::withhold_if_disputed(&mut self.cx, &mut self.detector, remote);
             }
         }
         Ok(())
-    }
-
-    /// Returns whether a peer's state is new only to this node. That is the case if this node knows
-    /// no other member, and no other peer has received or is about to receive this node's state.
-    /// Every member that could learn from the peer's state is then already in the peer's cluster,
-    /// where each member announces itself.
-    ///
-    /// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to
-    /// members that already know them.
-    fn is_new_only_locally(&self) -> bool {
-        let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
-        !self.cx.has_cluster
-            && self.cx.table.len() == 1
-            && !self.cx.streams.values().any(exchanging)
     }
 
     /// Decides whether to merge with a peer's cluster. The application is asked only for exchanges
@@ -375,23 +332,8 @@ impl Node {
         join: bool,
         dialed: Option<SocketAddr>,
     ) -> Result<(), Veto> {
-        self.ask_delegate(remote, join)?;
+        ask_delegate(&mut self.cx, remote, join)?;
         self.admit_log(remote, dialed)
-    }
-
-    fn ask_delegate(&mut self, remote: &PushPull, join: bool) -> Result<(), Veto> {
-        let Some(delegate) = self.cx.config.delegate.as_ref().filter(|_| join) else {
-            return Ok(());
-        };
-        let port = self.cx.config.bind_port;
-        // Records that cannot be read are dropped later, with a notice.
-        let records = remote.nodes().filter_map(Result::ok);
-        let candidates: Vec<_> = records
-            .filter_map(|record| Candidate::recorded(&record, port))
-            .collect();
-        let verdict = delegate.admit_merge(&candidates);
-        self.cx.counters.merges_refused += u64::from(verdict.is_err());
-        verdict
     }
 
     /// Returns whether the exchange comes from another cluster and is meant for the previous owner
@@ -435,10 +377,6 @@ impl Node {
                 )
             });
         true
-    }
-
-    fn record_fits(&self, record: &NodeState<'_>) -> bool {
-        record.versions.len() < 6 || self.cx.versions_fit(record.versions)
     }
 
     /// Applies a peer's record of a member as if it were a gossip message. A member that the peer
@@ -535,7 +473,7 @@ impl Node {
                 self.serf.user_events.receive(&mut self.cx, &event);
             }
         }
-        self.caught_up();
+        self.rejoin.caught_up(&mut self.cx);
     }
 
     /// Advances the Lamport clocks past the peer's. Returns false if one of them is implausibly far
@@ -583,6 +521,65 @@ impl Node {
             }
         }
     }
+}
+
+fn choose_partner(cx: &mut Context) -> Option<MemberId> {
+    let own = cx.own;
+    cx.choose_near(1, |id, entry| id != own && entry.state == State::Alive)
+        .first()
+        .copied()
+}
+
+/// Returns the shared state exchange whose buffer `bytes` points to, if this node can read it.
+pub(in crate::node) fn shared_message(
+    cx: &Context,
+    role: Role,
+    bytes: &[u8],
+) -> Option<Arc<SharedMessage>> {
+    let message = cx
+        .config
+        .interner
+        .as_ref()?
+        .states(|states| states.find(bytes))?;
+    let form = &message.form;
+    let config = cx.codec.config();
+    let is_readable = form.role != role
+        && form.label == config.label
+        && !config.skip_inbound_label_check
+        && config.keyring.is_empty()
+        && cx.identities.is_none();
+    is_readable.then_some(message)
+}
+
+/// Returns whether a peer's state is new only to this node. That is the case if this node knows
+/// no other member, and no other peer has received or is about to receive this node's state.
+/// Every member that could learn from the peer's state is then already in the peer's cluster,
+/// where each member announces itself.
+///
+/// Differs from Serf: there, a member that joins a cluster of n members gossips all n again, to
+/// members that already know them.
+fn is_new_only_locally(cx: &Context) -> bool {
+    let exchanging = |stream: &Stream| !matches!(stream.purpose, Purpose::Ping { .. });
+    !cx.has_cluster && cx.table.len() == 1 && !cx.streams.values().any(exchanging)
+}
+
+fn ask_delegate(cx: &mut Context, remote: &PushPull, join: bool) -> Result<(), Veto> {
+    let Some(delegate) = cx.config.delegate.as_ref().filter(|_| join) else {
+        return Ok(());
+    };
+    let port = cx.config.bind_port;
+    // Records that cannot be read are dropped later, with a notice.
+    let records = remote.nodes().filter_map(Result::ok);
+    let candidates: Vec<_> = records
+        .filter_map(|record| Candidate::recorded(&record, port))
+        .collect();
+    let verdict = delegate.admit_merge(&candidates);
+    cx.counters.merges_refused += u64::from(verdict.is_err());
+    verdict
+}
+
+fn record_fits(cx: &Context, record: &NodeState<'_>) -> bool {
+    record.versions.len() < 6 || cx.versions_fit(record.versions)
 }
 
 /// Appends the record of one member, unless the detector does not remember it.

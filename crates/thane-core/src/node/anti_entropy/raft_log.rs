@@ -11,10 +11,13 @@ use thane_wire::stream::PushPull;
 use super::leftovers::DataOrigin;
 use super::trailer::{self, Trailer};
 use crate::api::delegate::Veto;
+use crate::context::Context;
 use crate::context::log::Introduction;
 use crate::layer::RaftLog;
+use crate::layer::registry::Layers;
 use crate::membership::entry::Entry;
-use crate::node::Node;
+
+use crate::node::anti_entropy::AntiEntropy;
 
 /// What a full state exchange says about the sender's cluster.
 #[derive(Default)]
@@ -38,17 +41,14 @@ impl LogTrailer {
 /// Peers recognize the refusal by these words, because an error on a stream has no code.
 pub(super) const TWO_CLUSTERS: &str = "these are two clusters";
 
-impl Node {
-    /// Counts a refusal that a peer has sent, which tells `thane doctor` that the peer is alive.
-    pub(in crate::node) fn note_remote_error(&mut self, text: &str) {
-        self.cx.counters.merges_refused += u64::from(text.starts_with(TWO_CLUSTERS));
-    }
-
+impl AntiEntropy {
     /// Encodes this cluster's log and latest restore, if it has either.
-    pub(super) fn raft_log_trailer(&self) -> Vec<u8> {
-        let data_origin = self.data_origin();
-        let log = self.raft_log();
-        let sender = self.cx.introduction().map(|own| (own, self.known_voters()));
+    pub(super) fn raft_log_trailer(&self, cx: &Context, layers: &Layers) -> Vec<u8> {
+        let data_origin = self.data_origin(cx, layers);
+        let log = self.raft_log(cx, layers);
+        let sender = cx
+            .introduction()
+            .map(|own| (own, self.known_voters(cx, layers)));
         if sender.is_none() && log.is_none() && !data_origin.is_known() {
             return Vec::new();
         }
@@ -64,20 +64,25 @@ impl Node {
 
     /// Refuses a peer whose cluster has another log. Otherwise remembers the peer's log, because
     /// the topics that define it arrive only later.
-    pub(super) fn admit_raft_log(&mut self, remote: &PushPull) -> Result<(), Veto> {
+    pub(super) fn admit_raft_log(
+        &mut self,
+        cx: &mut Context,
+        layers: &Layers,
+        remote: &PushPull,
+    ) -> Result<(), Veto> {
         let trailer = LogTrailer::of(remote);
-        self.admit_data_origin(trailer.data_origin, remote)?;
+        self.admit_data_origin(cx, layers, trailer.data_origin, remote)?;
         let Some(theirs) = trailer.log else {
             return Ok(());
         };
         let Some(ours) = self
-            .raft_log()
-            .filter(|ours| self.are_rivals(ours, &theirs, remote))
+            .raft_log(cx, layers)
+            .filter(|ours| are_rivals(cx, ours, &theirs, remote))
         else {
-            self.anti_entropy.heard_log = Some(theirs);
+            self.heard_log = Some(theirs);
             return Ok(());
         };
-        self.cx.counters.merges_refused += 1;
+        cx.counters.merges_refused += 1;
         Err(Veto::new(format!(
             "{TWO_CLUSTERS}, each with its own voters ({}; {}), so merging them would give \
              locks two holders. To combine them, copy the keys of one to the other, stop its \
@@ -87,79 +92,82 @@ impl Node {
         )))
     }
 
-    pub(super) fn are_rivals(&self, ours: &RaftLog, theirs: &RaftLog, remote: &PushPull) -> bool {
-        if ours.id == theirs.id {
-            return false;
-        }
-        // A log gets a new identity if its voters start over or are recovered, and members learn of
-        // that at different times.
-        let mut has_namesake = false;
-        let mut their_live_voters = 0;
-        let is_live = |record: &NodeState<'_>| {
-            matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect)
-        };
-        for record in remote.nodes().flatten().filter(is_live) {
-            their_live_voters += usize::from(theirs.has_voter(record.name));
-            if ours.has_voter(record.name)
-                && let Some(entry) = self.live_entry(record.name)
-            {
-                let ip = ip_from_bytes(record.addr).map(|ip| ip.to_canonical());
-                if Some(entry.addr().ip()) == ip && entry.port == self.cx.port_of(record.port) {
-                    return false;
-                }
-                has_namesake = true;
+    pub(super) fn raft_log(&self, cx: &Context, layers: &Layers) -> Option<RaftLog> {
+        let mut logs = layers.raft_log().into_iter().chain(self.heard_log.clone());
+        logs.find(|log| log.id != 0 && has_live_voter(cx, log))
+    }
+}
+
+/// Counts a refusal that a peer has sent, which tells `thane doctor` that the peer is alive.
+pub(in crate::node) fn note_remote_error(cx: &mut Context, text: &str) {
+    cx.counters.merges_refused += u64::from(text.starts_with(TWO_CLUSTERS));
+}
+
+pub(super) fn are_rivals(
+    cx: &Context,
+    ours: &RaftLog,
+    theirs: &RaftLog,
+    remote: &PushPull,
+) -> bool {
+    if ours.id == theirs.id {
+        return false;
+    }
+    // A log gets a new identity if its voters start over or are recovered, and members learn of
+    // that at different times.
+    let mut has_namesake = false;
+    let mut their_live_voters = 0;
+    let is_live = |record: &NodeState<'_>| {
+        matches!(record.state, NodeStateKind::Alive | NodeStateKind::Suspect)
+    };
+    for record in remote.nodes().flatten().filter(is_live) {
+        their_live_voters += usize::from(theirs.has_voter(record.name));
+        if ours.has_voter(record.name)
+            && let Some(entry) = live_entry(cx, record.name)
+        {
+            let ip = ip_from_bytes(record.addr).map(|ip| ip.to_canonical());
+            if Some(entry.addr().ip()) == ip && entry.port == cx.port_of(record.port) {
+                return false;
             }
+            has_namesake = true;
         }
-        if !RaftLog::have_same_origin(ours.id, theirs.id) {
-            return true;
-        }
-
-        // One log was recovered from the other. That was a drill only if the original still has a
-        // quorum, and the copy has another name or a namesake. Otherwise, those who missed the
-        // recovery must get in.
-        let has_quorum = if ours.id < theirs.id {
-            self.has_quorum(ours)
-        } else {
-            2 * their_live_voters > theirs.voters.len()
-        };
-        has_quorum && (has_namesake || !ours.voters.iter().any(|name| theirs.has_voter(name)))
+    }
+    if !RaftLog::have_same_origin(ours.id, theirs.id) {
+        return true;
     }
 
-    pub(super) fn raft_log(&self) -> Option<RaftLog> {
-        let mut logs = self
-            .layers
-            .raft_log()
-            .into_iter()
-            .chain(self.anti_entropy.heard_log.clone());
-        logs.find(|log| log.id != 0 && self.has_live_voter(log))
-    }
+    // One log was recovered from the other. That was a drill only if the original still has a
+    // quorum, and the copy has another name or a namesake. Otherwise, those who missed the
+    // recovery must get in.
+    let has_quorum = if ours.id < theirs.id {
+        has_quorum(cx, ours)
+    } else {
+        2 * their_live_voters > theirs.voters.len()
+    };
+    has_quorum && (has_namesake || !ours.voters.iter().any(|name| theirs.has_voter(name)))
+}
 
-    /// Returns this cluster's voters if one of them is alive, even if their log has no identity
-    /// yet.
-    pub(in crate::node) fn active_voters(&self) -> Vec<String> {
-        self.layers
-            .raft_log()
-            .filter(|log| self.has_live_voter(log))
-            .map(|log| log.voters)
-            .unwrap_or_default()
-    }
+/// Returns this cluster's voters if one of them is alive, even if their log has no identity
+/// yet.
+pub(in crate::node) fn active_voters(cx: &Context, layers: &Layers) -> Vec<String> {
+    layers
+        .raft_log()
+        .filter(|log| has_live_voter(cx, log))
+        .map(|log| log.voters)
+        .unwrap_or_default()
+}
 
-    pub(super) fn has_quorum(&self, log: &RaftLog) -> bool {
-        let live = log.voters.iter().filter_map(|name| self.live_entry(name));
-        2 * live.count() > log.voters.len()
-    }
+pub(super) fn has_quorum(cx: &Context, log: &RaftLog) -> bool {
+    let live = log.voters.iter().filter_map(|name| live_entry(cx, name));
+    2 * live.count() > log.voters.len()
+}
 
-    fn has_live_voter(&self, log: &RaftLog) -> bool {
-        log.voters
-            .iter()
-            .any(|name| self.live_entry(name).is_some())
-    }
+fn has_live_voter(cx: &Context, log: &RaftLog) -> bool {
+    log.voters.iter().any(|name| live_entry(cx, name).is_some())
+}
 
-    pub(super) fn live_entry(&self, name: &str) -> Option<&Entry> {
-        self.cx
-            .table
-            .find(name)
-            .map(|id| &self.cx.table[id])
-            .filter(|entry| entry.is_live())
-    }
+pub(super) fn live_entry<'a>(cx: &'a Context, name: &str) -> Option<&'a Entry> {
+    cx.table
+        .find(name)
+        .map(|id| &cx.table[id])
+        .filter(|entry| entry.is_live())
 }

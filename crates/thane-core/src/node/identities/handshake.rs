@@ -10,11 +10,14 @@ use thane_wire::wire::{self, Most, wire};
 
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, Output, StreamId};
+use crate::context::Context;
 use crate::context::identities::keys::KeyPair;
 use crate::context::identities::refusals::is_ban;
 use crate::context::identities::transport::{StreamState, Transport};
 use crate::context::identities::{LastRefusal, Peer, Sender};
 use crate::context::streams::{Purpose, Stream};
+use crate::layer::registry::Layers;
+use crate::node::identities::Gatekeeper;
 use crate::node::{Node, StreamFailure};
 use crate::trust::credential::{Admission, TokenRecord};
 use crate::trust::limits::PAGE_RECORDS_MAX;
@@ -35,110 +38,6 @@ wire! {
 }
 
 impl Node {
-    /// Checks a credential against the key that TLS has proven.
-    fn authenticate(&mut self, key: PublicKey, greeting: &Greeting) -> Result<Arc<Peer>, Refusal> {
-        let Some(identities) = &mut self.cx.identities else {
-            return Err(Refusal::Unknown);
-        };
-        let record = Record::decode(&greeting.record).ok();
-        let token = record
-            .as_ref()
-            .and_then(TokenRecord::of)
-            .ok_or(Refusal::Malformed)?;
-        let admission = Admission {
-            key,
-            token: token.id,
-            signature: greeting.signature,
-        };
-        if greeting.label != self.cx.config.label && !self.cx.config.skip_inbound_label_check {
-            return Err(Refusal::OtherLabel);
-        }
-        if !identities.is_admitted(&greeting.name, &admission) {
-            return Err(Refusal::Forged);
-        }
-        let is_new = identities.directory.token(&token.id).is_none();
-        identities.directory.offer(&token)?;
-        let role = identities.directory.role(&greeting.name, &admission);
-        if is_new {
-            self.share_token(&token.id);
-        }
-        let addr = SocketAddr::new(greeting.addr.ip().to_canonical(), greeting.addr.port());
-        Ok(Arc::new(Peer {
-            name: self.cx.table.intern(&greeting.name),
-            admission,
-            role: role?,
-            addr,
-        }))
-    }
-
-    fn report_refusal(&mut self, peer: SocketAddr, hello: Option<&Greeting>, reason: Refusal) {
-        self.cx
-            .count_identity(|counters| &mut counters.peers_refused);
-        if let Some((identities, hello)) = self.cx.identities.as_mut().zip(hello) {
-            identities
-                .refusals
-                .peer_refused(&hello.name, peer, reason, self.cx.now);
-        }
-        self.cx.notice(
-            Level::Warn,
-            Subsystem::Memberlist,
-            "peer_refused",
-            None,
-            || match hello {
-                Some(Greeting { name, .. }) => {
-                    format!("refused {peer}, which claims to be {name:?}: {reason}")
-                }
-                None => format!("refused {peer}: {reason}"),
-            },
-        );
-    }
-
-    /// Records a successful handshake.
-    fn admit(&mut self, id: StreamId, peer: Arc<Peer>, theirs: &Greeting, keeps_keys: bool) {
-        let Some(identities) = &mut self.cx.identities else {
-            return;
-        };
-        let Some(state) = identities.streams.get_mut(&id) else {
-            return;
-        };
-        identities.counters.handshakes += 1;
-        identities.refusals.peer_admitted(&peer.name);
-        if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
-            identities.hints.remove(&peer.addr);
-        }
-        state.peer = Some(peer.clone());
-        state.owes_records = theirs.records != identities.directory.digest();
-        // A member with a new key may repeat the announcement of its previous run, which this node
-        // would mistake for a duplicate.
-        let has_new_key = identities
-            .proofs
-            .get(&peer.name)
-            .is_some_and(|proof| proof.admission != peer.admission);
-        let name = peer.name.clone();
-        if keeps_keys && identities.keys.len() < KEYS_MAX {
-            let seen_at = self
-                .cx
-                .streams
-                .get(&id)
-                .filter(|it| it.purpose != Purpose::Inbound)
-                .map(|it| it.peer);
-            let stream = state.driver_id;
-            identities.keys.add(KeyPair {
-                id: stream,
-                peer,
-                seen_at,
-                since: self.cx.now,
-                is_confirmed: false,
-            });
-            self.cx.outputs.push_back(Output::KeepKeys { stream });
-            if has_new_key {
-                self.greet_soon(name);
-            }
-        }
-    }
-
-    // ---- the acceptor ----
-
     /// Handles the hello of an inbound stream.
     pub(crate) fn secure_stream_accepted(
         &mut self,
@@ -154,17 +53,18 @@ impl Node {
             .streams
             .insert(id, StreamState::new(id, Transport::Secure, None));
         let Ok(Hello::Greeting(greeting)) = Hello::decode(hello) else {
-            self.refuse_dialer(id, None, Refusal::Malformed);
+            refuse_dialer(&mut self.cx, id, None, Refusal::Malformed);
             return Some(id);
         };
-        match self.authenticate(key, &greeting) {
+        match authenticate(&mut self.cx, &mut self.layers, key, &greeting) {
             Ok(peer) => {
                 let entry = self.cx.table.find(&peer.name).map(|id| &self.cx.table[id]);
                 let is_member =
                     entry.is_some_and(|entry| entry.is_live() && entry.addr() == peer.addr);
                 let keeps_keys = greeting.keeps_keys
                     || is_member && self.cx.keys_for(&peer.name, peer.addr).is_none();
-                self.admit(id, peer, &greeting, keeps_keys);
+                self.gatekeeper
+                    .admit(&mut self.cx, id, peer, &greeting, keeps_keys);
                 let hello = self.cx.identities.as_ref()?.hello(
                     self.cx.own_addr(),
                     &self.cx.config.label,
@@ -172,26 +72,9 @@ impl Node {
                 );
                 self.cx.write_sealed(id, hello);
             }
-            Err(reason) => self.refuse_dialer(id, Some(&greeting), reason),
+            Err(reason) => refuse_dialer(&mut self.cx, id, Some(&greeting), reason),
         }
         Some(id)
-    }
-
-    fn refuse_dialer(&mut self, id: StreamId, hello: Option<&Greeting>, reason: Refusal) {
-        let Some(stream) = self.cx.take_stream(id) else {
-            return;
-        };
-        self.report_refusal(stream.peer, hello, reason);
-        self.cx.write_sealed(id, Hello::Refused(reason).frame());
-        // Only a credential of this operator gets as far as a ban. Its holder must also learn who
-        // else is banned.
-        if let Some(identities) = self.cx.identities.as_ref().filter(|_| is_ban(reason)) {
-            self.send_pages(
-                id,
-                &identities.directory.bans().cloned().collect::<Vec<_>>(),
-            );
-        }
-        self.cx.close(id);
     }
 
     /// Reports an inbound handshake that broke off before the hello.
@@ -208,8 +91,6 @@ impl Node {
         );
     }
 
-    // ---- the dialer ----
-
     /// Handles the hello of an outbound stream.
     pub(crate) fn secure_stream_connected(
         &mut self,
@@ -217,15 +98,16 @@ impl Node {
         key: PublicKey,
         hello: &Bytes,
     ) {
-        let Some(id) = self.awaiting_hello(driver_id) else {
+        let Some(id) = awaiting_hello(&self.cx, driver_id) else {
             return;
         };
         let Some(to) = self.cx.streams.get(&id).map(|stream| stream.peer) else {
             return;
         };
-        match self.check_acceptor(id, to, key, hello) {
+        match check_acceptor(&mut self.cx, &mut self.layers, id, to, key, hello) {
             Ok((peer, greeting)) => {
-                self.admit(id, peer, &greeting, greeting.keeps_keys);
+                self.gatekeeper
+                    .admit(&mut self.cx, id, peer, &greeting, greeting.keeps_keys);
                 self.cx.confirm_keys(driver_id);
                 self.stream_connected(id);
             }
@@ -268,101 +150,9 @@ impl Node {
         }
     }
 
-    /// Returns the node's ID for a stream whose outbound handshake is in progress.
-    fn awaiting_hello(&self, driver_id: StreamId) -> Option<StreamId> {
-        let id = self.cx.stream_for(driver_id)?;
-        (self.cx.is_secure(id) && !self.cx.streams.get(&id)?.connected).then_some(id)
-    }
-
-    fn check_acceptor(
-        &mut self,
-        id: StreamId,
-        to: SocketAddr,
-        key: PublicKey,
-        hello: &Bytes,
-    ) -> Result<(Arc<Peer>, Greeting), ExchangeError> {
-        let is_layer = self
-            .cx
-            .streams
-            .get(&id)
-            .is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
-        let greeting = match Hello::decode(hello) {
-            Ok(Hello::Greeting(greeting)) => greeting,
-            Ok(Hello::Refused(reason)) => {
-                // A seed in another cluster says nothing about this node's standing in its own.
-                if !self.cx.streams.get(&id).is_some_and(Stream::is_visit) {
-                    self.refused_by(to, reason, is_layer);
-                }
-                return Err(ExchangeError::Refused(reason));
-            }
-            Err(_malformed) => {
-                self.report_refusal(to, None, Refusal::Malformed);
-                return Err(ExchangeError::Untrusted(Refusal::Malformed));
-            }
-        };
-        let peer = self.authenticate(key, &greeting).map_err(|reason| {
-            self.report_refusal(to, Some(&greeting), reason);
-            ExchangeError::Untrusted(reason)
-        })?;
-        if let Some(identities) = &mut self.cx.identities {
-            identities.last_refusal = None;
-            identities.refusals.unresolved = None;
-        }
-        if let Some(name) = self
-            .cx
-            .stream_state(id)
-            .and_then(|state| state.expected.clone())
-        {
-            // A layer chooses a member by its announced role, and a token with a lower role may
-            // cover the same name.
-            if peer.name != name || is_layer && Some(peer.role) < self.cx.role_of(&name) {
-                self.cx
-                    .count_identity(|counters| &mut counters.handshakes_failed);
-                self.cx.notice(
-                    Level::Info,
-                    Subsystem::Memberlist,
-                    "wrong_peer",
-                    Some(name.clone()),
-                    || {
-                        format!(
-                            "expected {name} at {to}, but found {} with the role {}",
-                            peer.name, peer.role
-                        )
-                    },
-                );
-                return Err(ExchangeError::Stranger { name });
-            }
-        }
-        Ok((peer, greeting))
-    }
-
-    fn refused_by(&mut self, by: SocketAddr, reason: Refusal, is_layer: bool) {
-        let Some(identities) = &mut self.cx.identities else {
-            return;
-        };
-        identities.counters.refused_by_peers += 1;
-        identities.last_refusal = Some(LastRefusal {
-            by,
-            at: self.cx.now,
-            reason,
-        });
-        // A layer may have called another cell, whose settings say nothing about this node's own
-        // cell.
-        if is_ban(reason) || !is_layer {
-            identities.refusals.unresolved = identities.last_refusal;
-        }
-        self.cx.notice(
-            Level::Error,
-            Subsystem::Memberlist,
-            "identity_refused",
-            None,
-            || format!("{by} refused this node's identity: {reason}"),
-        );
-    }
-
     /// Handles a peer that does not speak TLS.
     pub(crate) fn peer_has_no_tls(&mut self, driver_id: StreamId) {
-        let Some(id) = self.awaiting_hello(driver_id) else {
+        let Some(id) = awaiting_hello(&self.cx, driver_id) else {
             return;
         };
         if !self.cx.fall_back(id, Transport::Plain) {
@@ -372,32 +162,6 @@ impl Node {
             self.stream_failed(id, StreamFailure::Other(problem.to_owned()));
         }
     }
-
-    /// Dials a stream again with TLS, if this reply says that the peer requires TLS. Returns
-    /// whether the stream was redialed.
-    pub(in crate::node) fn retries_with_tls(
-        &mut self,
-        id: StreamId,
-        reply: &Result<Option<StreamMessage>, StreamError>,
-        bytes: &[u8],
-    ) -> bool {
-        let is_plain = self
-            .cx
-            .stream_state(id)
-            .is_some_and(|state| state.transport == Transport::Plain);
-        let text = match reply {
-            Ok(Some(StreamMessage::Error(text))) => text.as_bytes(),
-            // The peer may no longer have a gossip key, in which case the decoder rejects its
-            // reply.
-            Err(StreamError::Encryption(_)) => bytes,
-            _ => return false,
-        };
-        is_plain
-            && secure::says_identities_required(text)
-            && self.cx.fall_back(id, Transport::Secure)
-    }
-
-    // ---- data ----
 
     /// Returns whether data on this stream may be read, and if so records its sender.
     pub(in crate::node) fn admits_data(&mut self, id: StreamId, bytes: &[u8]) -> bool {
@@ -430,87 +194,11 @@ impl Node {
                 ..
             }) => false,
             _ if identities.is_required => {
-                self.refuse_plain_stream(id, bytes);
+                refuse_plain_stream(&mut self.cx, id, bytes);
                 false
             }
             _ => true,
         }
-    }
-
-    fn refuse_plain_stream(&mut self, id: StreamId, start: &[u8]) {
-        let Some(from) = self.cx.take_stream(id).map(|stream| stream.peer) else {
-            return;
-        };
-        let reply = encoded(secure::encode_identities_required);
-        // The peer can read the reason only if the reply is encrypted, or unencrypted, like the
-        // peer's own request.
-        if self.cx.codec.seals() && secure::uses_gossip_key(start) {
-            self.cx.write(id, Role::Acceptor, &reply);
-        } else {
-            self.cx.write_sealed(id, reply.into());
-        }
-        self.cx.close(id);
-        self.cx
-            .count_identity(|counters| &mut counters.plain_streams_refused);
-        self.cx.notice(
-            Level::Warn,
-            Subsystem::Memberlist,
-            "plain_stream_refused",
-            None,
-            || {
-                format!(
-                    "refused a stream from {from}: identities are required, and it does not use TLS"
-                )
-            },
-        );
-    }
-
-    // ---- operator records ----
-
-    /// Sends this node's records ahead of its state, if the peer's records differ. The peer then
-    /// knows every revocation and every join token before it reads the first announcement.
-    pub(in crate::node) fn send_records_first(&mut self, id: StreamId) {
-        if !self
-            .cx
-            .stream_state_mut(id)
-            .is_some_and(|state| std::mem::take(&mut state.owes_records))
-        {
-            return;
-        }
-        let records = self
-            .cx
-            .identities
-            .iter()
-            .flat_map(|identities| identities.directory.records());
-        self.send_pages(id, &records.cloned().collect::<Vec<_>>());
-    }
-
-    fn send_pages(&mut self, id: StreamId, records: &[Record]) {
-        for page in Record::pages(records) {
-            self.send_page(id, page);
-        }
-    }
-
-    /// Ends a stream that was dialed only for its keys. An empty page of records shows the acceptor
-    /// that this node has the keys.
-    pub(in crate::node) fn finish_handshake(&mut self, id: StreamId) {
-        if self.cx.is_secure(id) {
-            self.send_page(id, &[]);
-        }
-        self.cx.take_stream(id);
-        self.cx.close(id);
-    }
-
-    fn send_page(&mut self, id: StreamId, records: &[Record]) {
-        let mut message = Vec::new();
-        stream::encode_talk(
-            RECORDS_LAYER,
-            &wire::encode(&Page {
-                records: records.to_vec(),
-            }),
-            &mut message,
-        );
-        self.cx.write(id, Role::Acceptor, &message);
     }
 
     /// Handles operator records that precede a message. The records may revoke the member that sent
@@ -532,10 +220,321 @@ impl Node {
                     // begun.
                     stream.bytes_received = 0;
                 }
-                self.merge_records(&records);
+                super::merge_records(&mut self.cx, &mut self.layers, &records);
                 self.review_identities();
             }
             Err(error) => self.abort_stream(id, StreamError::from(error).into()),
         }
     }
+}
+
+impl Gatekeeper {
+    /// Records a successful handshake.
+    fn admit(
+        &mut self,
+        cx: &mut Context,
+        id: StreamId,
+        peer: Arc<Peer>,
+        theirs: &Greeting,
+        keeps_keys: bool,
+    ) {
+        let Some(identities) = &mut cx.identities else {
+            return;
+        };
+        let Some(state) = identities.streams.get_mut(&id) else {
+            return;
+        };
+        identities.counters.handshakes += 1;
+        identities.refusals.peer_admitted(&peer.name);
+        if identities.hints.get(&peer.addr) == Some(&Transport::Plain) {
+            identities.hints.remove(&peer.addr);
+        }
+        state.peer = Some(peer.clone());
+        state.owes_records = theirs.records != identities.directory.digest();
+        // A member with a new key may repeat the announcement of its previous run, which this node
+        // would mistake for a duplicate.
+        let has_new_key = identities
+            .proofs
+            .get(&peer.name)
+            .is_some_and(|proof| proof.admission != peer.admission);
+        let name = peer.name.clone();
+        if keeps_keys && identities.keys.len() < KEYS_MAX {
+            let seen_at = cx
+                .streams
+                .get(&id)
+                .filter(|it| it.purpose != Purpose::Inbound)
+                .map(|it| it.peer);
+            let stream = state.driver_id;
+            identities.keys.add(KeyPair {
+                id: stream,
+                peer,
+                seen_at,
+                since: cx.now,
+                is_confirmed: false,
+            });
+            cx.outputs.push_back(Output::KeepKeys { stream });
+            if has_new_key {
+                self.greet_soon(cx, name);
+            }
+        }
+    }
+}
+
+/// Checks a credential against the key that TLS has proven.
+fn authenticate(
+    cx: &mut Context,
+    layers: &mut Layers,
+    key: PublicKey,
+    greeting: &Greeting,
+) -> Result<Arc<Peer>, Refusal> {
+    let Some(identities) = &mut cx.identities else {
+        return Err(Refusal::Unknown);
+    };
+    let record = Record::decode(&greeting.record).ok();
+    let token = record
+        .as_ref()
+        .and_then(TokenRecord::of)
+        .ok_or(Refusal::Malformed)?;
+    let admission = Admission {
+        key,
+        token: token.id,
+        signature: greeting.signature,
+    };
+    if greeting.label != cx.config.label && !cx.config.skip_inbound_label_check {
+        return Err(Refusal::OtherLabel);
+    }
+    if !identities.is_admitted(&greeting.name, &admission) {
+        return Err(Refusal::Forged);
+    }
+    let is_new = identities.directory.token(&token.id).is_none();
+    identities.directory.offer(&token)?;
+    let role = identities.directory.role(&greeting.name, &admission);
+    if is_new {
+        super::share_token(cx, layers, &token.id);
+    }
+    let addr = SocketAddr::new(greeting.addr.ip().to_canonical(), greeting.addr.port());
+    Ok(Arc::new(Peer {
+        name: cx.table.intern(&greeting.name),
+        admission,
+        role: role?,
+        addr,
+    }))
+}
+
+fn report_refusal(cx: &mut Context, peer: SocketAddr, hello: Option<&Greeting>, reason: Refusal) {
+    cx.count_identity(|counters| &mut counters.peers_refused);
+    if let Some((identities, hello)) = cx.identities.as_mut().zip(hello) {
+        identities
+            .refusals
+            .peer_refused(&hello.name, peer, reason, cx.now);
+    }
+    cx.notice(
+        Level::Warn,
+        Subsystem::Memberlist,
+        "peer_refused",
+        None,
+        || match hello {
+            Some(Greeting { name, .. }) => {
+                format!("refused {peer}, which claims to be {name:?}: {reason}")
+            }
+            None => format!("refused {peer}: {reason}"),
+        },
+    );
+}
+
+fn refuse_dialer(cx: &mut Context, id: StreamId, hello: Option<&Greeting>, reason: Refusal) {
+    let Some(stream) = cx.take_stream(id) else {
+        return;
+    };
+    report_refusal(cx, stream.peer, hello, reason);
+    cx.write_sealed(id, Hello::Refused(reason).frame());
+    // Only a credential of this operator gets as far as a ban. Its holder must also learn who
+    // else is banned.
+    if let Some(identities) = cx.identities.as_ref().filter(|_| is_ban(reason)) {
+        send_pages(
+            cx,
+            id,
+            &identities.directory.bans().cloned().collect::<Vec<_>>(),
+        );
+    }
+    cx.close(id);
+}
+
+/// Returns the node's ID for a stream whose outbound handshake is in progress.
+fn awaiting_hello(cx: &Context, driver_id: StreamId) -> Option<StreamId> {
+    let id = cx.stream_for(driver_id)?;
+    (cx.is_secure(id) && !cx.streams.get(&id)?.connected).then_some(id)
+}
+
+fn check_acceptor(
+    cx: &mut Context,
+    layers: &mut Layers,
+    id: StreamId,
+    to: SocketAddr,
+    key: PublicKey,
+    hello: &Bytes,
+) -> Result<(Arc<Peer>, Greeting), ExchangeError> {
+    let is_layer = cx
+        .streams
+        .get(&id)
+        .is_some_and(|it| matches!(it.purpose, Purpose::Talk { .. }));
+    let greeting = match Hello::decode(hello) {
+        Ok(Hello::Greeting(greeting)) => greeting,
+        Ok(Hello::Refused(reason)) => {
+            // A seed in another cluster says nothing about this node's standing in its own.
+            if !cx.streams.get(&id).is_some_and(Stream::is_visit) {
+                refused_by(cx, to, reason, is_layer);
+            }
+            return Err(ExchangeError::Refused(reason));
+        }
+        Err(_malformed) => {
+            report_refusal(cx, to, None, Refusal::Malformed);
+            return Err(ExchangeError::Untrusted(Refusal::Malformed));
+        }
+    };
+    let peer = authenticate(cx, layers, key, &greeting).map_err(|reason| {
+        report_refusal(cx, to, Some(&greeting), reason);
+        ExchangeError::Untrusted(reason)
+    })?;
+    if let Some(identities) = &mut cx.identities {
+        identities.last_refusal = None;
+        identities.refusals.unresolved = None;
+    }
+    if let Some(name) = cx.stream_state(id).and_then(|state| state.expected.clone()) {
+        // A layer chooses a member by its announced role, and a token with a lower role may
+        // cover the same name.
+        if peer.name != name || is_layer && Some(peer.role) < cx.role_of(&name) {
+            cx.count_identity(|counters| &mut counters.handshakes_failed);
+            cx.notice(
+                Level::Info,
+                Subsystem::Memberlist,
+                "wrong_peer",
+                Some(name.clone()),
+                || {
+                    format!(
+                        "expected {name} at {to}, but found {} with the role {}",
+                        peer.name, peer.role
+                    )
+                },
+            );
+            return Err(ExchangeError::Stranger { name });
+        }
+    }
+    Ok((peer, greeting))
+}
+
+fn refused_by(cx: &mut Context, by: SocketAddr, reason: Refusal, is_layer: bool) {
+    let Some(identities) = &mut cx.identities else {
+        return;
+    };
+    identities.counters.refused_by_peers += 1;
+    identities.last_refusal = Some(LastRefusal {
+        by,
+        at: cx.now,
+        reason,
+    });
+    // A layer may have called another cell, whose settings say nothing about this node's own
+    // cell.
+    if is_ban(reason) || !is_layer {
+        identities.refusals.unresolved = identities.last_refusal;
+    }
+    cx.notice(
+        Level::Error,
+        Subsystem::Memberlist,
+        "identity_refused",
+        None,
+        || format!("{by} refused this node's identity: {reason}"),
+    );
+}
+
+/// Dials a stream again with TLS, if this reply says that the peer requires TLS. Returns
+/// whether the stream was redialed.
+pub(in crate::node) fn retries_with_tls(
+    cx: &mut Context,
+    id: StreamId,
+    reply: &Result<Option<StreamMessage>, StreamError>,
+    bytes: &[u8],
+) -> bool {
+    let is_plain = cx
+        .stream_state(id)
+        .is_some_and(|state| state.transport == Transport::Plain);
+    let text = match reply {
+        Ok(Some(StreamMessage::Error(text))) => text.as_bytes(),
+        // The peer may no longer have a gossip key, in which case the decoder rejects its
+        // reply.
+        Err(StreamError::Encryption(_)) => bytes,
+        _ => return false,
+    };
+    is_plain && secure::says_identities_required(text) && cx.fall_back(id, Transport::Secure)
+}
+
+fn refuse_plain_stream(cx: &mut Context, id: StreamId, start: &[u8]) {
+    let Some(from) = cx.take_stream(id).map(|stream| stream.peer) else {
+        return;
+    };
+    let reply = encoded(secure::encode_identities_required);
+    // The peer can read the reason only if the reply is encrypted, or unencrypted, like the
+    // peer's own request.
+    if cx.codec.seals() && secure::uses_gossip_key(start) {
+        cx.write(id, Role::Acceptor, &reply);
+    } else {
+        cx.write_sealed(id, reply.into());
+    }
+    cx.close(id);
+    cx.count_identity(|counters| &mut counters.plain_streams_refused);
+    cx.notice(
+        Level::Warn,
+        Subsystem::Memberlist,
+        "plain_stream_refused",
+        None,
+        || {
+            format!(
+                "refused a stream from {from}: identities are required, and it does not use TLS"
+            )
+        },
+    );
+}
+
+/// Sends this node's records ahead of its state, if the peer's records differ. The peer then
+/// knows every revocation and every join token before it reads the first announcement.
+pub(in crate::node) fn send_records_first(cx: &mut Context, id: StreamId) {
+    if !cx
+        .stream_state_mut(id)
+        .is_some_and(|state| std::mem::take(&mut state.owes_records))
+    {
+        return;
+    }
+    let records = cx
+        .identities
+        .iter()
+        .flat_map(|identities| identities.directory.records());
+    send_pages(cx, id, &records.cloned().collect::<Vec<_>>());
+}
+
+fn send_pages(cx: &mut Context, id: StreamId, records: &[Record]) {
+    for page in Record::pages(records) {
+        send_page(cx, id, page);
+    }
+}
+
+/// Ends a stream that was dialed only for its keys. An empty page of records shows the acceptor
+/// that this node has the keys.
+pub(in crate::node) fn finish_handshake(cx: &mut Context, id: StreamId) {
+    if cx.is_secure(id) {
+        send_page(cx, id, &[]);
+    }
+    cx.take_stream(id);
+    cx.close(id);
+}
+
+fn send_page(cx: &mut Context, id: StreamId, records: &[Record]) {
+    let mut message = Vec::new();
+    stream::encode_talk(
+        RECORDS_LAYER,
+        &wire::encode(&Page {
+            records: records.to_vec(),
+        }),
+        &mut message,
+    );
+    cx.write(id, Role::Acceptor, &message);
 }

@@ -16,10 +16,12 @@ use thane_wire::wire;
 
 use crate::api::measure::Measure;
 use crate::api::notice::Subsystem;
+use crate::context::Context;
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
-use crate::node::Node;
 use crate::node::anti_entropy::digests::Move;
+use crate::node::identities::Gatekeeper;
+use crate::node::{Node, cell_guard};
 use crate::timers::{Timer, TimerKey};
 use crate::util::member_id::MemberId;
 use crate::util::time::Time;
@@ -60,7 +62,8 @@ impl Node {
             sections: self.layers.open_sections(&mut self.cx),
         };
         let ask = SpotCheck::Ask { seq, records, turn };
-        if !self.send_spot_check(self.cx.table[id].reached_at(), Receiver::Member(id), &ask) {
+        let addr = self.cx.table[id].reached_at();
+        if !send_spot_check(&mut self.cx, addr, Receiver::Member(id), &ask) {
             return false;
         }
         let begun = self.cx.now;
@@ -79,26 +82,6 @@ impl Node {
         true
     }
 
-    /// Returns false if the message does not fit into a packet.
-    fn send_spot_check(
-        &mut self,
-        to: SocketAddr,
-        receiver: Receiver<'_>,
-        check: &SpotCheck,
-    ) -> bool {
-        let mut message = Vec::new();
-        LayerMessage {
-            layer: SPOT_CHECK_LAYER,
-            message: &wire::encode(check),
-        }
-        .encode(&mut message);
-        let fits = message.len() <= self.cx.packet_room();
-        if fits {
-            self.cx.send(to, receiver, Checksum::Omit, &[message]);
-        }
-        fits
-    }
-
     /// Handles a message from an authenticated packet.
     pub(in crate::node) fn spot_check_arrived(&mut self, from: SocketAddr, message: &[u8]) {
         match wire::decode(&Bytes::copy_from_slice(message)) {
@@ -106,14 +89,23 @@ impl Node {
                 let same = self
                     .confirm_digests(from, records, turn)
                     .map(|turn| SpotCheck::Same { seq, turn });
-                if !same.is_some_and(|same| self.send_spot_check(from, Receiver::Sender, &same)) {
-                    self.send_spot_check(from, Receiver::Sender, &SpotCheck::Differs { seq });
+                if !same.is_some_and(|same| {
+                    send_spot_check(&mut self.cx, from, Receiver::Sender, &same)
+                }) {
+                    send_spot_check(
+                        &mut self.cx,
+                        from,
+                        Receiver::Sender,
+                        &SpotCheck::Differs { seq },
+                    );
                 }
             }
-            Ok(SpotCheck::Same { seq, turn }) if self.awaits_spot_check(seq) => {
+            Ok(SpotCheck::Same { seq, turn })
+                if self.gatekeeper.awaits_spot_check(&self.cx, seq) =>
+            {
                 self.digests_confirmed(from, turn);
             }
-            Ok(SpotCheck::Differs { seq }) if self.awaits_spot_check(seq) => {
+            Ok(SpotCheck::Differs { seq }) if self.gatekeeper.awaits_spot_check(&self.cx, seq) => {
                 self.abandon_spot_check();
             }
             // The response is late, and a stream has taken over.
@@ -129,7 +121,9 @@ impl Node {
     /// Returns the response if the sender has the same members, user events and operator records.
     fn confirm_digests(&mut self, from: SocketAddr, records: u64, turn: Turn) -> Option<Turn> {
         let has_same_records = self.cx.identities.as_ref()?.directory.digest() == records;
-        if !has_same_records || !matches!(turn.body, Body::Ask(_)) || self.is_from_other_cell(&turn)
+        if !has_same_records
+            || !matches!(turn.body, Body::Ask(_))
+            || cell_guard::is_from_other_cell(&self.cx, &turn)
         {
             return None;
         }
@@ -140,15 +134,6 @@ impl Node {
             body,
             sections: self.layers.answer_sections(&mut self.cx, &turn.sections),
         })
-    }
-
-    fn awaits_spot_check(&self, seq: u32) -> bool {
-        let SpotChecks { last_seq, pending } = &self.gatekeeper.spot_checks;
-        seq == *last_seq
-            && pending
-                .as_ref()
-                .zip(self.cx.sender())
-                .is_some_and(|(pending, sender)| pending.member == sender.name)
     }
 
     fn digests_confirmed(&mut self, from: SocketAddr, Turn { body, sections }: Turn) {
@@ -168,7 +153,7 @@ impl Node {
                 Measure::StateExchange,
                 self.cx.now.since(begun).as_secs_f64(),
             );
-            self.layers_compared();
+            self.seeds.layers_compared();
         }
     }
 
@@ -190,4 +175,35 @@ impl Node {
             self.exchange_state_with(id);
         }
     }
+}
+
+impl Gatekeeper {
+    fn awaits_spot_check(&self, cx: &Context, seq: u32) -> bool {
+        let SpotChecks { last_seq, pending } = &self.spot_checks;
+        seq == *last_seq
+            && pending
+                .as_ref()
+                .zip(cx.sender())
+                .is_some_and(|(pending, sender)| pending.member == sender.name)
+    }
+}
+
+/// Returns false if the message does not fit into a packet.
+fn send_spot_check(
+    cx: &mut Context,
+    to: SocketAddr,
+    receiver: Receiver<'_>,
+    check: &SpotCheck,
+) -> bool {
+    let mut message = Vec::new();
+    LayerMessage {
+        layer: SPOT_CHECK_LAYER,
+        message: &wire::encode(check),
+    }
+    .encode(&mut message);
+    let fits = message.len() <= cx.packet_room();
+    if fits {
+        cx.send(to, receiver, Checksum::Omit, &[message]);
+    }
+    fits
 }

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use crate::api::event::Path;
 use crate::api::member::Status;
-use crate::context::LifeState;
 use crate::context::identities::keys::KeyPair;
 use crate::context::identities::transport::{HANDSHAKES_MAX, Transport};
 use crate::context::packets::Receiver;
 use crate::context::streams::Purpose;
+use crate::context::{Context, LifeState};
 use crate::node::Node;
+use crate::node::detector::FailureDetector;
+use crate::node::identities::Gatekeeper;
 use crate::timers::Timer;
 use crate::util::member_id::MEMBERS_MAX;
 
@@ -41,14 +43,8 @@ const REPAIR_GAP: Duration = Duration::from_secs(1);
 const SUSPECT_KEYS_AGE: Duration = Duration::from_secs(2);
 
 impl Node {
-    pub(super) fn schedule_upkeep(&mut self) {
-        self.cx
-            .timers
-            .set(self.cx.now + UPKEEP_INTERVAL, Timer::IdentityUpkeep);
-    }
-
     pub(in crate::node) fn identity_upkeep(&mut self) {
-        self.schedule_upkeep();
+        schedule_upkeep(&mut self.cx);
         self.release_held_announcements();
         let (Some(identities), table, now) = (&mut self.cx.identities, &self.cx.table, self.cx.now)
         else {
@@ -85,40 +81,41 @@ impl Node {
             self.cx.drop_keys(keys);
         }
         if self.gatekeeper.to_greet.is_empty() {
-            self.greet_all();
+            self.gatekeeper.greet_all(&mut self.cx);
         }
     }
+}
 
-    pub(super) fn greet_all(&mut self) {
-        for name in self.cx.live_names() {
-            self.greet_soon(name);
+impl Gatekeeper {
+    pub(super) fn greet_all(&mut self, cx: &mut Context) {
+        for name in cx.live_names() {
+            self.greet_soon(cx, name);
         }
     }
 
     /// Queues a member for a handshake, which is skipped if it has fresh keys by then.
-    pub(in crate::node) fn greet_soon(&mut self, name: Arc<str>) {
-        if self.gatekeeper.to_greet.len() < MEMBERS_MAX {
-            self.gatekeeper.to_greet.push_back(name);
+    pub(in crate::node) fn greet_soon(&mut self, cx: &mut Context, name: Arc<str>) {
+        if self.to_greet.len() < MEMBERS_MAX {
+            self.to_greet.push_back(name);
         }
-        if !std::mem::replace(&mut self.gatekeeper.is_greeting, true) {
-            self.cx.timers.set(self.cx.now + GREETING_GAP, Timer::Greet);
+        if !std::mem::replace(&mut self.is_greeting, true) {
+            cx.timers.set(cx.now + GREETING_GAP, Timer::Greet);
         }
     }
 
     /// Starts the next background handshake. Half of the handshake limit is reserved for packets
     /// that are waiting for keys.
-    pub(in crate::node) fn greet_next(&mut self) {
-        let now = self.cx.now;
-        let interval = self.cx.config.probe_interval;
-        if self.cx.is_in_crowd() && self.gatekeeper.last_newcomer.is_some() {
-            self.gatekeeper.last_crowd = Some(now);
+    pub(in crate::node) fn greet_next(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let interval = cx.config.probe_interval;
+        if cx.is_in_crowd() && self.last_newcomer.is_some() {
+            self.last_crowd = Some(now);
         }
-        let is_paused = self.cx.is_in_crowd()
+        let is_paused = cx.is_in_crowd()
             || self
-                .gatekeeper
                 .last_crowd
                 .is_some_and(|at| now.since(at) < interval * CROWD_INTERVALS);
-        let may_greet = self.cx.identities.as_ref().is_some_and(|identities| {
+        let may_greet = cx.identities.as_ref().is_some_and(|identities| {
             // An older handshake is probably with a host that is down.
             let recent = identities
                 .handshakes()
@@ -128,21 +125,19 @@ impl Node {
         });
         if may_greet && !is_paused {
             while self
-                .gatekeeper
                 .to_greet
                 .pop_front()
-                .is_some_and(|name| !self.greet(&name))
+                .is_some_and(|name| !self.greet(cx, &name))
             {}
         }
-        self.gatekeeper.is_greeting = !self.gatekeeper.to_greet.is_empty();
-        if self.gatekeeper.is_greeting {
+        self.is_greeting = !self.to_greet.is_empty();
+        if self.is_greeting {
             // When many members start together, completing their member lists is more urgent than
             // keys for every pair.
             let is_busy = self
-                .gatekeeper
                 .last_newcomer
                 .is_some_and(|at| is_paused || now.since(at) < interval * QUIET_INTERVALS);
-            self.cx.timers.set(
+            cx.timers.set(
                 now + if is_busy { interval } else { GREETING_GAP },
                 Timer::Greet,
             );
@@ -150,22 +145,27 @@ impl Node {
     }
 
     /// Handles a member that this node did not know before.
-    pub(in crate::node) fn greet_newcomer(&mut self, name: &str, via: Path) {
-        if self.cx.identities.is_none() {
+    pub(in crate::node) fn greet_newcomer(
+        &mut self,
+        cx: &mut Context,
+        detector: &FailureDetector,
+        name: &str,
+        via: Path,
+    ) {
+        if cx.identities.is_none() {
             return;
         }
-        if !self.detector.catching_up {
-            self.gatekeeper.last_newcomer = Some(self.cx.now);
+        if !detector.catching_up {
+            self.last_newcomer = Some(cx.now);
         }
         // A member that arrives by gossip has just joined, and starts the handshake itself.
         if matches!(via, Path::PushPull(_)) {
-            self.greet_soon(self.cx.table.intern(name));
+            self.greet_soon(cx, cx.table.intern(name));
         }
     }
 
     /// Returns whether the member needed a handshake.
-    fn greet(&mut self, name: &Arc<str>) -> bool {
-        let cx = &mut self.cx;
+    fn greet(&mut self, cx: &mut Context, name: &Arc<str>) -> bool {
         let Some(id) = cx
             .table
             .find(name)
@@ -176,13 +176,12 @@ impl Node {
         };
         let to = cx.table[id].reached_at();
         let may_repair = self
-            .gatekeeper
             .last_repair
             .is_none_or(|last| cx.now.since(last) >= REPAIR_GAP);
         if may_repair && cx.is_proof_outdated(id) {
             // The member sends its signature, or refutes an announcement that it made with a
             // previous key.
-            self.gatekeeper.last_repair = Some(cx.now);
+            self.last_repair = Some(cx.now);
             cx.dial(
                 to,
                 Receiver::Member(id),
@@ -204,16 +203,14 @@ impl Node {
 
     /// Starts a handshake with the member at this address, because it uses keys that this node does
     /// not have.
-    pub(super) fn replace_unknown_keys(&mut self, from: SocketAddr) {
-        let cx = &mut self.cx;
+    pub(super) fn replace_unknown_keys(&mut self, cx: &mut Context, from: SocketAddr) {
         if self
-            .gatekeeper
             .last_trace
             .is_some_and(|last| cx.now.since(last) < GREETING_GAP)
         {
             return;
         }
-        self.gatekeeper.last_trace = Some(cx.now);
+        self.last_trace = Some(cx.now);
         let Some((id, entry)) = cx
             .table
             .iter()
@@ -228,4 +225,9 @@ impl Node {
             cx.renew_keys(id);
         }
     }
+}
+
+pub(super) fn schedule_upkeep(cx: &mut Context) {
+    cx.timers
+        .set(cx.now + UPKEEP_INTERVAL, Timer::IdentityUpkeep);
 }

@@ -26,6 +26,7 @@ use crate::context::queues::Queue;
 use crate::context::streams::{Purpose, Requirement};
 use crate::membership::entry::Entry;
 use crate::membership::networks;
+use crate::node::serf::seeds;
 use crate::node::{Node, Prune, Replay};
 use crate::snapshot::Peer;
 use crate::timers::{Timer, TimerKey};
@@ -148,8 +149,11 @@ impl Node {
             if is_for_layer || self.rejoin_finished(id, &outcome) {
                 return;
             }
-            self.seeds_tried(&outcome);
-            if self.seed_join_finished(id, &outcome) {
+            seeds::note_attempt(&mut self.cx, &outcome);
+            if self
+                .seeds
+                .join_finished(&mut self.cx, &self.detector, id, &outcome)
+            {
                 return;
             }
             self.cx.outputs.push_back(Output::Done { op: id, outcome });
@@ -360,7 +364,8 @@ impl Node {
         addr: SocketAddr,
         result: Result<(), ExchangeError>,
     ) {
-        self.seed_visited(id, addr, result.as_ref().err());
+        self.seeds
+            .visited(&mut self.cx, id, addr, result.as_ref().err());
         let Some(Op {
             stage: Stage::Joining(joining),
             ..
@@ -372,8 +377,8 @@ impl Node {
         match result {
             Ok(()) => {
                 joining.contacted += 1;
-                if !self.is_rejoining(id) && !self.cx.fleet.joins.contains_key(&id) {
-                    self.joined_through(addr);
+                if !self.rejoin.is_rejoining(id) && !self.cx.fleet.joins.contains_key(&id) {
+                    self.seeds.joined_through(&mut self.cx, addr);
                 }
             }
             Err(error) => joining.failed.push(JoinFailure { addr, error }),
@@ -407,7 +412,7 @@ impl Node {
         // An exchange of digests lists no members if both sides have the same, and so the same cluster.
         let is_familiar =
             (names.peek().is_some() || self.cx.has_cluster) && names.all(|is_own| is_own);
-        if is_familiar || self.is_owed_events() {
+        if is_familiar || self.rejoin.is_owed_events(&self.cx) {
             return false;
         }
         let no_members = BTreeSet::new();
@@ -443,7 +448,9 @@ impl Node {
                 })
             )
         };
-        !self.cx.has_cluster && !self.is_owed_events() && self.ops.values().any(waits)
+        !self.cx.has_cluster
+            && !self.rejoin.is_owed_events(&self.cx)
+            && self.ops.values().any(waits)
     }
 
     /// Returns whether the peer belongs to this node's cluster: it lists a member that this node
@@ -476,9 +483,10 @@ impl Node {
                 let route =
                     networks::route(&self.cx.config.networks, record.meta.unwrap_or_default());
                 is_ours
-                    || self.knew_in_previous_run(record.name, addr)
-                    || route
-                        .is_some_and(|(_network, at)| self.knew_in_previous_run(record.name, at))
+                    || self.rejoin.knew_in_previous_run(record.name, addr)
+                    || route.is_some_and(|(_network, at)| {
+                        self.rejoin.knew_in_previous_run(record.name, at)
+                    })
             })
     }
 
@@ -506,7 +514,7 @@ impl Node {
         let (Path::Packet(from) | Path::PushPull(from)) = via else {
             return;
         };
-        let knew_introducer = self.knew_member_at(from);
+        let knew_introducer = self.rejoin.knew_member_at(from);
         // The newcomer is already in the table, and may have introduced itself.
         let is_introducer =
             |entry: &Entry| *entry.name != *name && entry.is_live() && entry.reached_at() == from;
@@ -619,7 +627,7 @@ impl Node {
             return Err(CommandError::Stopped);
         }
         if self.cx.guards_reconnects() {
-            self.stop_retrying(name);
+            self.rejoin.stop_retrying(&mut self.cx, name);
         }
         let message = self.own_leave_intent(name, prune == Prune::Erase);
         let id = self.new_op(Stage::ForceLeave);

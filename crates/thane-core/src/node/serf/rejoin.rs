@@ -17,11 +17,12 @@ use crate::api::delegate::Candidate;
 use crate::api::member::Status;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{OpId, Outcome};
-use crate::context::LifeState;
 use crate::context::packets::Receiver;
 use crate::context::search::{Attempt, SEARCH_MAX};
+use crate::context::{Context, LifeState};
 use crate::gossip::lamport::LAMPORT_JUMP_MAX;
 use crate::node::Node;
+use crate::node::arrival::Arrival;
 use crate::snapshot::{Marks, Peer, Restored, SeenEvent};
 use crate::timers::Timer;
 use crate::util::formulas::backoff;
@@ -70,7 +71,8 @@ impl Node {
             .iter()
             .find(|peer| peer.name == own && !self.cx.is_own_address(peer.addr))
         {
-            self.moved_from(former.addr);
+            self.arrival
+                .moved_from(&mut self.cx, &mut self.detector, former.addr);
         }
         // A member at this node's address was this node under a different name.
         let is_other = |peer: &Peer| peer.name != own && !self.cx.is_own_address(peer.addr);
@@ -99,9 +101,9 @@ impl Node {
             .iter()
             .map(|peer| (Arc::clone(&peer.name), peer.addr));
         self.rejoin.earlier = earlier.collect_map();
-        self.cx.search.former = self.previous_run_names().cloned().collect_set();
+        self.cx.search.former = self.rejoin.previous_run_names().cloned().collect_set();
         self.cx.has_cluster |= !self.rejoin.known.is_empty();
-        self.shuffle_known();
+        self.rejoin.shuffle_known(&mut self.cx);
         self.rejoin_step();
         self.settle();
     }
@@ -151,25 +153,6 @@ impl Node {
         }
     }
 
-    /// Returns whether the previous run knew a member with this name at this address.
-    pub(in crate::node) fn knew_in_previous_run(&self, name: &str, addr: SocketAddr) -> bool {
-        self.previous_run_addr(name) == Some(addr)
-    }
-
-    /// Returns the address at which the previous run knew a member.
-    pub(in crate::node) fn previous_run_addr(&self, name: &str) -> Option<SocketAddr> {
-        self.rejoin.earlier.get(name).copied()
-    }
-
-    pub(in crate::node) fn previous_run_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.rejoin.earlier.keys()
-    }
-
-    /// Returns whether the previous run knew any member at this address.
-    pub(in crate::node) fn knew_member_at(&self, addr: SocketAddr) -> bool {
-        self.rejoin.earlier.values().any(|at| *at == addr)
-    }
-
     fn restore_marks(&mut self, marks: Marks, seen: Vec<SeenEvent>) {
         let Marks {
             member,
@@ -210,88 +193,10 @@ impl Node {
         }
     }
 
-    fn shuffle_known(&mut self) {
-        let (alive, failed) = self.rejoin.known.split_at_mut(self.rejoin.failed_from);
-        self.cx.rng.shuffle(alive);
-        self.cx.rng.shuffle(failed);
-    }
-
-    /// Returns whether the events that a join would skip as history were sent while this node was a
-    /// member, and must therefore be delivered. Events that it has already seen fall before the
-    /// time set by `restore`.
-    ///
-    /// Differs from Serf: there, a join at startup skips them if it happens before the rejoin.
-    pub(in crate::node) fn is_owed_events(&self) -> bool {
-        self.cx.now < self.rejoin.missed_until
-    }
-
-    /// Notes that a peer has sent its full state. Another peer may still know more, such as an
-    /// event that is just spreading.
-    pub(in crate::node) fn caught_up(&mut self) {
-        if self.rejoin.missed_until == Time::NEVER {
-            self.rejoin.missed_until = self.cx.now + self.cx.config.broadcast_timeout;
-        }
-    }
-
-    // ---- members from the previous run ----
-
-    /// Returns whether to postpone the announcement of a former member at a new address. It may come
-    /// from a copy, and the members that this node is rejoining know where the original is.
-    pub(in crate::node) fn doubts_move(&mut self, alive: &Alive<'_>, via: Path) -> bool {
-        let is_early = matches!(self.cx.search.rejoin, Attempt::Pending { .. })
-            && self
-                .rejoin
-                .doubted_until
-                .is_none_or(|until| self.cx.now < until);
-        if !is_early
-            || self.cx.log.own.is_none()
-            || self.arrival.former_addr().is_some()
-            || self.cx.table.find(alive.node).is_some()
-        {
-            return false;
-        }
-        let Some((former, announced)) = self
-            .previous_run_addr(alive.node)
-            .zip(Candidate::announced(alive, self.cx.config.bind_port))
-        else {
-            return false;
-        };
-        if former == announced.addr
-            || matches!(via, Path::PushPull(peer) if self.cx.log.invited.contains(&peer) || self.knew_member_at(peer))
-        {
-            return false;
-        }
-        if self.rejoin.doubted_until.is_none() {
-            let until = self.cx.now + self.cx.config.probe_interval;
-            self.rejoin.doubted_until = Some(until);
-            self.cx.timers.set(until, Timer::RejoinTick);
-        }
-        self.rejoin
-            .doubted
-            .insert(alive.node.to_owned(), announced.addr);
-        true
-    }
-
-    fn join_doubted_members(&mut self) {
-        if self
-            .rejoin
-            .doubted_until
-            .is_some_and(|until| self.cx.now < until)
-        {
-            return;
-        }
-        for (name, addr) in std::mem::take(&mut self.rejoin.doubted) {
-            if !self.cx.is_listed(&name) && self.cx.life == LifeState::Alive {
-                self.cx
-                    .dial(addr, Receiver::Anyone, self.cx.join_purpose(None));
-            }
-        }
-    }
-
     /// Tries the next few members, or backs off before starting over. The search ends once another
     /// member is live.
     pub(in crate::node) fn rejoin_step(&mut self) {
-        self.join_doubted_members();
+        self.rejoin.join_doubted_members(&mut self.cx);
         if self.cx.life != LifeState::Alive || self.cx.detector_has_peers() {
             self.rejoin.known = Vec::new();
             self.cx.search.rejoin.succeed();
@@ -308,7 +213,7 @@ impl Node {
             .cloned()
             .collect();
         if some.is_empty() {
-            self.rejoin_pause();
+            self.rejoin.back_off(&mut self.cx);
             return;
         }
         self.rejoin.next += some.len();
@@ -342,49 +247,8 @@ impl Node {
         }
         self.rejoin.next = 0;
         self.rejoin.pause = Duration::ZERO;
-        self.shuffle_known();
+        self.rejoin.shuffle_known(&mut self.cx);
         self.rejoin_step();
-    }
-
-    /// Stops looking for a member that was removed on purpose. Without this, the last member of a
-    /// cluster would stay stale.
-    pub(in crate::node) fn stop_retrying(&mut self, name: &str) {
-        self.cx.search.former.remove(name);
-        let Some(at) = self
-            .rejoin
-            .known
-            .iter()
-            .position(|peer| *peer.name == *name)
-        else {
-            return;
-        };
-        self.rejoin.known.remove(at);
-        self.rejoin.failed_from -= usize::from(at < self.rejoin.failed_from);
-        self.cx.counters.lost_given_up += 1;
-        if self.rejoin.known.is_empty() {
-            self.cx.search.rejoin.succeed();
-        }
-    }
-
-    fn rejoin_pause(&mut self) {
-        self.cx.search.rejoin.fail();
-        self.rejoin.next = 0;
-        self.shuffle_known();
-        self.rejoin.pause = backoff(self.rejoin.pause, PAUSE_MIN, PAUSE_MAX);
-        let pause = self.cx.rng.jitter(self.rejoin.pause);
-        self.cx
-            .notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
-                format!(
-                    "Failed to re-join any previously known node; the next attempt is in {} s",
-                    pause.as_secs().max(1)
-                )
-            });
-        self.cx.timers.set(self.cx.now + pause, Timer::RejoinTick);
-    }
-
-    /// Returns whether this join is retrying members from the previous run.
-    pub(in crate::node) fn is_rejoining(&self, op: OpId) -> bool {
-        self.rejoin.trying == Some(op)
     }
 
     /// Handles the completion of a join. Returns whether this search started it.
@@ -425,10 +289,136 @@ impl Node {
         true
     }
 
-    // ---- reaped members ----
-
     /// Returns the members that failed and were reaped, but are still being retried.
     pub fn lost_members(&self) -> impl Iterator<Item = Peer> {
         self.serf.lost.iter(&self.cx)
+    }
+}
+
+impl Rejoin {
+    /// Returns whether the previous run knew a member with this name at this address.
+    pub(in crate::node) fn knew_in_previous_run(&self, name: &str, addr: SocketAddr) -> bool {
+        self.previous_run_addr(name) == Some(addr)
+    }
+
+    /// Returns the address at which the previous run knew a member.
+    pub(in crate::node) fn previous_run_addr(&self, name: &str) -> Option<SocketAddr> {
+        self.earlier.get(name).copied()
+    }
+
+    pub(in crate::node) fn previous_run_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.earlier.keys()
+    }
+
+    /// Returns whether the previous run knew any member at this address.
+    pub(in crate::node) fn knew_member_at(&self, addr: SocketAddr) -> bool {
+        self.earlier.values().any(|at| *at == addr)
+    }
+
+    fn shuffle_known(&mut self, cx: &mut Context) {
+        let (alive, failed) = self.known.split_at_mut(self.failed_from);
+        cx.rng.shuffle(alive);
+        cx.rng.shuffle(failed);
+    }
+
+    /// Returns whether the events that a join would skip as history were sent while this node was a
+    /// member, and must therefore be delivered. Events that it has already seen fall before the
+    /// time set by `restore`.
+    ///
+    /// Differs from Serf: there, a join at startup skips them if it happens before the rejoin.
+    pub(in crate::node) fn is_owed_events(&self, cx: &Context) -> bool {
+        cx.now < self.missed_until
+    }
+
+    /// Notes that a peer has sent its full state. Another peer may still know more, such as an
+    /// event that is just spreading.
+    pub(in crate::node) fn caught_up(&mut self, cx: &mut Context) {
+        if self.missed_until == Time::NEVER {
+            self.missed_until = cx.now + cx.config.broadcast_timeout;
+        }
+    }
+
+    /// Returns whether to postpone the announcement of a former member at a new address. It may come
+    /// from a copy, and the members that this node is rejoining know where the original is.
+    pub(in crate::node) fn doubts_move(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival,
+        alive: &Alive<'_>,
+        via: Path,
+    ) -> bool {
+        let is_early = matches!(cx.search.rejoin, Attempt::Pending { .. })
+            && self.doubted_until.is_none_or(|until| cx.now < until);
+        if !is_early
+            || cx.log.own.is_none()
+            || arrival.former_addr().is_some()
+            || cx.table.find(alive.node).is_some()
+        {
+            return false;
+        }
+        let Some((former, announced)) = self
+            .previous_run_addr(alive.node)
+            .zip(Candidate::announced(alive, cx.config.bind_port))
+        else {
+            return false;
+        };
+        if former == announced.addr
+            || matches!(via, Path::PushPull(peer) if cx.log.invited.contains(&peer) || self.knew_member_at(peer))
+        {
+            return false;
+        }
+        if self.doubted_until.is_none() {
+            let until = cx.now + cx.config.probe_interval;
+            self.doubted_until = Some(until);
+            cx.timers.set(until, Timer::RejoinTick);
+        }
+        self.doubted.insert(alive.node.to_owned(), announced.addr);
+        true
+    }
+
+    fn join_doubted_members(&mut self, cx: &mut Context) {
+        if self.doubted_until.is_some_and(|until| cx.now < until) {
+            return;
+        }
+        for (name, addr) in std::mem::take(&mut self.doubted) {
+            if !cx.is_listed(&name) && cx.life == LifeState::Alive {
+                cx.dial(addr, Receiver::Anyone, cx.join_purpose(None));
+            }
+        }
+    }
+
+    /// Stops looking for a member that was removed on purpose. Without this, the last member of a
+    /// cluster would stay stale.
+    pub(in crate::node) fn stop_retrying(&mut self, cx: &mut Context, name: &str) {
+        cx.search.former.remove(name);
+        let Some(at) = self.known.iter().position(|peer| *peer.name == *name) else {
+            return;
+        };
+        self.known.remove(at);
+        self.failed_from -= usize::from(at < self.failed_from);
+        cx.counters.lost_given_up += 1;
+        if self.known.is_empty() {
+            cx.search.rejoin.succeed();
+        }
+    }
+
+    fn back_off(&mut self, cx: &mut Context) {
+        cx.search.rejoin.fail();
+        self.next = 0;
+        self.shuffle_known(cx);
+        self.pause = backoff(self.pause, PAUSE_MIN, PAUSE_MAX);
+        let pause = cx.rng.jitter(self.pause);
+        cx.notice(Level::Warn, Subsystem::Serf, "rejoin_failed", None, || {
+            format!(
+                "Failed to re-join any previously known node; the next attempt is in {} s",
+                pause.as_secs().max(1)
+            )
+        });
+        cx.timers.set(cx.now + pause, Timer::RejoinTick);
+    }
+
+    /// Returns whether this join is retrying members from the previous run.
+    pub(in crate::node) fn is_rejoining(&self, op: OpId) -> bool {
+        self.trying == Some(op)
     }
 }

@@ -18,11 +18,13 @@ use thane_wire::stream::StreamError;
 
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, JoinFailure, OpId, Outcome, Output};
-use crate::context::LifeState;
 use crate::context::search::SEARCH_MAX;
 use crate::context::streams::Requirement;
+use crate::context::{Context, LifeState};
+use crate::layer::registry::Layers;
 use crate::membership::capabilities::Capabilities;
 use crate::membership::entry::Entry;
+use crate::node::detector::FailureDetector;
 use crate::node::{Node, Replay};
 use crate::timers::{Timer, TimerKey};
 use crate::util::formulas::backoff;
@@ -129,20 +131,8 @@ impl Node {
         if count == 0 {
             self.seeds.foreign.clear();
         }
-        self.reconsider_seeds();
+        self.seeds.reconsider(&mut self.cx, &self.detector);
         self.settle();
-    }
-
-    fn reconsider_seeds(&mut self) {
-        match self.seeds.step {
-            Step::Waiting(key) => {
-                self.cx.timers.cancel(key);
-                self.seeds_step();
-            }
-            Step::Off => self.seeds_step(),
-            // Let the current search finish first.
-            Step::LookingUp | Step::Joining(_) => {}
-        }
     }
 
     /// Visits the seeds now, unless their addresses are still current. [`Node::foreign_seeds`] has
@@ -150,7 +140,7 @@ impl Node {
     pub fn visit_seeds(&mut self, now: Time) {
         self.input(now, |node| {
             if node.cx.detector_has_peers() {
-                node.refresh_seeds();
+                node.seeds.refresh(&mut node.cx);
             }
         });
     }
@@ -167,60 +157,17 @@ impl Node {
             .seeds
             .foreign
             .iter()
-            .filter(|(addr, _)| !self.is_member_at(**addr));
+            .filter(|(addr, _)| !is_member_at(&self.cx, **addr));
         foreign
             .map(|(addr, reason)| (*addr, reason.clone()))
             .collect()
-    }
-
-    /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a
-    /// lookup.
-    pub(in crate::node) fn refresh_seeds(&mut self) -> Option<Vec<SocketAddr>> {
-        // An agent passes its seeds to the node only after its first join.
-        let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
-        if !has_seeds || self.cx.life != LifeState::Alive || self.cx.config.cell.is_some() {
-            return Some(Vec::new());
-        }
-        let current = self
-            .seeds
-            .last_lookup
-            .filter(|(at, _)| self.cx.now.since(*at) < LOOKUP_LIFETIME);
-        if current.is_some() {
-            return Some(self.resolved_seeds().collect());
-        }
-        if let Step::Waiting(key) = self.seeds.step {
-            self.cx.timers.cancel(key);
-            self.update_connectivity();
-            self.look_up_seeds(Level::Debug);
-        }
-        None
-    }
-
-    /// Returns the addresses from the last lookup.
-    pub(in crate::node) fn resolved_seeds(&self) -> impl Iterator<Item = SocketAddr> {
-        let has_addresses = self
-            .seeds
-            .last_lookup
-            .is_some_and(|(_, has_addresses)| has_addresses);
-        self.seeds
-            .places
-            .iter()
-            .copied()
-            .filter(move |_| has_addresses)
-    }
-
-    pub(in crate::node) fn is_member_at(&self, addr: SocketAddr) -> bool {
-        self.cx
-            .live_members()
-            .any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
     }
 
     /// Returns whether there are addresses, and all are this node's own. A node that looks up or
     /// joins such addresses starts a new cluster, so a driver must withhold them if other names did
     /// not resolve.
     pub fn is_only_seed<'a>(&self, addrs: impl IntoIterator<Item = &'a SocketAddr>) -> bool {
-        let mut addrs = addrs.into_iter().peekable();
-        addrs.peek().is_some() && addrs.all(|addr| self.cx.is_own_address(*addr))
+        are_own_addresses(&self.cx, addrs)
     }
 
     /// Reports all addresses that the driver found for the seed names.
@@ -261,7 +208,7 @@ impl Node {
             return self.visit_fleet(others);
         }
 
-        self.update_connectivity();
+        self.seeds.update_connectivity(&mut self.cx);
         let requirement = match self.seeds.standing {
             Connectivity::Alone => Requirement::NoNamesakes,
             Connectivity::WithoutSeed => Requirement::CommonSeeds {
@@ -273,7 +220,7 @@ impl Node {
         };
         if self.seeds.standing == Connectivity::Seeded {
             let is_stranger = |addr: &SocketAddr| {
-                !self.seeds.aliases.contains_key(addr) && !self.is_member_at(*addr)
+                !self.seeds.aliases.contains_key(addr) && !is_member_at(&self.cx, *addr)
             };
             others = others
                 .into_iter()
@@ -281,12 +228,14 @@ impl Node {
                 .filter(is_stranger)
                 .collect();
             if others.is_empty() {
-                return self.end_visit(&[]);
+                return self.seeds.end_visit(&mut self.cx, &self.detector, &[]);
             }
         } else if addrs.is_empty() {
-            return self.seeds_pause("none of them resolves");
+            return self.seeds.back_off(&mut self.cx, "none of them resolves");
         } else if others.is_empty() {
-            return self.seeds_pause("they resolve only to this node's own address");
+            return self
+                .seeds
+                .back_off(&mut self.cx, "they resolve only to this node's own address");
         }
         let begun = match (self.seeds.has_met_others, self.cx.guards_reconnects()) {
             (true, true) => self.start_rejoin_through(&others, requirement),
@@ -303,23 +252,8 @@ impl Node {
     pub fn has_joined(&self) -> bool {
         self.is_only_seed(&self.seeds.places)
             || self.cx.fleet.has_met_other_cell && self.cx.fleet.is_placed
-            || self.has_met_somebody() && (self.seeds.has_compared || !self.layers_can_compare())
-    }
-
-    /// Returns whether this node has layers that can exchange state with a known member. Serf
-    /// members have no layers, and a delegate forces full exchanges, which do not include the
-    /// layers.
-    fn layers_can_compare(&self) -> bool {
-        let is_peer = |(id, entry): (MemberId, &Entry)| {
-            id != self.cx.own && entry.is_live() && entry.abilities.has(Capabilities::DIGESTS)
-        };
-        !self.layers.is_empty()
-            && self.cx.config.delegate.is_none()
-            && self.cx.table.iter().any(is_peer)
-    }
-
-    pub(in crate::node) fn layers_compared(&mut self) {
-        self.seeds.has_compared = true;
+            || self.has_met_somebody()
+                && (self.seeds.has_compared || !layers_can_compare(&self.cx, &self.layers))
     }
 
     /// Returns whether another member is alive and this node has completed a state exchange.
@@ -338,334 +272,15 @@ impl Node {
         &self.seeds.failed
     }
 
-    /// Records a successful join by the application. Its address counts as a seed until the names
-    /// are resolved.
-    pub(in crate::node) fn joined_through(&mut self, addr: SocketAddr) {
-        if !self.cx.has_seeds && self.seeds.places.len() < PLACES_MAX {
-            self.seeds.places.insert(addr);
-        }
-    }
-
-    /// Whether the application joined through this address, and no seed names would lead there
-    /// again.
-    pub(in crate::node) fn was_joined_through(&self, addr: SocketAddr) -> bool {
-        !self.cx.has_seeds && self.seeds.places.contains(&addr)
-    }
-
-    /// Whether another seed is a live member, or this node is the only seed.
-    fn knows_a_seed(&mut self) -> bool {
-        let own = self.cx.own;
-        let places = &self.seeds.places;
-        let is_seed = |id: MemberId, entry: &Entry| {
-            let is_place = places.contains(&entry.addr()) || places.contains(&entry.reached_at());
-            is_place && id != own && entry.is_live()
-        };
-        let seen = self
-            .seeds
-            .seen
-            .and_then(|id| Some((id, self.cx.table.get(id)?)));
-        if seen.is_some_and(|(id, entry)| is_seed(id, entry)) {
-            return true;
-        }
-        let found = self
-            .cx
-            .table
-            .iter()
-            .find(|(id, entry)| is_seed(*id, entry))
-            .map(|(id, _)| id);
-        self.seeds.seen = found;
-        let has_alias = self
-            .seeds
-            .aliases
-            .values()
-            .any(|until| self.cx.now < *until);
-        found.is_some() || has_alias || self.is_only_seed(&self.seeds.places)
-    }
-
-    /// Requests a lookup if it is this node's turn, or schedules another check.
-    pub(in crate::node) fn seeds_step(&mut self) {
-        if self.cx.life != LifeState::Alive || !self.cx.has_seeds {
-            self.seeds.step = Step::Off;
-            return;
-        }
-        if self.detector.name_is_disputed() {
-            // A dispute over this node's name is settled first.
-            let delay = self.cx.rng.jitter(PAUSE_MIN);
-            return self.seeds_wait_until(self.cx.now + delay);
-        }
-        if self.cx.config.cell.is_some() {
-            return self.cell_seeds_step();
-        }
-        self.update_connectivity();
-        match self.seeds.standing {
-            // Without the guard, a visit could merge two clusters.
-            Connectivity::Seeded if !self.cx.guards_reconnects() => {
-                self.seeds_wait_until(Time::NEVER);
-            }
-            Connectivity::Seeded | Connectivity::WithoutSeed if self.cx.now < self.next_turn() => {
-                self.seeds_wait_until(self.next_turn());
-            }
-            // Log at info level only once per outage.
-            _ if self.seeds.pause.is_zero() => self.look_up_seeds(Level::Info),
-            _ => self.look_up_seeds(Level::Debug),
-        }
-    }
-
-    /// Checks whether other members and seeds are alive, and starts the schedule over if that has
-    /// changed.
-    fn update_connectivity(&mut self) {
-        let standing = if !self.cx.detector_has_peers() {
-            self.seeds.aliases.clear();
-            Connectivity::Alone
-        } else if self.knows_a_seed() {
-            self.cx.search.seeds.succeed();
-            Connectivity::Seeded
-        } else {
-            Connectivity::WithoutSeed
-        };
-        self.seeds.has_met_others |= standing != Connectivity::Alone;
-        if std::mem::replace(&mut self.seeds.standing, standing) == standing {
-            return;
-        }
-        self.seeds.pause = if standing == Connectivity::Seeded {
-            VISIT_INTERVAL
-        } else {
-            Duration::ZERO
-        };
-        // The other members probably notice the same change at the same time.
-        let spread = match standing {
-            Connectivity::Seeded => VISIT_INTERVAL,
-            Connectivity::WithoutSeed if self.cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
-            Connectivity::WithoutSeed | Connectivity::Alone => Duration::ZERO,
-        };
-        self.seeds.turn = Turn {
-            since: self.cx.now,
-            per_member: spread.mul_f64(self.cx.rng.unit()),
-        };
-    }
-
-    fn next_turn(&self) -> Time {
-        self.seeds.turn.since + self.seeds.turn.per_member * self.cx.table.live() as u32
-    }
-
-    fn look_up_seeds(&mut self, level: Level) {
-        self.seeds.step = Step::LookingUp;
-        let standing = self.seeds.standing;
-        if standing != Connectivity::Seeded {
-            self.cx.notice(level, Subsystem::Serf, "seeds", None, || {
-                let accessed_member = if standing == Connectivity::WithoutSeed {
-                    "seed"
-                } else {
-                    "other member"
-                };
-                format!("No {accessed_member} is known to be alive; looking up the seeds")
-            });
-        }
-        self.cx.outputs.push_back(Output::LookUpSeeds);
-    }
-
-    /// Records the result of a join at one address, if the join is a visit.
-    pub(in crate::node) fn seed_visited(
-        &mut self,
-        op: OpId,
-        addr: SocketAddr,
-        error: Option<&ExchangeError>,
-    ) {
-        if !self.is_visit(op) {
-            return;
-        }
-        match error {
-            None => {
-                self.seeds.foreign.remove(&addr);
-                if !self.is_member_at(addr) && self.seeds.places.contains(&addr) {
-                    self.seeds
-                        .aliases
-                        .insert(addr, self.cx.now + ALIAS_LIFETIME);
-                }
-            }
-            Some(ExchangeError::Resolving) => {}
-            Some(
-                ExchangeError::Dial { .. } | ExchangeError::TimedOut(_) | ExchangeError::Broken(_),
-            ) => {
-                self.seeds.foreign.remove(&addr);
-            }
-            Some(error) => {
-                let error = match error {
-                    ExchangeError::Stream(StreamError::Ended(0)) => {
-                        "it closed the connection without a response, as an agent with another \
-                         label does"
-                            .to_owned()
-                    }
-                    _ => error.to_string(),
-                };
-                if self.seeds.foreign.insert(addr, error.clone()).is_none() {
-                    self.cx
-                        .notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
-                            format!(
-                                "not merging with the seed {addr}: {error}; if the two clusters \
-                                 should be one, join that address"
-                            )
-                        });
-                }
-            }
-        }
-    }
-
-    /// Whether this join is a visit of the seeds by a node that is already in a cluster.
-    pub(in crate::node) fn is_visit(&self, op: OpId) -> bool {
-        matches!(self.seeds.step, Step::Joining(ours) if ours == op)
-            && self.seeds.standing != Connectivity::Alone
-    }
-
-    /// Records the result of joining seeds, whether this search or the application started the
-    /// join.
-    pub(in crate::node) fn seeds_tried(&mut self, outcome: &Outcome) {
-        let Outcome::Join { contacted, failed } = outcome else {
-            return;
-        };
-        // A list of seeds often includes this node, which always responds.
-        if *contacted > 0 && (failed.is_empty() || self.cx.detector_has_peers()) {
-            self.cx.search.seeds.succeed();
-        } else {
-            self.cx.search.seeds.fail();
-        }
-    }
-
-    /// Handles the completion of a join. Returns whether this search started it.
-    pub(in crate::node) fn seed_join_finished(&mut self, op: OpId, outcome: &Outcome) -> bool {
-        if !matches!(self.seeds.step, Step::Joining(ours) if ours == op) {
-            return false;
-        }
-        let Outcome::Join { contacted, failed } = outcome else {
-            return true;
-        };
-        self.seeds.failed = if *contacted > 0 {
-            Vec::new()
-        } else {
-            failed.clone()
-        };
-        if self.cx.config.cell.is_some() {
-            self.seeds_visited(failed);
-            return true;
-        }
-        if *contacted > 0 && self.cx.detector_has_peers() {
-            let level = if self.seeds.standing == Connectivity::Seeded {
-                Level::Debug
-            } else {
-                Level::Info
-            };
-            self.cx
-                .notice(level, Subsystem::Serf, "seeds_joined", None, || {
-                    "Joined other members through the seeds".to_owned()
-                });
-        }
-        self.end_visit(failed);
-        true
-    }
-
-    /// Schedules the next attempt.
-    fn end_visit(&mut self, failed: &[JoinFailure]) {
-        let was_alone = self.seeds.standing == Connectivity::Alone;
-        self.update_connectivity();
-        let is_postponed = failed
-            .iter()
-            .any(|failure| failure.error == ExchangeError::Resolving);
-        self.seeds.postponed_visits = if is_postponed {
-            self.seeds.postponed_visits.saturating_add(1)
-        } else {
-            0
-        };
-        if self.seeds.postponed_visits == 1 {
-            self.seeds.turn = Turn {
-                since: self.cx.now + REVISIT_DELAY,
-                per_member: Duration::ZERO,
-            };
-            return self.seeds_wait_until(self.next_turn());
-        }
-        match (self.seeds.standing, failed.first()) {
-            (Connectivity::Seeded | Connectivity::WithoutSeed, _) if was_alone => self.seeds_step(),
-            (Connectivity::Seeded, _) => {
-                self.seeds.turn = Turn {
-                    since: self.cx.now,
-                    per_member: self.cx.rng.jitter(VISIT_INTERVAL),
-                };
-                self.seeds_wait_until(self.next_turn());
-            }
-            (_, Some(failure)) => self.seeds_pause(&failure.to_string()),
-            (_, None) => self.seeds_pause("the nodes that responded know no other members"),
-        }
-    }
-
-    fn seeds_pause(&mut self, reason: &str) {
-        let is_astray = self.seeds.standing == Connectivity::WithoutSeed;
-        // Log repeated failures at debug level, so that a node whose seeds are permanently gone
-        // does not fill its log.
-        let level = match is_astray {
-            // It is normal for seeds to leave while the rest of the cluster remains.
-            true if self.seeds.pause.is_zero() => Level::Info,
-            false if self.seeds.pause < PAUSE_MAX => Level::Warn,
-            _ => Level::Debug,
-        };
-        let pause_max = if is_astray { VISIT_INTERVAL } else { PAUSE_MAX };
-        self.seeds.pause = backoff(self.seeds.pause, PAUSE_MIN, pause_max);
-        // The jitter keeps nodes that were cut off together from retrying together.
-        self.seeds.turn = Turn {
-            since: self.cx.now,
-            per_member: self.cx.rng.jitter(self.seeds.pause),
-        };
-        let next = self.next_turn();
-        self.seeds_wait_until(next);
-        let seconds = next.since(self.cx.now).as_secs().max(1);
-        self.cx
-            .notice(level, Subsystem::Serf, "seeds_failed", None, || {
-                format!(
-                    "No members were found through the seeds: {reason}; the next attempt is in \
-                     {seconds} s"
-                )
-            });
-    }
-
-    /// Waits until `next`, checking periodically that other members remain, since a node that is
-    /// alone need not wait its turn.
-    fn seeds_wait_until(&mut self, next: Time) {
-        let check = if self.cx.detector_has_peers() {
-            next.min(self.cx.now + SEED_CHECK_INTERVAL.mul_f64(1.25))
-        } else {
-            next
-        };
-        self.seeds.step = Step::Waiting(self.cx.timers.set(check, Timer::SeedsTick));
-    }
-}
-
-/// Seed discovery for a member of a cell.
-impl Node {
-    fn cell_seeds_step(&mut self) {
-        let is_turn = self.seeds.pause < CELL_PERIOD
-            || self
-                .cx
-                .config
-                .cell
-                .as_ref()
-                .is_some_and(|own| own.is_gateway)
-            || self.cx.rng.unit() * (self.cx.live_with_cell().count() as f64) < 1.0
-                && !self.cx.is_behind_gateways();
-        if is_turn {
-            self.seeds.step = Step::LookingUp;
-            self.cx.outputs.push_back(Output::LookUpSeeds);
-        } else {
-            self.cell_seeds_wait(CELL_PERIOD);
-        }
-    }
-
     /// Joins the seeds that are not live members. Seeds in other cells reject the join, but
     /// introduce their fleet.
     fn visit_fleet(&mut self, mut seeds: Vec<SocketAddr>) {
-        seeds.retain(|seed| !self.is_member_at(*seed));
+        seeds.retain(|seed| !is_member_at(&self.cx, *seed));
         if seeds.is_empty() {
             if self.cx.detector_has_peers() {
                 self.cx.search.seeds.succeed();
             }
-            return self.seeds_visited(&[]);
+            return self.seeds.fleet_visited(&mut self.cx, &[]);
         }
         let replay = if self.cx.table.with_status() > 1 {
             Replay::Old
@@ -676,29 +291,403 @@ impl Node {
             .start_join(&seeds, replay)
             .map_or(Step::Off, Step::Joining);
     }
+}
 
-    fn seeds_visited(&mut self, failed: &[JoinFailure]) {
-        let has_all = failed.is_empty() && !self.seeds.places.is_empty();
-        if has_all || self.cx.fleet.has_met_other_cell || self.cx.is_behind_gateways() {
-            return self.cell_seeds_wait(CELL_PERIOD);
+impl Seeds {
+    fn reconsider(&mut self, cx: &mut Context, detector: &FailureDetector) {
+        match self.step {
+            Step::Waiting(key) => {
+                cx.timers.cancel(key);
+                self.advance(cx, detector);
+            }
+            Step::Off => self.advance(cx, detector),
+            // Let the current search finish first.
+            Step::LookingUp | Step::Joining(_) => {}
         }
-        if let Some(failure) = failed.first().filter(|_| self.seeds.pause < CELL_PERIOD) {
-            let level = if self.cx.detector_has_peers() {
+    }
+
+    /// Returns the addresses that the seeds currently resolve to. If they are not known, starts a
+    /// lookup.
+    pub(in crate::node) fn refresh(&mut self, cx: &mut Context) -> Option<Vec<SocketAddr>> {
+        // An agent passes its seeds to the node only after its first join.
+        let has_seeds = cx.has_seeds || cx.misses_seeds();
+        if !has_seeds || cx.life != LifeState::Alive || cx.config.cell.is_some() {
+            return Some(Vec::new());
+        }
+        let current = self
+            .last_lookup
+            .filter(|(at, _)| cx.now.since(*at) < LOOKUP_LIFETIME);
+        if current.is_some() {
+            return Some(self.resolved().collect());
+        }
+        if let Step::Waiting(key) = self.step {
+            cx.timers.cancel(key);
+            self.update_connectivity(cx);
+            self.look_up(cx, Level::Debug);
+        }
+        None
+    }
+
+    /// Returns the addresses from the last lookup.
+    pub(in crate::node) fn resolved(&self) -> impl Iterator<Item = SocketAddr> {
+        let has_addresses = self
+            .last_lookup
+            .is_some_and(|(_, has_addresses)| has_addresses);
+        self.places.iter().copied().filter(move |_| has_addresses)
+    }
+
+    pub(in crate::node) fn layers_compared(&mut self) {
+        self.has_compared = true;
+    }
+
+    /// Records a successful join by the application. Its address counts as a seed until the names
+    /// are resolved.
+    pub(in crate::node) fn joined_through(&mut self, cx: &mut Context, addr: SocketAddr) {
+        if !cx.has_seeds && self.places.len() < PLACES_MAX {
+            self.places.insert(addr);
+        }
+    }
+
+    /// Whether the application joined through this address, and no seed names would lead there
+    /// again.
+    pub(in crate::node) fn was_joined_through(&self, cx: &Context, addr: SocketAddr) -> bool {
+        !cx.has_seeds && self.places.contains(&addr)
+    }
+
+    /// Whether another seed is a live member, or this node is the only seed.
+    fn knows_a_seed(&mut self, cx: &mut Context) -> bool {
+        let own = cx.own;
+        let places = &self.places;
+        let is_seed = |id: MemberId, entry: &Entry| {
+            let is_place = places.contains(&entry.addr()) || places.contains(&entry.reached_at());
+            is_place && id != own && entry.is_live()
+        };
+        let seen = self.seen.and_then(|id| Some((id, cx.table.get(id)?)));
+        if seen.is_some_and(|(id, entry)| is_seed(id, entry)) {
+            return true;
+        }
+        let found = cx
+            .table
+            .iter()
+            .find(|(id, entry)| is_seed(*id, entry))
+            .map(|(id, _)| id);
+        self.seen = found;
+        let has_alias = self.aliases.values().any(|until| cx.now < *until);
+        found.is_some() || has_alias || are_own_addresses(cx, &self.places)
+    }
+
+    /// Requests a lookup if it is this node's turn, or schedules another check.
+    pub(in crate::node) fn advance(&mut self, cx: &mut Context, detector: &FailureDetector) {
+        if cx.life != LifeState::Alive || !cx.has_seeds {
+            self.step = Step::Off;
+            return;
+        }
+        if detector.name_is_disputed() {
+            // A dispute over this node's name is settled first.
+            let delay = cx.rng.jitter(PAUSE_MIN);
+            return self.wait_until(cx, cx.now + delay);
+        }
+        if cx.config.cell.is_some() {
+            return self.advance_in_cell(cx);
+        }
+        self.update_connectivity(cx);
+        match self.standing {
+            // Without the guard, a visit could merge two clusters.
+            Connectivity::Seeded if !cx.guards_reconnects() => {
+                self.wait_until(cx, Time::NEVER);
+            }
+            Connectivity::Seeded | Connectivity::WithoutSeed if cx.now < self.next_turn(cx) => {
+                self.wait_until(cx, self.next_turn(cx));
+            }
+            // Log at info level only once per outage.
+            _ if self.pause.is_zero() => self.look_up(cx, Level::Info),
+            _ => self.look_up(cx, Level::Debug),
+        }
+    }
+
+    /// Checks whether other members and seeds are alive, and starts the schedule over if that has
+    /// changed.
+    fn update_connectivity(&mut self, cx: &mut Context) {
+        let standing = if !cx.detector_has_peers() {
+            self.aliases.clear();
+            Connectivity::Alone
+        } else if self.knows_a_seed(cx) {
+            cx.search.seeds.succeed();
+            Connectivity::Seeded
+        } else {
+            Connectivity::WithoutSeed
+        };
+        self.has_met_others |= standing != Connectivity::Alone;
+        if std::mem::replace(&mut self.standing, standing) == standing {
+            return;
+        }
+        self.pause = if standing == Connectivity::Seeded {
+            VISIT_INTERVAL
+        } else {
+            Duration::ZERO
+        };
+        // The other members probably notice the same change at the same time.
+        let spread = match standing {
+            Connectivity::Seeded => VISIT_INTERVAL,
+            Connectivity::WithoutSeed if cx.table.live() > SMALL_CLUSTER => PAUSE_MIN,
+            Connectivity::WithoutSeed | Connectivity::Alone => Duration::ZERO,
+        };
+        self.turn = Turn {
+            since: cx.now,
+            per_member: spread.mul_f64(cx.rng.unit()),
+        };
+    }
+
+    fn next_turn(&self, cx: &Context) -> Time {
+        self.turn.since + self.turn.per_member * cx.table.live() as u32
+    }
+
+    fn look_up(&mut self, cx: &mut Context, level: Level) {
+        self.step = Step::LookingUp;
+        let standing = self.standing;
+        if standing != Connectivity::Seeded {
+            cx.notice(level, Subsystem::Serf, "seeds", None, || {
+                let missing = if standing == Connectivity::WithoutSeed {
+                    "seed"
+                } else {
+                    "other member"
+                };
+                format!("No {missing} is known to be alive; looking up the seeds")
+            });
+        }
+        cx.outputs.push_back(Output::LookUpSeeds);
+    }
+
+    /// Records the result of a join at one address, if the join is a visit.
+    pub(in crate::node) fn visited(
+        &mut self,
+        cx: &mut Context,
+        op: OpId,
+        addr: SocketAddr,
+        error: Option<&ExchangeError>,
+    ) {
+        if !self.is_visit(op) {
+            return;
+        }
+        match error {
+            None => {
+                self.foreign.remove(&addr);
+                if !is_member_at(cx, addr) && self.places.contains(&addr) {
+                    self.aliases.insert(addr, cx.now + ALIAS_LIFETIME);
+                }
+            }
+            Some(ExchangeError::Resolving) => {}
+            Some(
+                ExchangeError::Dial { .. } | ExchangeError::TimedOut(_) | ExchangeError::Broken(_),
+            ) => {
+                self.foreign.remove(&addr);
+            }
+            Some(error) => {
+                let error = match error {
+                    ExchangeError::Stream(StreamError::Ended(0)) => {
+                        "it closed the connection without a response, as an agent with another \
+                         label does"
+                            .to_owned()
+                    }
+                    _ => error.to_string(),
+                };
+                if self.foreign.insert(addr, error.clone()).is_none() {
+                    cx.notice(Level::Warn, Subsystem::Serf, "other_cluster", None, || {
+                        format!(
+                            "not merging with the seed {addr}: {error}; if the two clusters \
+                                 should be one, join that address"
+                        )
+                    });
+                }
+            }
+        }
+    }
+
+    /// Whether this join is a visit of the seeds by a node that is already in a cluster.
+    pub(in crate::node) fn is_visit(&self, op: OpId) -> bool {
+        matches!(self.step, Step::Joining(ours) if ours == op)
+            && self.standing != Connectivity::Alone
+    }
+
+    /// Handles the completion of a join. Returns whether this search started it.
+    pub(in crate::node) fn join_finished(
+        &mut self,
+        cx: &mut Context,
+        detector: &FailureDetector,
+        op: OpId,
+        outcome: &Outcome,
+    ) -> bool {
+        if !matches!(self.step, Step::Joining(ours) if ours == op) {
+            return false;
+        }
+        let Outcome::Join { contacted, failed } = outcome else {
+            return true;
+        };
+        self.failed = if *contacted > 0 {
+            Vec::new()
+        } else {
+            failed.clone()
+        };
+        if cx.config.cell.is_some() {
+            self.fleet_visited(cx, failed);
+            return true;
+        }
+        if *contacted > 0 && cx.detector_has_peers() {
+            let level = if self.standing == Connectivity::Seeded {
+                Level::Debug
+            } else {
+                Level::Info
+            };
+            cx.notice(level, Subsystem::Serf, "seeds_joined", None, || {
+                "Joined other members through the seeds".to_owned()
+            });
+        }
+        self.end_visit(cx, detector, failed);
+        true
+    }
+
+    /// Schedules the next attempt.
+    fn end_visit(&mut self, cx: &mut Context, detector: &FailureDetector, failed: &[JoinFailure]) {
+        let was_alone = self.standing == Connectivity::Alone;
+        self.update_connectivity(cx);
+        let is_postponed = failed
+            .iter()
+            .any(|failure| failure.error == ExchangeError::Resolving);
+        self.postponed_visits = if is_postponed {
+            self.postponed_visits.saturating_add(1)
+        } else {
+            0
+        };
+        if self.postponed_visits == 1 {
+            self.turn = Turn {
+                since: cx.now + REVISIT_DELAY,
+                per_member: Duration::ZERO,
+            };
+            return self.wait_until(cx, self.next_turn(cx));
+        }
+        match (self.standing, failed.first()) {
+            (Connectivity::Seeded | Connectivity::WithoutSeed, _) if was_alone => {
+                self.advance(cx, detector);
+            }
+            (Connectivity::Seeded, _) => {
+                self.turn = Turn {
+                    since: cx.now,
+                    per_member: cx.rng.jitter(VISIT_INTERVAL),
+                };
+                self.wait_until(cx, self.next_turn(cx));
+            }
+            (_, Some(failure)) => self.back_off(cx, &failure.to_string()),
+            (_, None) => self.back_off(cx, "the nodes that responded know no other members"),
+        }
+    }
+
+    fn back_off(&mut self, cx: &mut Context, reason: &str) {
+        let is_astray = self.standing == Connectivity::WithoutSeed;
+        // Log repeated failures at debug level, so that a node whose seeds are permanently gone
+        // does not fill its log.
+        let level = match is_astray {
+            // It is normal for seeds to leave while the rest of the cluster remains.
+            true if self.pause.is_zero() => Level::Info,
+            false if self.pause < PAUSE_MAX => Level::Warn,
+            _ => Level::Debug,
+        };
+        let pause_max = if is_astray { VISIT_INTERVAL } else { PAUSE_MAX };
+        self.pause = backoff(self.pause, PAUSE_MIN, pause_max);
+        // The jitter keeps nodes that were cut off together from retrying together.
+        self.turn = Turn {
+            since: cx.now,
+            per_member: cx.rng.jitter(self.pause),
+        };
+        let next = self.next_turn(cx);
+        self.wait_until(cx, next);
+        let seconds = next.since(cx.now).as_secs().max(1);
+        cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
+            format!(
+                "No members were found through the seeds: {reason}; the next attempt is in \
+                     {seconds} s"
+            )
+        });
+    }
+
+    /// Waits until `next`, checking periodically that other members remain, since a node that is
+    /// alone need not wait its turn.
+    fn wait_until(&mut self, cx: &mut Context, next: Time) {
+        let check = if cx.detector_has_peers() {
+            next.min(cx.now + SEED_CHECK_INTERVAL.mul_f64(1.25))
+        } else {
+            next
+        };
+        self.step = Step::Waiting(cx.timers.set(check, Timer::SeedsTick));
+    }
+
+    fn advance_in_cell(&mut self, cx: &mut Context) {
+        let is_turn = self.pause < CELL_PERIOD
+            || cx.config.cell.as_ref().is_some_and(|own| own.is_gateway)
+            || cx.rng.unit() * (cx.live_with_cell().count() as f64) < 1.0
+                && !cx.is_behind_gateways();
+        if is_turn {
+            self.step = Step::LookingUp;
+            cx.outputs.push_back(Output::LookUpSeeds);
+        } else {
+            self.wait_in_cell(cx, CELL_PERIOD);
+        }
+    }
+
+    fn fleet_visited(&mut self, cx: &mut Context, failed: &[JoinFailure]) {
+        let has_all = failed.is_empty() && !self.places.is_empty();
+        if has_all || cx.fleet.has_met_other_cell || cx.is_behind_gateways() {
+            return self.wait_in_cell(cx, CELL_PERIOD);
+        }
+        if let Some(failure) = failed.first().filter(|_| self.pause < CELL_PERIOD) {
+            let level = if cx.detector_has_peers() {
                 Level::Info
             } else {
                 Level::Warn
             };
-            self.cx
-                .notice(level, Subsystem::Serf, "seeds_failed", None, || {
-                    format!("A seed did not lead to a cell of this fleet: {failure}")
-                });
+            cx.notice(level, Subsystem::Serf, "seeds_failed", None, || {
+                format!("A seed did not lead to a cell of this fleet: {failure}")
+            });
         }
-        self.cell_seeds_wait(backoff(self.seeds.pause, PAUSE_MIN, CELL_PERIOD));
+        self.wait_in_cell(cx, backoff(self.pause, PAUSE_MIN, CELL_PERIOD));
     }
 
-    fn cell_seeds_wait(&mut self, pause: Duration) {
-        self.seeds.pause = pause;
-        let next = self.cx.now + self.cx.rng.jitter(pause);
-        self.seeds.step = Step::Waiting(self.cx.timers.set(next, Timer::SeedsTick));
+    fn wait_in_cell(&mut self, cx: &mut Context, pause: Duration) {
+        self.pause = pause;
+        let next = cx.now + cx.rng.jitter(pause);
+        self.step = Step::Waiting(cx.timers.set(next, Timer::SeedsTick));
+    }
+}
+
+pub(in crate::node) fn is_member_at(cx: &Context, addr: SocketAddr) -> bool {
+    cx.live_members()
+        .any(|(_, entry)| [entry.addr(), entry.reached_at()].contains(&addr))
+}
+
+fn are_own_addresses<'a>(cx: &Context, addrs: impl IntoIterator<Item = &'a SocketAddr>) -> bool {
+    let mut addrs = addrs.into_iter().peekable();
+    addrs.peek().is_some() && addrs.all(|addr| cx.is_own_address(*addr))
+}
+
+/// Returns whether this node has layers that can exchange state with a known member. Serf
+/// members have no layers, and a delegate forces full exchanges, which do not include the
+/// layers.
+fn layers_can_compare(cx: &Context, layers: &Layers) -> bool {
+    let is_peer = |(id, entry): (MemberId, &Entry)| {
+        id != cx.own && entry.is_live() && entry.abilities.has(Capabilities::DIGESTS)
+    };
+    !layers.is_empty() && cx.config.delegate.is_none() && cx.table.iter().any(is_peer)
+}
+
+/// Records the result of joining seeds, whether this search or the application started the
+/// join.
+pub(in crate::node) fn note_attempt(cx: &mut Context, outcome: &Outcome) {
+    let Outcome::Join { contacted, failed } = outcome else {
+        return;
+    };
+    // A list of seeds often includes this node, which always responds.
+    if *contacted > 0 && (failed.is_empty() || cx.detector_has_peers()) {
+        cx.search.seeds.succeed();
+    } else {
+        cx.search.seeds.fail();
     }
 }

@@ -10,6 +10,7 @@ use crate::api::notice::{Level, Subsystem};
 use crate::api::output::{ExchangeError, OpId, StreamId};
 use crate::context::fleet::StreamFault;
 use crate::context::streams::{Purpose, Stream};
+use crate::node::anti_entropy::digests;
 use crate::node::detector::verification::Ending;
 use crate::node::{Node, StreamFailure};
 use crate::util::encoded;
@@ -132,7 +133,7 @@ impl Node {
                     || error == StreamError::Ended(0).into();
                 self.conversation_ended(id, stream, Err(error));
                 if is_closed && stream.bytes_received == 0 {
-                    self.rejoin_without_digest(target, stream.peer);
+                    digests::rejoin_without_digest(&mut self.cx, target, stream.peer);
                 }
             }
             Purpose::Talk { .. } | Purpose::Inbound => {
@@ -166,7 +167,7 @@ impl Node {
     ) {
         let took = self.cx.now.since(stream.begun);
         self.cx.measure(Measure::StateExchange, took.as_secs_f64());
-        self.pause_after_exchange(took);
+        self.anti_entropy.pause_after_exchange(&mut self.cx, took);
         // The peer's timeout may come first, and then it closes the stream.
         let is_stalled =
             stream.connected && result.is_err() && took >= self.cx.config.tcp_timeout / 2;
@@ -182,7 +183,7 @@ impl Node {
                 self.cx.counters.streams_seed_unreachable += u64::from(!stream.connected);
                 self.count_failed_exchange(error);
             }
-            (Ok(()), _) if stream.compares() => self.layers_compared(),
+            (Ok(()), _) if stream.compares() => self.seeds.layers_compared(),
             (Ok(()), _) => {}
         }
         let reconnected = matches!(

@@ -12,8 +12,10 @@ use crate::context::fleet::StreamFault;
 use crate::context::streams::{Conversation, Purpose, Stream};
 use crate::layer::Talk;
 use crate::layer::limits::TURNS_MAX;
-use crate::node::Node;
+use crate::node::anti_entropy::digests;
 use crate::node::anti_entropy::digests::Move;
+use crate::node::identities::handshake;
+use crate::node::{Node, cell_guard};
 
 impl Node {
     /// Handles one message of a conversation.
@@ -21,7 +23,10 @@ impl Node {
         if layer != TUNNEL_LAYER && !self.cx.accepts_data() {
             return self.withhold(id);
         }
-        if self.is_refused_leftover() {
+        if self
+            .anti_entropy
+            .is_refused_leftover(&mut self.cx, &self.layers)
+        {
             let reason = "the cluster has refused this member's restored data; if it comes from a \
                           drill, stop the agent, and move its data directory and configuration \
                           aside";
@@ -60,9 +65,9 @@ impl Node {
             Err(error) => return self.conversation_failed(id, StreamError::from(error).into()),
         };
         let is_for_another = is_inbound && !turn.is_for(&self.cx.own_name());
-        let is_from_other_cell = is_inbound && self.is_from_other_cell(&turn);
+        let is_from_other_cell = is_inbound && cell_guard::is_from_other_cell(&self.cx, &turn);
         let next = if is_for_another {
-            Ok(self.end_misdirected_exchange(peer))
+            Ok(digests::end_misdirected_exchange(&mut self.cx, peer))
         } else if is_from_other_cell {
             // In a full exchange, the peer learns that this member has left its cell.
             Ok(Move::Last(Body::Whole))
@@ -93,7 +98,7 @@ impl Node {
         }
         let is_over = sections.is_empty() && is_complete;
         if body.is_some() || !sections.is_empty() {
-            self.send_records_first(id);
+            handshake::send_records_first(&mut self.cx, id);
             let turn = Turn {
                 body: body.unwrap_or(Body::Nothing),
                 sections,

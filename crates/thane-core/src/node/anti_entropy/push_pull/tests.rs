@@ -200,8 +200,7 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
         // differ.
         for round in 0..3 {
             let bytes = list_of(&mut sender);
-            let message = shares
-                .shared_message(Role::Acceptor, &bytes)
+            let message = super::shared_message(&shares.cx, Role::Acceptor, &bytes)
                 .expect("the list is known");
             let news = shares
                 .changed_records(&message)
@@ -213,7 +212,7 @@ fn merging_only_the_differences_of_a_shared_list_equals_a_full_merge() {
             );
             let copy = bytes.to_vec();
             assert!(
-                shares.shared_message(Role::Acceptor, &copy).is_none(),
+                super::shared_message(&shares.cx, Role::Acceptor, &copy).is_none(),
                 "a copy is read in full"
             );
             // Send it whole, then in two pieces, then in two pieces of which only one points into
