@@ -7,6 +7,7 @@ mod entry;
 pub(crate) mod expiry;
 mod external;
 mod failures;
+mod heirs;
 mod maintenance;
 mod needs;
 mod outputs;
@@ -186,8 +187,7 @@ pub(crate) struct State {
     aliases: Aliases,
     /// The registrations whose processes have an open connection.
     attached: Vec<(Owner, Arc<ServiceSpec>)>,
-    /// The processes that could take over each ID, and until when their last heartbeat counts.
-    candidates: BTreeMap<(String, Owner), (tokio::time::Instant, Arc<ServiceSpec>)>,
+    heirs: heirs::Heirs<Arc<ServiceSpec>>,
     /// Entries whose last write or latest output has not reached the disk.
     pub(crate) behind: BTreeSet<RecordId>,
     /// Entries with a TTL check whose new expiry has not been written.

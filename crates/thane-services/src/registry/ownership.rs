@@ -20,8 +20,6 @@ const CLOSED: &str =
     "The process exited or closed its connection to the agent without deregistering";
 
 const STOPPED: &str = "The process has stopped; the instance is kept because it is in maintenance";
-/// Maximum time for which one heartbeat lets a process inherit an ID.
-const CANDIDACY_MAX: Duration = Duration::from_secs(3600);
 
 /// Identifies the process behind a registration. A later registration has a higher number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,24 +91,15 @@ impl Registry {
                 Ok(())
             })
             .await?;
-        self.add_candidate(spec, claim.owner, ttl);
+        let candidate = Arc::new(spec.clone());
+        shared
+            .state()
+            .heirs
+            .heartbeat(Instant::now(), spec.id(), claim.owner, ttl, candidate);
         if claim.is_active {
             self.pass_ttls(spec).await?;
         }
         Ok(claim)
-    }
-
-    /// Clients send three heartbeats per TTL, so a process that is silent for half of it has missed one.
-    fn add_candidate(&self, spec: &ServiceSpec, owner: Owner, ttl: Duration) {
-        let now = Instant::now();
-        let candidates = &mut self.0.shared.state().candidates;
-        let candidate = (now + (ttl / 2).min(CANDIDACY_MAX), Arc::new(spec.clone()));
-        if candidates
-            .insert((spec.id().to_owned(), owner), candidate)
-            .is_none()
-        {
-            candidates.retain(|_, (until, _)| now < *until);
-        }
     }
 
     /// Removes a service, unless another process owns it or is waiting for it.
@@ -137,11 +126,7 @@ impl Registry {
     }
 
     async fn vacate(&self, id: &str, owner: Owner, exit: Exit) -> Result<(), RegistryError> {
-        self.0
-            .shared
-            .state()
-            .candidates
-            .remove(&(id.to_owned(), owner));
+        self.0.shared.state().heirs.remove(id, owner);
         let mut heir = None;
         self.change(|draft| {
             let Some(entry) = draft
@@ -152,13 +137,7 @@ impl Registry {
             };
             let checks: Vec<_> = entry.ttl_checks().cloned().collect();
             let is_in_maintenance = entry.checks().iter().any(is_maintenance);
-            let ids = (id.to_owned(), Owner(0))..=(id.to_owned(), Owner(u64::MAX));
-            let newest = draft
-                .state
-                .candidates
-                .range(ids)
-                .rfind(|(_, (until, _))| Instant::now() < *until);
-            heir = newest.map(|((_, owner), (_, spec))| (*owner, Arc::clone(spec)));
+            heir = draft.state.heirs.newest(Instant::now(), id);
             match &heir {
                 Some((heir, spec)) => draft.register_for(*heir, spec)?,
                 None if exit == Exit::Released && !is_in_maintenance => draft.remove_service(id)?,
