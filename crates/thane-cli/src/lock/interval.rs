@@ -53,9 +53,13 @@ impl Lock<'_> {
     }
 }
 
+const VERSION: u32 = 1;
+
 /// The stored start of a run.
 #[derive(Default, Serialize, Deserialize)]
 struct Start {
+    #[serde(default)]
+    version: u32,
     log_ms: u64,
     host_ms: u64,
     /// The log's time at the latest attempt, even if it was skipped.
@@ -65,6 +69,18 @@ struct Start {
 }
 
 impl Start {
+    /// Decodes the key's value, which is empty before the first run.
+    fn decode(key: &str, value: &[u8]) -> Result<Option<Self>, thane::Error> {
+        match serde_json::from_slice::<Self>(value) {
+            Ok(start) if start.version <= VERSION => Ok(Some(start)),
+            _ if value.is_empty() => Ok(None),
+            _ => Err(thane::Error::conflict(format!(
+                "the key {key:?} was written by another application or a later release; delete it \
+                 to run the command now"
+            ))),
+        }
+    }
+
     /// Returns the time since an earlier start. The log's time never decreases, so it stands still
     /// after a leader's clock was ahead. Only then do the hosts' clocks count.
     fn follow(&mut self, earlier: &Self) -> Duration {
@@ -122,13 +138,14 @@ impl Run {
         })?;
 
         let mut start = Start {
+            version: VERSION,
             log_ms: now,
             attempt_ms: now,
             host_ms: unix_ms(),
             is_frozen: false,
             session: self.session.clone(),
         };
-        if let Ok(earlier) = serde_json::from_slice::<Start>(&last.value) {
+        if let Some(earlier) = Start::decode(&self.key, &last.value).map_err(RpcError::Agent)? {
             if earlier.session == self.session {
                 return Ok(true);
             }
@@ -163,6 +180,28 @@ impl Run {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A run at 100, and a skipped attempt at 900.
+    const VERSION_1: &str = r#"{"attempt_ms":900,"host_ms":7,"is_frozen":false,"log_ms":100,"session":"s","version":1}"#;
+
+    #[test]
+    fn an_unknown_value_is_not_taken_for_a_first_run() {
+        assert!(Start::decode("k", b"").unwrap().is_none());
+        for value in ["yesterday", &VERSION_1.replace(":1}", ":2}")] {
+            assert!(Start::decode("k", value.as_bytes()).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn a_skipped_attempt_shows_that_the_log_time_has_stopped() {
+        let earlier = Start::decode("k", VERSION_1.as_bytes()).unwrap().unwrap();
+        let mut start = Start {
+            log_ms: 900,
+            host_ms: 5007,
+            ..Start::default()
+        };
+        assert_eq!(start.follow(&earlier), Duration::from_secs(5));
+    }
 
     #[test]
     fn host_clocks_count_only_while_the_log_stands_still() {
