@@ -7,6 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
+use thane::ErrorKind;
+use thane_api::client::RpcError;
 use thane_api::documents::explain::ExplanationDocument;
 use thane_api::documents::history::HistoryDocument;
 use thane_term::format::{span, wrap};
@@ -86,6 +88,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
                 format!("Run 'thane history -since=168h {name}' to see what happened to it."),
+            ));
+        }
+        (Err(RpcError::Agent(error)), _) if error.kind() == ErrorKind::Denied => {
+            return Err(Failure::with_hint(
+                format!("Error explaining '{name}': {error}"),
+                "If this is a service, check its name, and that the token may read both the \
+                 service and its nodes.",
             ));
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),

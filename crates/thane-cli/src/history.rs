@@ -55,7 +55,21 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         .call(&request)
         .map_err(|error| failed("reading the history", &error))?;
     match format {
-        Format::Text => print(&history, request.since_ms, output),
+        Format::Text => {
+            print(&history, request.since_ms, output)?;
+            let mut names = history
+                .entries
+                .iter()
+                .flat_map(|entry| entry.members.iter().chain(&entry.services));
+            if about.is_empty() || names.any(|name| name.eq_ignore_ascii_case(about)) {
+                return Ok(());
+            }
+            output.line(&format!(
+                "No entry mentions a member or service named {about:?}. Check the name (an \
+                 instance ID does not match), or look further back with -since."
+            ))?;
+            Ok(())
+        }
         Format::Json => output.json(&HistoryDocument::of(&history)),
     }
 }

@@ -39,6 +39,7 @@ pub(super) fn read(path: &Path, now: u64) -> anyhow::Result<Journal> {
 
 pub(super) fn decode(bytes: &[u8], now: u64) -> anyhow::Result<Journal> {
     let mut journal = Journal::new(now);
+    let mut damaged = 0;
     for line in bytes.split(|byte| *byte == b'\n') {
         if let Ok(entry) = serde_json::from_slice::<Entry>(line) {
             journal.put(entry);
@@ -48,7 +49,12 @@ pub(super) fn decode(bytes: &[u8], now: u64) -> anyhow::Result<Journal> {
                 "it has version {version}, and this release reads version {VERSION}"
             );
             journal.begins = begins;
+        } else if !line.is_empty() {
+            damaged += 1;
         }
+    }
+    if damaged > 0 {
+        warn!(target: "agent", "skipped damaged lines in {NAME}: {damaged}");
     }
     Ok(journal)
 }
