@@ -39,7 +39,9 @@ fn no_update_misses_one_of_nine_members() {
 #[test]
 #[cfg_attr(debug_assertions, ignore = "long")]
 fn updates_miss_no_member_without_loss_and_rarely_with_it() {
-    for (size, updates) in [(9, 10_000), (99, 10_000), (999, 1_000)] {
+    // The samples that the manual reports take several minutes.
+    let scale = if cfg!(debug_assertions) { 1 } else { 10 };
+    for (size, updates) in [(9, 10_000), (99, 1_000 * scale), (999, 100 * scale)] {
         assert_eq!(misses(size, 0.0, updates), 0);
         assert!(misses(size, 0.05, updates) <= updates / 1000);
     }
