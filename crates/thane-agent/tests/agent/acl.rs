@@ -14,47 +14,27 @@ use std::fs;
 use std::io::BufReader;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::Command;
 
 use serde_json::{Value, json};
-use tempfile::{TempDir, tempdir};
 use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
-use crate::harness::http::{Response, send};
-use crate::harness::{Agent, Client};
+use crate::support::Agent;
+use crate::support::commands::command;
+use crate::support::http::{Response, send};
+use crate::support::operator::Operator;
+use crate::support::rpc::Client;
 
 const ROOT: &str = "the-root-token";
 
-/// An operator's directory, with the key and the agents' files. It is removed with the test.
-struct Operator {
-    directory: TempDir,
-    public_key: String,
-}
-
 impl Operator {
-    fn new() -> Self {
-        let directory = tempdir().unwrap();
-        let mut keygen = Command::new(env!("CARGO_BIN_EXE_thane"));
-        let output = keygen
-            .args(["operator", "keygen", "operator.key"])
-            .current_dir(directory.path())
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{output:?}");
-        Self {
-            directory,
-            public_key: String::from_utf8(output.stdout).unwrap().trim().to_owned(),
-        }
-    }
-
     /// Starts an agent that enforces ACLs, on the loopback address that ends in `host`. `settings`
     /// override the defaults.
-    fn start(&self, name: &str, host: u8, settings: &Value) -> Guarded<'_> {
+    fn start(&self, name: &str, host: u8, settings: &Value) -> AclAgent<'_> {
         let host = crate::loopback::own_host(host);
         let config = self.configure(name, &host, settings);
         let agent = Agent::start(&[&format!("-config-file={}", config.display())]);
-        Guarded {
+        AclAgent {
             operator: self,
             name: name.to_owned(),
             host,
@@ -63,7 +43,7 @@ impl Operator {
     }
 
     /// Like [`Self::start`], for the only voter of a cluster.
-    fn start_voter(&self, name: &str, host: u8) -> Guarded<'_> {
+    fn start_voter(&self, name: &str, host: u8) -> AclAgent<'_> {
         let agent = self.start(
             name,
             host,
@@ -93,25 +73,23 @@ impl Operator {
 }
 
 /// A running agent, and the ways in which clients reach it.
-struct Guarded<'a> {
+struct AclAgent<'a> {
     operator: &'a Operator,
     name: String,
     host: String,
     agent: Agent,
 }
 
-impl Guarded<'_> {
+impl AclAgent<'_> {
     /// Runs a command with a token. Returns its standard output if it succeeds, and both outputs
     /// otherwise.
     fn run(&self, token: &str, line: &str) -> Result<String, String> {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-        command
-            .args(line.split(' '))
-            .current_dir(&self.operator.directory);
-        command
-            .env("SERF_RPC_ADDR", self.agent.address("RPC addr"))
-            .env("SERF_RPC_AUTH", token);
-        let output = command.output().unwrap();
+        let words: Vec<_> = line.split(' ').collect();
+        let output = command(&self.agent, &words)
+            .current_dir(&self.operator.directory)
+            .env("SERF_RPC_AUTH", token)
+            .output()
+            .unwrap();
         let [stdout, stderr] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         if output.status.success() {
@@ -129,14 +107,14 @@ impl Guarded<'_> {
     fn set_policy(&self, name: &str, rules: &str) {
         fs::write(self.operator.directory.path().join("policy.hcl"), rules).unwrap();
         self.as_root(&format!(
-            "acl policy set -operator-key=operator.key {name} policy.hcl"
+            "acl policy set -operator-key=key {name} policy.hcl"
         ));
     }
 
     /// Creates a token with an existing policy, and returns its secret.
     fn token_with(&self, name: &str, flags: &str) -> String {
         self.as_root(&format!(
-            "acl token create -operator-key=operator.key {flags} {name}"
+            "acl token create -operator-key=key {flags} {name}"
         ))
         .trim()
         .to_owned()
@@ -149,9 +127,7 @@ impl Guarded<'_> {
     }
 
     fn revoke(&self, name: &str) {
-        self.as_root(&format!(
-            "acl token revoke -operator-key=operator.key {name}"
-        ));
+        self.as_root(&format!("acl token revoke -operator-key=key {name}"));
     }
 
     /// Replaces the overriding settings, and reloads the agent.
@@ -292,9 +268,9 @@ fn dns_and_anonymous_clients_follow_their_policies_and_doctor_reports_the_gaps()
     a.check("mistyped", "GET catalog/services -> 403 =ACL not found");
     assert!(a.run("", "services").unwrap().contains("web"));
 
-    let open = crate::topics::agent("open", Some(&a.agent), &[]);
+    let open = crate::support::agent("open", Some(&a.agent), &[]);
     open.wait_for("[ERR] agent: this agent does not enforce ACLs, although a does");
-    let (is_healthy, findings) = crate::voters::try_command(&open, &["doctor"]);
+    let (is_healthy, findings) = crate::support::commands::try_command(&open, &["doctor"]);
     assert!(
         !is_healthy && findings.contains("open: this agent does not enforce ACLs"),
         "{findings}"

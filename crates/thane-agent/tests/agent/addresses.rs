@@ -5,7 +5,7 @@ use std::process::Command;
 
 use thane_test_support::skip;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 use crate::voters::Folders;
 
 #[test]

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::Agent;
-use crate::topics::agent;
-use crate::voters::{Folders, output_of, refused_on_terminal, try_command, wait_for_output};
+use crate::support::commands::{output_of, refused_on_terminal, try_command, wait_for_output};
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 fn voter(folders: &Folders, name: &str) -> Agent {
     let flags = [

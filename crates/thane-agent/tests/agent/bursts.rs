@@ -7,7 +7,7 @@ use serde_json::json;
 use thane_wire::rpc::Request;
 
 use crate::handlers::event;
-use crate::harness::Agent;
+use crate::support::Agent;
 
 /// Nearly twice the number of events that members remember.
 const EVENTS: u64 = 900;

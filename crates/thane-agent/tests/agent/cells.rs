@@ -5,10 +5,10 @@ use std::net::{TcpListener, UdpSocket};
 use serde_json::{Value, json};
 
 use crate::handlers::Scratch;
-use crate::harness::http::fetch;
-use crate::harness::{Agent, DEADLINE};
-use crate::topics::agent;
-use crate::voters::{Folders, try_command, wait_for_output};
+use crate::support::commands::{try_command, wait_for_output};
+use crate::support::http::fetch;
+use crate::support::{Agent, DEADLINE, agent};
+use crate::voters::Folders;
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()

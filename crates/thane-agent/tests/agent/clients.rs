@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE};
 
 fn event(name: &str, payload: Vec<u8>) -> Request {
     Request::Event {

@@ -1,7 +1,6 @@
 //! Configuration files and reloads, on a running agent.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,7 @@ use tempfile::tempdir;
 use thane_test_support::{TempDirExt as _, wait_until};
 use thane_wire::rpc::{Request, error_text};
 
-use crate::harness::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE};
 
 #[test]
 fn a_token_from_a_file_is_required() {
@@ -43,7 +42,7 @@ fn a_readiness_probe_is_not_logged_as_a_failed_login() {
     let file = directory.write("c.toml", "rpc_auth = \"sesame\"\n");
     for (command, is_logged) in [("ready", false), ("members", true)] {
         let agent = Agent::start(&[&format!("-config-file={file}")]);
-        crate::voters::try_command(&agent, &[command]);
+        crate::support::commands::try_command(&agent, &[command]);
         agent.signal("INT");
         let (_, log) = agent.wait();
         assert_eq!(log.contains(error_text::AUTH_REQUIRED), is_logged, "{log}");
@@ -215,14 +214,9 @@ fn metrics_go_to_statsd_and_are_served_to_prometheus() {
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::Interrupted),
         }
     }
-    let mut page = std::net::TcpStream::connect(free).unwrap();
-    page.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-        .unwrap();
-    let mut answer = String::new();
-    page.read_to_string(&mut answer).unwrap();
+    let (status, answer) = crate::support::get(&free.to_string(), "x", "/metrics").unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 200")
-            && answer.contains("thane_metrics_lost_total{sink=\"statsd\"} 0\n"),
+        status == 200 && answer.contains("thane_metrics_lost_total{sink=\"statsd\"} 0\n"),
         "{answer}"
     );
 }

@@ -7,11 +7,12 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::harness::Agent;
-use crate::harness::http::fetch;
 use crate::listeners::resolves;
 use crate::loopback::Block;
-use crate::voters::{Folders, try_command, wait_for_output};
+use crate::support::Agent;
+use crate::support::commands::{try_command, wait_for_output};
+use crate::support::http::fetch;
+use crate::voters::Folders;
 
 const PAGE: &str = include_str!("../../../../docs/reference/consul-config.md");
 const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";

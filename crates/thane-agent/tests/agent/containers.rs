@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use thane_test_support::skip;
 
-use crate::harness::Agent;
 use crate::own_host::OwnHost;
-use crate::topics::{agent, thane};
-use crate::voters::{Folders, output_of};
+use crate::support::commands::{output_of, thane};
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 const THANE: &str = env!("CARGO_BIN_EXE_thane");
 

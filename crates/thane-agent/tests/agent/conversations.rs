@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 use thane_wire::rpc::{Request, RequestDecoder};
 
-use crate::harness::{Agent, Client, DEADLINE, hex, unhex};
 use crate::loopback::short_host;
+use crate::support::rpc::{Client, hex, unhex};
+use crate::support::{Agent, DEADLINE};
 
 const K1: &str = "ZWTL+bgjHyQPhJRKcFe3ccirc2SFHmc/Nw67l8NQfdk=";
 const K2: &str = "WbL6oaTPom+7RG7Q/INbJWKy09OLar/Hf2SuOAdoQE4=";
@@ -551,7 +552,9 @@ fn keys_are_managed_as_recorded() {
         pair.replay(&recordings, name);
     }
     // Differs from Serf, which changes keys on an agent that has lost all other members.
-    assert!(crate::voters::try_command(&pair.alpha, &["force-leave", "-prune", "beta"]).0);
+    assert!(
+        crate::support::commands::try_command(&pair.alpha, &["force-leave", "-prune", "beta"]).0
+    );
     replay.run(rest, "keys_errors", |_moment| {});
     tell("keys", 3, 1);
 }

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::harness::http::fetch;
-use crate::harness::{Agent, DEADLINE};
 use crate::listeners::resolves;
 use crate::own_network::entered;
-use crate::voters::{Folders, try_command};
+use crate::support::commands::try_command;
+use crate::support::http::fetch;
+use crate::support::{Agent, DEADLINE};
+use crate::voters::Folders;
 
 #[test]
 fn everything_works_from_the_first_connection_and_nothing_is_left_behind() {

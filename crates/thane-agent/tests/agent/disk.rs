@@ -9,7 +9,7 @@ use tempfile::tempdir;
 use thane_test_support::TempDirExt as _;
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE};
 
 const KEYS: [&str; 2] = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="];
 

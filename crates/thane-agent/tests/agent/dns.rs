@@ -3,7 +3,7 @@
 use tempfile::tempdir;
 
 use crate::dns_server::{DnsServer, Record};
-use crate::harness::Agent;
+use crate::support::Agent;
 
 fn port(agent: &Agent) -> u16 {
     agent

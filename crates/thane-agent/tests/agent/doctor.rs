@@ -6,8 +6,8 @@ use std::fs;
 use tempfile::tempdir;
 use thane_test_support::{ensure, wait_for};
 
-use crate::harness::Agent;
-use crate::topics::{agent, thane};
+use crate::support::commands::thane;
+use crate::support::{Agent, agent};
 
 /// Polls until the report contains all of these strings, and returns it.
 fn report(agent: &Agent, wanted: &[&str]) -> String {
@@ -89,8 +89,8 @@ fn a_restart_is_not_blamed_on_host_load() {
 
 #[test]
 fn an_agent_with_an_unreachable_address_is_told_by_join_and_by_doctor() {
-    use crate::topics::agent;
-    use crate::voters::{try_command, wait_for_output};
+    use crate::support::agent;
+    use crate::support::commands::{try_command, wait_for_output};
 
     // These sockets accept traffic and never respond, like a router that forwards nothing.
     let tcp = std::net::TcpListener::bind("127.0.24.3:0").unwrap();

@@ -5,7 +5,7 @@ use tempfile::tempdir;
 use thane::recording::{End, Recording};
 use thane_wire::rpc::Request;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 
 /// With this profile a leave takes about five seconds, which is enough for the concurrent steps
 /// even on a busy machine.

@@ -3,8 +3,9 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::harness::Agent;
-use crate::voters::{Folders, try_command};
+use crate::support::Agent;
+use crate::support::commands::try_command;
+use crate::voters::Folders;
 
 fn set_mode(path: &str, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();

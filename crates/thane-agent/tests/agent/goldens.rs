@@ -17,8 +17,8 @@ use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 use thane_test_support::skip;
 
-use crate::harness::{Agent, DEADLINE};
 use crate::own_host::{self, OwnHost};
+use crate::support::{Agent, DEADLINE};
 
 /// A recording from which Thane differs on purpose. Each is listed in COMPATIBILITY.md.
 struct Different {

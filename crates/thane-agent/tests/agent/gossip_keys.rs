@@ -1,8 +1,8 @@
 //! Key rotations that must not lock members out.
 
-use crate::harness::Agent;
-use crate::topics::agent;
-use crate::voters::{Folders, refused_on_terminal, try_command, wait_for_output};
+use crate::support::commands::{refused_on_terminal, try_command, wait_for_output};
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 const OLD: &str = "cg8StVXbQJ0gPvMd9o7yrg==";
 const NEW: &str = "MDEyMzQ1Njc4OWFiY2RlZg==";

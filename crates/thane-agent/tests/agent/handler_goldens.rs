@@ -12,7 +12,8 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, poll, wait_for};
 use thane_wire::rpc::{Query, Request};
 
-use crate::harness::{Agent, Client, DEADLINE, hex, unhex};
+use crate::support::rpc::{Client, hex, unhex};
+use crate::support::{Agent, DEADLINE};
 
 #[derive(Deserialize)]
 struct Recorded {

@@ -10,8 +10,8 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 use thane_wire::rpc::{Query, Request};
 
-use crate::harness::http::fetch;
-use crate::harness::{Agent, DEADLINE};
+use crate::support::http::fetch;
+use crate::support::{Agent, DEADLINE};
 
 /// A file that scripts write to. It is removed on drop.
 pub(crate) struct Scratch(TempDir);

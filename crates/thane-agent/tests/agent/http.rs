@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 use tempfile::tempdir;
 use thane_test_support::{ensure, wait_for, wait_until};
 
-use crate::harness::http::{Response, own_address};
-use crate::harness::{Agent, DEADLINE};
+use crate::support::http::{Response, own_address};
+use crate::support::{Agent, DEADLINE};
 
 impl Agent {
     fn ask(&self, method: &str, path: &str, body: &str) -> Response {

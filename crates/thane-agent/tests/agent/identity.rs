@@ -7,59 +7,19 @@ mod procedures;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use serde_json::Value;
 use thane_test_support::wait_until;
 
-use crate::harness::Agent;
-use crate::harness::http::fetch;
-use crate::topics::agent;
-use crate::voters::{Folders, output_of, try_command, wait_for_output};
+use crate::support::commands::{output_of, wait_for_output};
+use crate::support::http::fetch;
+use crate::support::operator::{Operator, borrowed};
+use crate::support::{Agent, agent};
 
 const GOSSIP_KEY: &str = "-encrypt=5K9OtfP7efFrNKe5WCQvXvnaXJ5cWP0SvXiwe0kkjM4=";
 
-/// An operator's key and tokens, and the data directories of the agents.
-struct Site {
-    folders: Folders,
-    public_key: String,
-}
-
-impl Site {
-    fn new() -> Self {
-        let mut site = Self {
-            folders: Folders::new(),
-            public_key: String::new(),
-        };
-        site.public_key = site.keygen("key");
-        site
-    }
-
-    fn path(&self, name: &str) -> String {
-        self.folders.of(name)
-    }
-
-    /// Splits a command, in which `@` stands for the directory of the files.
-    fn words(&self, line: &str) -> Vec<String> {
-        line.split(' ')
-            .map(|word| word.replace('@', &self.path("")))
-            .collect()
-    }
-
-    fn offline(&self, line: &str) -> Output {
-        Command::new(env!("CARGO_BIN_EXE_thane"))
-            .args(self.words(line))
-            .output()
-            .unwrap()
-    }
-
-    fn keygen(&self, file: &str) -> String {
-        String::from_utf8(self.offline(&format!("operator keygen @{file}")).stdout)
-            .unwrap()
-            .trim_end()
-            .to_owned()
-    }
-
+impl Operator {
     /// Writes a token to `FILE.token`, and returns its ID.
     fn token(&self, file: &str, role: &str, names: &str) -> String {
         let output = self.offline(&format!(
@@ -87,13 +47,13 @@ impl Site {
         self.words(format!("{own} {more}").trim_end())
     }
 
-    fn start(&self, name: &str, token: &str, seed: Option<&Agent>, more: &str) -> Agent {
+    fn enroll(&self, name: &str, token: &str, seed: Option<&Agent>, more: &str) -> Agent {
         agent(name, seed, &borrowed(&self.flags(name, token, more)))
     }
 
     /// Starts an agent that keeps trying to join.
-    fn start_knocking(&self, name: &str, token: &str, seed: &Agent) -> Agent {
-        self.start(
+    fn enroll_with_retries(&self, name: &str, token: &str, seed: &Agent) -> Agent {
+        self.enroll(
             name,
             token,
             None,
@@ -103,23 +63,6 @@ impl Site {
             ),
         )
     }
-
-    /// Runs a command that must succeed, and returns its standard output and standard error.
-    fn run(&self, agent: &Agent, line: &str) -> String {
-        let (succeeded, text) = try_command(agent, &borrowed(&self.words(line)));
-        assert!(succeeded, "{line}: {text}");
-        text
-    }
-
-    fn fails(&self, agent: &Agent, line: &str, reason: &str) -> String {
-        let (succeeded, text) = try_command(agent, &borrowed(&self.words(line)));
-        assert!(!succeeded && text.contains(reason), "{line}: {text}");
-        text
-    }
-}
-
-fn borrowed(words: &[String]) -> Vec<&str> {
-    words.iter().map(String::as_str).collect()
 }
 
 fn wait_for(agent: &Agent, line: &str, wanted: &str) -> String {
@@ -156,12 +99,12 @@ fn http_flag(host: u8) -> String {
 
 #[test]
 fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
     let flags = format!("{GOSSIP_KEY} -record=@recording {}", http_flag(181));
-    let first = site.start("web-1", "web", None, &flags);
-    let mut second = site.start("web-2", "web", Some(&first), "");
-    site.run(&second, "kv put color blue");
+    let first = operator.enroll("web-1", "web", None, &flags);
+    let mut second = operator.enroll("web-2", "web", Some(&first), "");
+    operator.run(&second, "kv put color blue");
     wait_for(&first, "kv get color", "blue");
     // A round-trip time proves that datagrams pass in both directions.
     wait_for(&first, "rtt web-2", "Estimated");
@@ -171,7 +114,7 @@ fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
         ["valid", "member", &token]
     );
     assert_eq!(
-        fs::metadata(site.path("web-2/identity"))
+        fs::metadata(operator.path("web-2/identity"))
             .unwrap()
             .permissions()
             .mode()
@@ -183,54 +126,54 @@ fn members_with_tokens_form_a_cluster_and_the_gossip_key_alone_admits_nobody() {
     assert!(fetch(&address, "GET /metrics", "").contains("\nthane_identity_required 1\n"));
 
     let thief = agent("thief", None, &[GOSSIP_KEY]);
-    site.fails(
+    operator.fails(
         &thief,
         &format!("join {}", first.address("Bind addr")),
         "identit",
     );
     assert_eq!(entry(&first, "thief"), Value::Null);
-    site.fails(&thief, "identity list", "-identity");
+    operator.fails(&thief, "identity list", "-identity");
     wait_for(&first, "doctor -format=json", "identity-traffic-refused");
 
     // A restart on a new address needs nothing but the disk.
     second.signal("INT");
     wait_for_member(&first, "web-2", "left");
     second.kill();
-    fs::remove_file(site.path("web.token")).unwrap();
-    let second = site.start("web-2", "web", Some(&first), "");
+    fs::remove_file(operator.path("web.token")).unwrap();
+    let second = operator.enroll("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
     assert_eq!(entry(&first, "web-2"), before);
 
     first.signal("TERM");
     first.wait();
-    site.run(&second, "sim replay @recording");
+    operator.run(&second, "sim replay @recording");
 }
 
 #[test]
 fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    let first = site.start("web-1", "web", None, "");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    let first = operator.enroll("web-1", "web", None, "");
     let [mut second, mut third] =
-        ["web-2", "web-3"].map(|name| site.start(name, "web", Some(&first), "-services"));
+        ["web-2", "web-3"].map(|name| operator.enroll(name, "web", Some(&first), "-services"));
     // Without a live peer, the first member would count as cut off, and could not close the token.
-    let _fourth = site.start("web-4", "web", Some(&first), "");
-    site.run(&third, "services register -name=shop");
+    let _fourth = operator.enroll("web-4", "web", Some(&first), "");
+    operator.run(&third, "services register -name=shop");
     wait_for(&second, "services", "shop");
     second.kill();
     wait_for_member(&first, "web-2", "failed");
 
-    site.fails(
+    operator.fails(
         &first,
         "identity revoke -operator-key=@key web-1",
         "cannot revoke itself",
     );
-    site.fails(
+    operator.fails(
         &first,
         "identity revoke -operator-key=@key web-9",
         "not a known member",
     );
-    let text = site.run(&first, "identity revoke -operator-key=@key web-3");
+    let text = operator.run(&first, "identity revoke -operator-key=@key web-3");
     assert!(
         text.contains(&format!(
             "Closed token {token}. These members stay: web-1, web-2, web-4\n"
@@ -242,56 +185,57 @@ fn a_revoked_member_is_shut_out_with_its_token_and_the_others_stay() {
         "{text}"
     );
     assert!(
-        site.run(&first, "identity revoke -operator-key=@key web-3")
+        operator
+            .run(&first, "identity revoke -operator-key=@key web-3")
             .contains("already closed")
     );
     wait_for_member(&first, "web-3", "left");
-    site.fails(
+    operator.fails(
         &third,
         &format!("join {}", first.address("Bind addr")),
         "revoked",
     );
     assert!(wait_for(&third, "doctor -format=json", "identity-refused").contains("revoked"));
     third.wait_for("revoked");
-    site.fails(&third, "voters", "is shut out of its cluster");
+    operator.fails(&third, "voters", "is shut out of its cluster");
 
     // The member that was down learns of it in its first exchange.
-    let second = site.start("web-2", "web", Some(&first), "-services");
+    let second = operator.enroll("web-2", "web", Some(&first), "-services");
     wait_for(&second, "identity list", "revoked member");
-    assert!(!site.run(&second, "services").contains("shop"));
+    assert!(!operator.run(&second, "services").contains("shop"));
 
     third.kill();
-    fs::remove_dir_all(site.path("web-3")).unwrap();
-    let mut third = site.start_knocking("web-3", "web", &first);
+    fs::remove_dir_all(operator.path("web-3")).unwrap();
+    let mut third = operator.enroll_with_retries("web-3", "web", &first);
     third.wait_for("closed");
     assert_eq!(entry(&first, "web-3")["status"], "left");
 
     third.kill();
-    site.token("new", "member", "web-3");
-    let _third = site.start("web-3", "new", Some(&first), "");
+    operator.token("new", "member", "web-3");
+    let _third = operator.enroll("web-3", "new", Some(&first), "");
     wait_for_member(&second, "web-3", "alive");
 }
 
 #[test]
 fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    let first = site.start("web-1", "web", None, "");
-    let mut second = site.start("web-2", "web", Some(&first), "");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    let first = operator.enroll("web-1", "web", None, "");
+    let mut second = operator.enroll("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
     let before = entry(&first, "web-2");
     let bind = format!("-bind={}", second.address("Bind addr"));
     second.kill();
-    fs::remove_dir_all(site.path("web-2")).unwrap();
-    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    fs::remove_dir_all(operator.path("web-2")).unwrap();
+    let mut second = operator.enroll("web-2", "web", Some(&first), &bind);
     let key = entry(&second, "web-2")["key"].clone();
     assert_ne!(key, before["key"]);
     wait_for(&first, "identity list -format=json", key.as_str().unwrap());
 
-    let retired = site.start("web-3", "web", Some(&first), "");
+    let retired = operator.enroll("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
     assert!(
-        !site
+        !operator
             .run(
                 &first,
                 "identity revoke -operator-key=@key -keep-token web-3"
@@ -299,12 +243,12 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
             .contains("Closed")
     );
     drop(retired);
-    site.fails(
+    operator.fails(
         &first,
         "identity close-token -operator-key=@key web",
         "64 hexadecimal digits",
     );
-    let text = site.run(
+    let text = operator.run(
         &first,
         &format!("identity close-token -operator-key=@key {token}"),
     );
@@ -313,56 +257,56 @@ fn a_wiped_member_returns_by_itself_only_while_its_token_is_open() {
         format!("Closed token {token}. These members stay: web-1, web-2\n")
     );
     second.kill();
-    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    let mut second = operator.enroll("web-2", "web", Some(&first), &bind);
     second.kill();
-    fs::remove_dir_all(site.path("web-2")).unwrap();
-    let second = site.start_knocking("web-2", "web", &first);
+    fs::remove_dir_all(operator.path("web-2")).unwrap();
+    let second = operator.enroll_with_retries("web-2", "web", &first);
     second.wait_for("needs a new one");
-    assert_eq!(site.run(&second, "members").lines().count(), 1);
+    assert_eq!(operator.run(&second, "members").lines().count(), 1);
 }
 
 #[test]
 fn a_member_of_a_closed_token_returns_after_starts_with_wrong_tokens() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    let first = site.start("web-1", "web", None, "");
-    let mut second = site.start("web-2", "web", Some(&first), "");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    let first = operator.enroll("web-1", "web", None, "");
+    let mut second = operator.enroll("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
     let before = entry(&first, "web-2");
     let bind = format!("-bind={}", second.address("Bind addr"));
-    site.run(
+    operator.run(
         &first,
         &format!("identity close-token -operator-key=@key {token}"),
     );
     second.kill();
     for wrong in ["wrong", "worse"] {
-        site.token(wrong, "member", "web-2");
-        site.start("web-2", wrong, None, "").kill();
+        operator.token(wrong, "member", "web-2");
+        operator.enroll("web-2", wrong, None, "").kill();
     }
-    let mut second = site.start("web-2", "web", Some(&first), &bind);
+    let mut second = operator.enroll("web-2", "web", Some(&first), &bind);
     assert_eq!(entry(&second, "web-2"), before);
 
     // Removing the identity still yields a new key.
     second.kill();
-    fs::remove_file(site.path("web-2/identity")).unwrap();
+    fs::remove_file(operator.path("web-2/identity")).unwrap();
     assert_ne!(
-        entry(&site.start("web-2", "web", None, ""), "web-2")["key"],
+        entry(&operator.enroll("web-2", "web", None, ""), "web-2")["key"],
         before["key"]
     );
 }
 
 #[test]
 fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    let first = site.start("web-1", "web", None, "");
-    let mut second = site.start("web-2", "web", Some(&first), "");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    let first = operator.enroll("web-1", "web", None, "");
+    let mut second = operator.enroll("web-2", "web", Some(&first), "");
     wait_for_member(&first, "web-2", "alive");
     second.kill();
     wait_for_member(&first, "web-2", "failed");
-    let late = site.start("web-3", "web", Some(&first), "");
+    let late = operator.enroll("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    let text = site.run(
+    let text = operator.run(
         &late,
         &format!("identity close-token -operator-key=@key {token}"),
     );
@@ -370,31 +314,31 @@ fn a_failed_member_stays_even_if_the_agent_that_closes_its_token_started_later()
         text.contains("These members stay: web-1, web-2, web-3\n"),
         "{text}"
     );
-    let _second = site.start("web-2", "web", Some(&late), "");
+    let _second = operator.enroll("web-2", "web", Some(&late), "");
     wait_for_member(&late, "web-2", "alive");
 }
 
 #[test]
 fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
-    let site = Site::new();
+    let operator = Operator::new();
     let [db, web, _] = [
         ("db", "voter", "db"),
         ("web", "member", "web-*"),
         ("own", "member", "web-2"),
     ]
-    .map(|(file, role, names)| site.token(file, role, names));
-    let voter = site.start("db", "db", None, "-order-voters=db");
-    let _first = site.start("web-1", "web", Some(&voter), "-order-voters=db");
-    let second = site.start("web-2", "own", Some(&voter), "-order-voters=db");
+    .map(|(file, role, names)| operator.token(file, role, names));
+    let voter = operator.enroll("db", "db", None, "-order-voters=db");
+    let _first = operator.enroll("web-1", "web", Some(&voter), "-order-voters=db");
+    let second = operator.enroll("web-2", "own", Some(&voter), "-order-voters=db");
     wait_for(&second, "order status", "leads");
-    let text = site.run(&voter, "identity revoke -operator-key=@key web-2");
+    let text = operator.run(&voter, "identity revoke -operator-key=@key web-2");
     assert!(
         text.contains(&format!("token {web} also covers 'web-2'")) && !text.contains(&db),
         "{text}"
     );
     assert_eq!(text.matches("also covers").count(), 1, "{text}");
 
-    site.fails(
+    operator.fails(
         &second,
         &format!("join {}", voter.address("Bind addr")),
         "revoked",
@@ -405,15 +349,15 @@ fn revoking_names_the_other_open_tokens_and_leaves_no_harmful_advice() {
 
 #[test]
 fn an_agent_without_a_fitting_token_does_not_start() {
-    let site = Site::new();
-    site.token("web", "member", "web-*");
-    drop(site.start("web-1", "web", None, ""));
+    let operator = Operator::new();
+    operator.token("web", "member", "web-*");
+    drop(operator.enroll("web-1", "web", None, ""));
     fs::write(
-        site.path("cut.token"),
-        &fs::read(site.path("web.token")).unwrap()[..200],
+        operator.path("cut.token"),
+        &fs::read(operator.path("web.token")).unwrap()[..200],
     )
     .unwrap();
-    let key = format!("-operator-public-keys={}", site.public_key);
+    let key = format!("-operator-public-keys={}", operator.public_key);
     for (flags, reason) in [
         (
             format!("-node=web-2 {key} -data-dir=@new"),
@@ -447,7 +391,7 @@ fn an_agent_without_a_fitting_token_does_not_start() {
         ("-identity=yes".to_owned(), "Invalid identity"),
     ] {
         let (status, log) = Agent::spawn(&borrowed(
-            &site.words(&format!("-identity=required {flags}")),
+            &operator.words(&format!("-identity=required {flags}")),
         ))
         .wait();
         assert!(
@@ -455,7 +399,7 @@ fn an_agent_without_a_fitting_token_does_not_start() {
             "{flags}: {log}"
         );
     }
-    assert!(!fs::exists(site.path("new/identity")).unwrap());
+    assert!(!fs::exists(operator.path("new/identity")).unwrap());
     for arguments in [
         "web-1",
         "-role=admin web-1",
@@ -463,7 +407,7 @@ fn an_agent_without_a_fitting_token_does_not_start() {
         "-role=member a b",
         "-role=member *b*",
     ] {
-        let output = site.offline(&format!("identity token -operator-key=@key {arguments}"));
+        let output = operator.offline(&format!("identity token -operator-key=@key {arguments}"));
         assert!(
             !output.status.success() && output.stdout.is_empty(),
             "{arguments}: {output:?}"
@@ -473,12 +417,12 @@ fn an_agent_without_a_fitting_token_does_not_start() {
 
 #[test]
 fn doctor_reports_what_a_reload_to_required_then_refuses() {
-    let site = Site::new();
-    site.token("db", "voter", "db");
-    site.token("web", "member", "web");
+    let operator = Operator::new();
+    operator.token("db", "voter", "db");
+    operator.token("web", "member", "web");
     let set_mode = |mode: &str| {
         fs::write(
-            site.path("mode.json"),
+            operator.path("mode.json"),
             format!(r#"{{"identity": "{mode}"}}"#),
         )
         .unwrap();
@@ -492,7 +436,7 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
         agent(
             name,
             seed,
-            &borrowed(&site.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]),
+            &borrowed(&operator.flags(name, name, &format!("{GOSSIP_KEY} {more}"))[1..]),
         )
     };
     let db = start("db", 182, None);
@@ -504,12 +448,12 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
         report.contains("shuts them out: plain") && report.contains("identity-optional"),
         "{report}"
     );
-    site.run(&plain, "leave");
+    operator.run(&plain, "leave");
     wait_for_member(&db, "plain", "left");
     wait_for(&db, "doctor -format=json", "shuts them out: plain");
     set_mode("required");
-    site.fails(&db, "reload", "no valid identity: plain.");
-    site.run(&db, "force-leave -prune plain");
+    operator.fails(&db, "reload", "no valid identity: plain.");
+    operator.run(&db, "force-leave -prune plain");
     for agent in [&db, &web] {
         wait_until("a pruned member", || entry(agent, "plain").is_null());
     }
@@ -522,10 +466,10 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
         }
     };
     reload("required", "identities are now required");
-    site.fails(&web, "lock job echo held", "role locks");
+    operator.fails(&web, "lock job echo held", "role locks");
     assert!(fetch(&web.address("HTTP addr"), "GET /v1/kv/a", "").starts_with("HTTP/1.0 403"));
-    site.fails(&web, "order add web", "requires the role voter");
-    assert!(site.run(&web, "order status").contains("db"));
+    operator.fails(&web, "order add web", "requires the role voter");
+    assert!(operator.run(&web, "order status").contains("db"));
     wait_for(&db, "lock job echo held", "held");
     reload("off", "restart the agent to apply changes to identity");
     reload("optional", "identities are now optional");
@@ -534,47 +478,53 @@ fn doctor_reports_what_a_reload_to_required_then_refuses() {
 
 #[test]
 fn a_reload_neither_opens_the_cluster_nor_stops_a_voter() {
-    let site = Site::new();
-    site.token("db", "member", "db");
+    let operator = Operator::new();
+    operator.token("db", "member", "db");
     let set_mode = |mode: &str| {
         fs::write(
-            site.path("mode.json"),
+            operator.path("mode.json"),
             format!(r#"{{"identity": "{mode}"}}"#),
         )
         .unwrap();
     };
-    let start = |more: &str| agent("db", None, &borrowed(&site.flags("db", "db", more)[1..]));
+    let start = |more: &str| {
+        agent(
+            "db",
+            None,
+            &borrowed(&operator.flags("db", "db", more)[1..]),
+        )
+    };
     set_mode("required");
     let mut db = start("-config-file=@mode.json");
     set_mode("optional");
-    site.fails(&db, "reload", "would let any host join");
+    operator.fails(&db, "reload", "would let any host join");
     db.kill();
 
     let db = start("-config-file=@mode.json -order-voters=db");
     wait_for(&db, "order status", "leads");
     set_mode("required");
-    site.fails(&db, "reload", "do not have the role voter: db.");
+    operator.fails(&db, "reload", "do not have the role voter: db.");
 }
 
 #[test]
 fn a_stalled_member_keeps_its_name_although_it_completes_no_handshake() {
-    let site = Site::new();
-    site.token("db", "voter", "db");
-    site.token("web", "member", "web");
-    let voter = site.start("db", "db", None, "-order-voters=db");
+    let operator = Operator::new();
+    operator.token("db", "voter", "db");
+    operator.token("web", "member", "web");
+    let voter = operator.enroll("db", "db", None, "-order-voters=db");
     wait_for(&voter, "order status", "leads");
-    site.run(&voter, "kv put -consistent color blue");
-    let original = site.start("web", "web", Some(&voter), "-order-voters=db");
+    operator.run(&voter, "kv put -consistent color blue");
+    let original = operator.enroll("web", "web", Some(&voter), "-order-voters=db");
     wait_for(&original, "order status", "leads");
     original.signal("STOP");
     assert!(
         Command::new("cp")
-            .args(site.words("-a @web @copy"))
+            .args(operator.words("-a @web @copy"))
             .status()
             .unwrap()
             .success()
     );
-    let copy = site.start("web", "web", Some(&voter), "-data-dir=@copy");
+    let copy = operator.enroll("web", "web", Some(&voter), "-data-dir=@copy");
     copy.wait_for("checking whether it is still running");
     // Longer than a host that has moved must be silent.
     std::thread::sleep(std::time::Duration::from_secs(3));

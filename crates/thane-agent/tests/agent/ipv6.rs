@@ -7,7 +7,7 @@ use std::process::Command;
 use tempfile::tempdir;
 use thane_test_support::skip;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 
 /// Whether this machine supports IPv6. If it does not, the test reports that it was skipped.
 fn has_ipv6() -> bool {

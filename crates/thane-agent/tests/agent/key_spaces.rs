@@ -8,10 +8,10 @@ use serde_json::Value;
 use thane_test_support::wait_until;
 
 use crate::handlers::Scratch;
-use crate::harness::Agent;
 use crate::kv::{command, done, kv};
-use crate::topics::agent;
-use crate::voters::{Folders, output_of};
+use crate::support::commands::output_of;
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 fn voter(folders: &Folders, flags: &[&str]) -> Agent {
     let data = format!("-data-dir={}", folders.of("a"));

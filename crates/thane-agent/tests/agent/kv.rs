@@ -10,8 +10,7 @@ use tempfile::tempdir;
 use thane_test_support::ensure;
 
 use crate::handlers::Scratch;
-use crate::harness::{Agent, DEADLINE};
-use crate::topics::agent;
+use crate::support::{Agent, DEADLINE, agent};
 use crate::topics_kept::data_dir_flag;
 
 /// The number of times that an agent is killed, and the number of clients that write to it
@@ -316,7 +315,7 @@ fn a_handler_runs_for_the_changes_that_its_agent_missed_and_for_no_others() {
     let second = agent("second", Some(&first), &[&script, &data_dir_flag(&data)]);
     assert_eq!(kv(&second, &["put", "config/live", "1"]), done(""));
     handled.wait_for("config/live");
-    assert!(crate::topics::thane(&second, &["leave"]).0);
+    assert!(crate::support::commands::thane(&second, &["leave"]).0);
     second.wait();
     for words in [
         &["put", "config/changed", "new"][..],

@@ -5,10 +5,11 @@ use std::net::UdpSocket;
 
 use serde_json::json;
 
-use crate::harness::http::fetch;
-use crate::harness::{Agent, DEADLINE};
 use crate::loopback::Block;
-use crate::voters::{Folders, try_command};
+use crate::support::commands::try_command;
+use crate::support::http::fetch;
+use crate::support::{Agent, DEADLINE};
+use crate::voters::Folders;
 
 /// Whether a DNS server has an A record for this name.
 pub(crate) fn resolves(server: &str, name: &str) -> bool {

@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use thane_test_support::{ensure, wait_for};
 
 use crate::handlers::Scratch;
-use crate::harness::Agent;
-use crate::topics::agent;
-use crate::voters::{Folders, output_of, try_command};
+use crate::support::commands::{output_of, try_command};
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 fn voter(folders: &Folders) -> Agent {
     agent(

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use thane_wire::rpc::Request;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 
 /// Alpha's address, which was 127.0.0.1 in the recording.
 const ALPHA_IP: &str = "127.0.84.1";

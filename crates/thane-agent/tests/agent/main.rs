@@ -6,7 +6,9 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-mod harness;
+mod cli;
+#[path = "../support/mod.rs"]
+mod support;
 
 mod acl;
 mod addresses;

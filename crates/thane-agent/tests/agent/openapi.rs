@@ -15,7 +15,7 @@ use thane_test_support::wait_until;
 
 use self::client::{Client, Response, STREAM, operations, query_parameters};
 use self::validator::resolve;
-use crate::harness::Agent;
+use crate::support::Agent;
 use crate::voters::Folders;
 
 const KEY: &str = "cg8StVXbQJ0gPvMd9o7yrg==";

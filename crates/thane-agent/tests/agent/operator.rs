@@ -2,90 +2,40 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 use thane::access::{NewToken, OperatorKey, Snapshot};
 use thane_wire::rpc::{ListOperatorRecords, Request, SubmitOperatorRecords, ThaneRequest};
 
-use crate::harness::Agent;
-use crate::topics::agent;
-use crate::voters::{Folders, output_of, refused_on_terminal, try_command, wait_for_output};
+use crate::support::commands::{refused_on_terminal, try_command, wait_for_output};
+use crate::support::operator::Operator;
+use crate::support::{Agent, agent};
 
-/// An operator's files, and the data directories of the agents.
-struct Workstation(Folders);
+/// An operator with a policy in the file `app.hcl`.
+fn with_policy() -> Operator {
+    let operator = Operator::new();
+    fs::write(
+        operator.path("app.hcl"),
+        "key_prefix \"app/\" {\n  policy = \"write\"\n}\n",
+    )
+    .unwrap();
+    operator
+}
 
-impl Workstation {
-    fn new() -> Self {
-        let folders = Folders::new();
-        fs::write(
-            folders.of("app.hcl"),
-            "key_prefix \"app/\" {\n  policy = \"write\"\n}\n",
-        )
-        .unwrap();
-        Self(folders)
-    }
-
-    /// Returns the public key.
-    fn keygen(&self, file: &str) -> String {
-        let output = Command::new(env!("CARGO_BIN_EXE_thane"))
-            .args(["operator", "keygen", &self.0.of(file)])
-            .output();
-        String::from_utf8(output.unwrap().stdout)
-            .unwrap()
-            .trim_end()
-            .to_owned()
-    }
-
-    fn start(&self, name: &str, seed: Option<&Agent>, key: &str, flags: &[&str]) -> Agent {
+impl Operator {
+    fn start_trusting(&self, name: &str, seed: Option<&Agent>, key: &str, flags: &[&str]) -> Agent {
         let own = [
-            format!("-data-dir={}", self.0.of(name)),
+            format!("-data-dir={}", self.path(name)),
             format!("-operator-public-keys={key}"),
         ];
         agent(name, seed, &[&[&*own[0], &*own[1]], flags].concat())
     }
 
-    /// Splits a command, in which `@` stands for the directory of the files.
-    fn words(&self, line: &str) -> Vec<String> {
-        line.split(' ')
-            .map(|word| word.replace('@', &self.0.of("")))
-            .collect()
-    }
-
-    /// Runs a command that must succeed, and returns its standard output and its standard error.
-    fn run(&self, agent: &Agent, line: &str) -> (String, String) {
-        let output = output_of(
-            agent,
-            &self
-                .words(line)
-                .iter()
-                .map(String::as_str)
-                .collect::<Vec<_>>(),
-        );
-        assert!(output.status.success(), "{line}: {output:?}");
-        (
-            String::from_utf8(output.stdout).unwrap(),
-            String::from_utf8(output.stderr).unwrap(),
-        )
-    }
-
-    fn fails(&self, agent: &Agent, line: &str, reason: &str) {
-        let (succeeded, text) = try_command(
-            agent,
-            &self
-                .words(line)
-                .iter()
-                .map(String::as_str)
-                .collect::<Vec<_>>(),
-        );
-        assert!(!succeeded && text.contains(reason), "{line}: {text}");
-    }
-
     /// Returns `NAME:STATUS` for each token.
     fn tokens(&self, agent: &Agent) -> Vec<String> {
         let list: Value =
-            serde_json::from_str(&self.run(agent, "acl list -format=json").0).unwrap();
+            serde_json::from_str(&self.outputs(agent, "acl list -format=json").0).unwrap();
         let entry = |token: &Value| {
             format!(
                 "{}:{}",
@@ -112,40 +62,40 @@ fn wait_for_status(agent: &Agent, status: &str) {
 
 #[test]
 fn changes_reach_every_agent_and_survive_a_restart() {
-    let workstation = Workstation::new();
-    let key = workstation.keygen("key");
+    let operator = with_policy();
+    let key = operator.public_key.clone();
     assert_eq!(
-        fs::metadata(workstation.0.of("key"))
+        fs::metadata(operator.path("key"))
             .unwrap()
             .permissions()
             .mode()
             & 0o777,
         0o600
     );
-    let a = workstation.start(
+    let a = operator.start_trusting(
         "a",
         None,
         &key,
-        &[&format!("-record={}", workstation.0.of("recording"))],
+        &[&format!("-record={}", operator.path("recording"))],
     );
-    let mut b = workstation.start("b", Some(&a), &key, &[]);
+    let mut b = operator.start_trusting("b", Some(&a), &key, &[]);
     let plain = agent("plain", Some(&a), &[]);
-    workstation.fails(&a, "operator keygen @key", "already exists");
-    workstation.fails(&plain, "acl list", "operator_public_keys");
+    operator.fails(&a, "operator keygen @key", "already exists");
+    operator.fails(&plain, "acl list", "operator_public_keys");
 
     assert_eq!(
-        workstation
-            .run(&a, "acl policy set -operator-key=@key app @app.hcl")
+        operator
+            .outputs(&a, "acl policy set -operator-key=@key app @app.hcl")
             .0,
         "Created policy 'app'.\n"
     );
     let (secret, warnings) =
-        workstation.run(&a, "acl token create -operator-key=@key -policy=app app-1");
+        operator.outputs(&a, "acl token create -operator-key=@key -policy=app app-1");
     assert_eq!((secret.trim_end().len(), &*warnings), (64, ""));
-    fs::write(workstation.0.of("secret"), &secret).unwrap();
+    fs::write(operator.path("secret"), &secret).unwrap();
     let again = "acl token create -operator-key=@key -policy=app -secret-file=@secret app-1";
-    assert_eq!(workstation.run(&a, again).0, secret);
-    workstation.fails(
+    assert_eq!(operator.outputs(&a, again).0, secret);
+    operator.fails(
         &a,
         "acl token create -operator-key=@key -policy=app app-1",
         "another secret",
@@ -157,35 +107,35 @@ fn changes_reach_every_agent_and_survive_a_restart() {
         r#"key_prefix "app/" { policy = "write" }"#,
     );
 
-    workstation.run(&b, "acl token revoke -operator-key=@key app-1");
+    operator.run(&b, "acl token revoke -operator-key=@key app-1");
     b.kill();
-    let alone = workstation.start("b", None, &key, &[]);
-    assert_eq!(workstation.tokens(&alone), ["app-1:revoked"]);
-    workstation.fails(&alone, again, "has been revoked");
-    workstation.run(&alone, "acl policy delete -operator-key=@key app");
-    workstation.fails(&alone, "acl policy show app", "no policy named 'app'");
+    let alone = operator.start_trusting("b", None, &key, &[]);
+    assert_eq!(operator.tokens(&alone), ["app-1:revoked"]);
+    operator.fails(&alone, again, "has been revoked");
+    operator.run(&alone, "acl policy delete -operator-key=@key app");
+    operator.fails(&alone, "acl policy show app", "no policy named 'app'");
 
     a.signal("TERM");
     let (_, log) = a.wait();
-    let recording = fs::read(workstation.0.of("recording")).unwrap();
+    let recording = fs::read(operator.path("recording")).unwrap();
     assert!(
         !log.contains(secret.trim_end())
             && !String::from_utf8_lossy(&recording).contains(secret.trim_end())
     );
-    workstation.run(&alone, "sim replay @recording");
+    operator.run(&alone, "sim replay @recording");
 }
 
 #[test]
 fn bad_input_changes_nothing() {
-    let workstation = Workstation::new();
-    let a = workstation.start("a", None, &workstation.keygen("key"), &[]);
-    let stranger = workstation.keygen("other");
+    let operator = with_policy();
+    let a = operator.start_trusting("a", None, &operator.public_key, &[]);
+    let stranger = operator.keygen("other");
     fs::write(
-        workstation.0.of("typo.hcl"),
+        operator.path("typo.hcl"),
         "\nkey_prefx \"a\" { policy = \"read\" }",
     )
     .unwrap();
-    fs::write(workstation.0.of("short"), "hunter2").unwrap();
+    fs::write(operator.path("short"), "hunter2").unwrap();
     for (line, reason) in [
         ("acl policy set app @app.hcl", "requires -operator-key"),
         (
@@ -219,20 +169,20 @@ fn bad_input_changes_nothing() {
         ("acl token revoke -operator-key=@key app", "no token named"),
         ("acl token app", "Specify 'create NAME'"),
     ] {
-        workstation.fails(&a, line, reason);
+        operator.fails(&a, line, reason);
     }
-    assert_eq!(workstation.tokens(&a), [""; 0]);
-    workstation.fails(&a, "acl policy show app", "no policy named");
+    assert_eq!(operator.tokens(&a), [""; 0]);
+    operator.fails(&a, "acl policy show app", "no policy named");
 }
 
 #[test]
 fn the_operator_key_is_replaced_without_a_restart() {
-    let workstation = Workstation::new();
-    let old = workstation.keygen("old");
-    let new = workstation.keygen("new");
+    let operator = with_policy();
+    let old = operator.keygen("old");
+    let new = operator.keygen("new");
     let trust = |keys: &[&str]| {
         fs::write(
-            workstation.0.of("a.json"),
+            operator.path("a.json"),
             format!(r#"{{"operator_public_keys": {keys:?}}}"#),
         )
         .unwrap();
@@ -241,7 +191,7 @@ fn the_operator_key_is_replaced_without_a_restart() {
     let a = agent(
         "a",
         None,
-        &[&format!("-config-file={}", workstation.0.of("a.json"))],
+        &[&format!("-config-file={}", operator.path("a.json"))],
     );
     let mut reloads = 0;
     let mut reload = |keys: &[&str]| {
@@ -257,15 +207,15 @@ fn the_operator_key_is_replaced_without_a_restart() {
         "create -policy=admin gone",
         "revoke gone",
     ] {
-        let (_, warnings) = workstation.run(&a, &format!("acl token {line} -operator-key=@old"));
+        let (_, warnings) = operator.outputs(&a, &format!("acl token {line} -operator-key=@old"));
         assert!(warnings.contains("no data directory"), "{warnings}");
     }
     trust(&[&new]);
-    workstation.fails(&a, "reload", r#"missed them: revoked-token "gone""#);
+    operator.fails(&a, "reload", r#"missed them: revoked-token "gone""#);
 
     reload(&[&old, &new]);
     let review = || {
-        let (plan, _) = workstation.run(&a, "operator resign -operator-key=@new -dry-run");
+        let (plan, _) = operator.outputs(&a, "operator resign -operator-key=@new -dry-run");
         assert!(plan.ends_with("Would sign 3 records.\n"), "{plan}");
         let flag = plan
             .split_whitespace()
@@ -273,29 +223,29 @@ fn the_operator_key_is_replaced_without_a_restart() {
             .unwrap();
         format!("operator resign -operator-key=@new {flag}")
     };
-    let set_policy = || workstation.run(&a, "acl policy set -operator-key=@old web @app.hcl");
+    let set_policy = || operator.outputs(&a, "acl policy set -operator-key=@old web @app.hcl");
     set_policy();
     let outdated = review();
     set_policy();
-    workstation.fails(&a, &outdated, "differ from those that you reviewed");
-    let (listed, _) = workstation.run(&a, &review());
+    operator.fails(&a, &outdated, "differ from those that you reviewed");
+    let (listed, _) = operator.outputs(&a, &review());
     assert!(
         listed.contains("kept") && listed.contains(&old) && listed.contains("Signed 3 records"),
         "{listed}"
     );
-    let (_, warnings) = workstation.run(&a, "acl policy set -operator-key=@old app @app.hcl");
+    let (_, warnings) = operator.outputs(&a, "acl policy set -operator-key=@old app @app.hcl");
     assert!(
         warnings.contains("run 'thane operator resign'"),
         "{warnings}"
     );
     reload(&[&new]);
-    assert_eq!(workstation.tokens(&a), ["gone:revoked", "kept:valid"]);
+    assert_eq!(operator.tokens(&a), ["gone:revoked", "kept:valid"]);
     assert!(
         try_command(&a, &["doctor", "-format=json"])
             .1
             .contains("operator-records-untrusted")
     );
-    workstation.fails(
+    operator.fails(
         &a,
         "acl token revoke -operator-key=@old kept",
         "does not trust this operator key",
@@ -304,79 +254,79 @@ fn the_operator_key_is_replaced_without_a_restart() {
 
 #[test]
 fn records_reach_other_cells_even_if_they_missed_the_command() {
-    let workstation = Workstation::new();
-    let key = workstation.keygen("key");
-    let second_key = format!("-operator-public-keys={}", workstation.keygen("new"));
-    let eu = workstation.start("a", None, &key, &["-cell=eu", &second_key]);
-    workstation.run(
+    let operator = with_policy();
+    let key = operator.public_key.clone();
+    let second_key = format!("-operator-public-keys={}", operator.keygen("new"));
+    let eu = operator.start_trusting("a", None, &key, &["-cell=eu", &second_key]);
+    operator.run(
         &eu,
         "acl token create -operator-key=@key -policy=admin early",
     );
-    let mut us = workstation.start("b", Some(&eu), &key, &["-cell=us"]);
+    let mut us = operator.start_trusting("b", Some(&eu), &key, &["-cell=us"]);
     assert_eq!(
-        workstation.tokens(&us),
+        operator.tokens(&us),
         ["early:valid"],
         "a new cell loads before it responds"
     );
 
     wait_for_output(&eu, &["cells"], "2 cells");
-    let words = workstation.words("acl token revoke -operator-key=@new early");
+    let words = operator.words("acl token revoke -operator-key=@new early");
     refused_on_terminal(
         &eu,
         &words.iter().map(String::as_str).collect::<Vec<_>>(),
         "reject the change: b.",
     );
-    workstation.run(
+    operator.run(
         &eu,
         "acl token create -operator-key=@key -policy=admin late",
     );
-    assert_eq!(workstation.tokens(&us), ["early:valid", "late:valid"]);
+    assert_eq!(operator.tokens(&us), ["early:valid", "late:valid"]);
 
     us.kill();
-    let (_, warnings) = workstation.run(&eu, "acl token revoke -operator-key=@key early");
+    let (_, warnings) = operator.outputs(&eu, "acl token revoke -operator-key=@key early");
     assert!(
         warnings.contains("the cell 'us' does not have the change yet"),
         "{warnings}"
     );
     wait_for_status(
-        &workstation.start("b", Some(&eu), &key, &["-cell=us"]),
+        &operator.start_trusting("b", Some(&eu), &key, &["-cell=us"]),
         "revoked",
     );
 }
 
 #[test]
 fn a_restore_adds_records_and_never_undoes_a_revocation() {
-    let workstation = Workstation::new();
-    let key = workstation.keygen("key");
-    let a = workstation.start("a", None, &key, &[]);
+    let operator = with_policy();
+    let key = operator.public_key.clone();
+    let a = operator.start_trusting("a", None, &key, &[]);
     for name in ["kept", "leaked"] {
-        workstation.run(
+        operator.run(
             &a,
             &format!("acl token create -operator-key=@key -policy=admin {name}"),
         );
     }
     assert!(
-        workstation
-            .run(&a, "backup save @backup")
+        operator
+            .outputs(&a, "backup save @backup")
             .0
             .contains("2 operator records")
     );
-    workstation.run(&a, "acl token revoke -operator-key=@key leaked");
-    workstation.run(&a, "backup restore @backup");
-    assert_eq!(workstation.tokens(&a), ["kept:valid", "leaked:revoked"]);
+    operator.run(&a, "acl token revoke -operator-key=@key leaked");
+    operator.run(&a, "backup restore @backup");
+    assert_eq!(operator.tokens(&a), ["kept:valid", "leaked:revoked"]);
 
-    let rebuilt = workstation.start("rebuilt", None, &key, &[]);
-    workstation.run(&rebuilt, "backup restore -only=operator @backup");
-    assert_eq!(workstation.tokens(&rebuilt), ["kept:valid", "leaked:valid"]);
-    let foreign = workstation.start("foreign", None, &workstation.keygen("other"), &[]);
-    workstation.fails(&foreign, "backup restore @backup", &key);
-    workstation.run(&foreign, "backup restore -only=store @backup");
+    let rebuilt = operator.start_trusting("rebuilt", None, &key, &[]);
+    operator.run(&rebuilt, "backup restore -only=operator @backup");
+    assert_eq!(operator.tokens(&rebuilt), ["kept:valid", "leaked:valid"]);
+    let foreign = operator.start_trusting("foreign", None, &operator.keygen("other"), &[]);
+    operator.fails(&foreign, "backup restore @backup", &key);
+    operator.run(&foreign, "backup restore -only=store @backup");
 }
 
-impl Workstation {
+impl Operator {
     /// Gives an agent tokens that were created a month ago.
     fn add_old_tokens(&self, agent: &Agent, count: u64, ttl: Option<Duration>) {
-        let key: OperatorKey = fs::read_to_string(self.0.of("key"))
+        let key: OperatorKey = fs::read_to_string(self.path("key"))
             .unwrap()
             .parse()
             .unwrap();
@@ -403,26 +353,26 @@ impl Workstation {
 
 #[test]
 fn commands_forget_old_tokens_and_keep_the_valid_ones() {
-    let workstation = Workstation::new();
-    let key = workstation.keygen("key");
-    let a = workstation.start("a", None, &key, &[]);
-    workstation.add_old_tokens(&a, 1, None);
-    workstation.add_old_tokens(&a, 300, Some(Duration::from_secs(1)));
-    workstation.run(&a, "backup save @before");
+    let operator = with_policy();
+    let key = operator.public_key.clone();
+    let a = operator.start_trusting("a", None, &key, &[]);
+    operator.add_old_tokens(&a, 1, None);
+    operator.add_old_tokens(&a, 300, Some(Duration::from_secs(1)));
+    operator.run(&a, "backup save @before");
     let page = |from| {
         let list = ThaneRequest::ListOperatorRecords(ListOperatorRecords { from });
         a.client().ask(9, &Request::Thane(list), 2).remove(1)
     };
     let next = page(0)["Next"].as_u64().unwrap();
     assert_eq!(
-        workstation
-            .run(&a, "operator checkpoint -operator-key=@key -dry-run")
+        operator
+            .outputs(&a, "operator checkpoint -operator-key=@key -dry-run")
             .0,
         "Would forget 235 records.\n"
     );
     assert_eq!(
-        workstation
-            .run(
+        operator
+            .outputs(
                 &a,
                 "acl token create -operator-key=@key -policy=discovery new"
             )
@@ -435,18 +385,18 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
         "the listing starts over, instead of skipping records"
     );
 
-    workstation.run(&a, "backup restore -only=operator @before");
-    let tokens = workstation.tokens(&a);
+    operator.run(&a, "backup restore -only=operator @before");
+    let tokens = operator.tokens(&a);
     assert!(
         tokens.len() == 67 && tokens.contains(&"old:valid".to_owned()),
         "{tokens:?}"
     );
 
-    workstation.run(&a, "backup save @after");
-    let other = workstation.start("other", None, &key, &[]);
-    workstation.add_old_tokens(&other, 1, None);
-    workstation.run(&other, "backup restore -only=operator @after");
-    let valid = workstation
+    operator.run(&a, "backup save @after");
+    let other = operator.start_trusting("other", None, &key, &[]);
+    operator.add_old_tokens(&other, 1, None);
+    operator.run(&other, "backup restore -only=operator @after");
+    let valid = operator
         .tokens(&other)
         .into_iter()
         .filter(|token| token == "old:valid");
@@ -455,8 +405,8 @@ fn commands_forget_old_tokens_and_keep_the_valid_ones() {
         2,
         "the checkpoint drops no token that its signer has not seen"
     );
-    let lost = workstation.start("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
-    workstation.fails(
+    let lost = operator.start_trusting("lost", None, &key, &["-retry-join=127.0.0.1:1"]);
+    operator.fails(
         &lost,
         "operator checkpoint -operator-key=@key",
         "has not reached the other members",

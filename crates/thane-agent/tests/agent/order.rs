@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use thane_test_support::{ensure, skip, wait_for};
 
 use crate::handlers::{Hang, Scratch, event};
-use crate::harness::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE};
 
 /// The file, the scripts that maintain it, and a log of their actions.
 struct Balancer {

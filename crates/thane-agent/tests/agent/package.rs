@@ -13,7 +13,7 @@ use thane_test_support::skip;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::harness::{Agent, DEADLINE};
+use crate::support::{Agent, DEADLINE};
 
 /// Maximum exposure score from `systemd-analyze security`, in tenths. An unrestricted service
 /// scores 96.

@@ -5,9 +5,10 @@ use thane_wire::rpc::{
     ConsistentEdit, Publish, ReadConsistentKeys, RpcCommand, WriteConsistentKeys,
 };
 
-use crate::harness::{Agent, Client};
-use crate::topics::agent;
-use crate::voters::{Folders, try_command, wait_for_output};
+use crate::support::commands::{try_command, wait_for_output};
+use crate::support::rpc::Client;
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 fn voter(folders: &Folders) -> Agent {
     let voter = agent(

@@ -1,42 +1,33 @@
 //! Prepared queries and other requests of Consul clients that involve two cells.
 
-use std::net::{TcpListener, UdpSocket};
+use std::net::UdpSocket;
 
 use serde_json::{Value, json};
 
-use crate::harness::http::fetch;
+use crate::support::http::fetch;
 
-use crate::harness::{Agent, DEADLINE};
-use crate::topics::agent;
-use crate::voters::{Folders, wait_for_output};
+use crate::support::commands::wait_for_output;
+use crate::support::{Agent, DEADLINE, agent};
+use crate::voters::Folders;
 
 const NOERROR: u8 = 0;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
 
-struct Site {
-    agent: Agent,
-    http: String,
-    dns: String,
+fn start(name: &str, seed: Option<&Agent>, flags: &[&str]) -> Agent {
+    let host = crate::loopback::fresh_host();
+    let [http, dns] = [
+        format!("-http-addr={host}:8500"),
+        format!("-dns-addr={host}:8600"),
+    ];
+    agent(name, seed, &[flags, &[&http, &dns]].concat())
 }
 
-impl Site {
-    fn start(name: &str, seed: Option<&Site>, flags: &[&str]) -> Self {
-        let free = [(); 2].map(|()| TcpListener::bind("127.0.24.2:0").unwrap());
-        let [http, dns] = free.map(|listener| listener.local_addr().unwrap().to_string());
-        let addresses = [format!("-http-addr={http}"), format!("-dns-addr={dns}")];
-        let agent = agent(
-            name,
-            seed.map(|site| &site.agent),
-            &[flags, &[&addresses[0], &addresses[1]]].concat(),
-        );
-        Self { agent, http, dns }
-    }
-
+impl Agent {
     /// Sends a request, and returns the body of a response with this status.
     fn expect(&self, status: u16, request: &str, body: &Value) -> String {
         let response = fetch(
-            &self.http,
+            &self.http_address(),
             request,
             &if body.is_null() {
                 String::new()
@@ -51,7 +42,7 @@ impl Site {
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
-    fn get(&self, path: &str) -> Value {
+    fn get_json(&self, path: &str) -> Value {
         serde_json::from_str(&self.expect(200, &format!("GET {path}"), &Value::Null)).unwrap()
     }
 
@@ -68,7 +59,7 @@ impl Site {
         .concat();
         let socket = UdpSocket::bind("127.0.24.2:0").unwrap();
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
-        socket.send_to(&question, &self.dns).unwrap();
+        socket.send_to(&question, self.address("DNS addr")).unwrap();
         let mut response = vec![0; 512];
         let length = socket.recv(&mut response).unwrap();
         (response[3] & 15, response[..length].to_vec())
@@ -79,16 +70,16 @@ fn contains(response: &[u8], part: &[u8]) -> bool {
     response.windows(part.len()).any(|window| window == part)
 }
 
-fn two_cells(flags_of_us: &[&str]) -> (Site, Site) {
-    let eu = Site::start("a", None, &["-cell=eu"]);
-    let us = Site::start("b", Some(&eu), &[&["-cell=us"], flags_of_us].concat());
+fn two_cells(flags_of_us: &[&str]) -> (Agent, Agent) {
+    let eu = start("a", None, &["-cell=eu"]);
+    let us = start("b", Some(&eu), &[&["-cell=us"], flags_of_us].concat());
     for site in [&eu, &us] {
-        wait_for_output(&site.agent, &["cells"], "2 cells");
+        wait_for_output(site, &["cells"], "2 cells");
     }
     (eu, us)
 }
 
-fn register(site: &Site, datacenter: &str, address: &str) {
+fn register(site: &Agent, datacenter: &str, address: &str) {
     let service = json!({"Service": "web", "Port": 80, "Tags": ["v1"]});
     let body =
         json!({"Datacenter": datacenter, "Node": "hosted", "Address": address, "Service": service});
@@ -119,7 +110,7 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
         &us.resolve("web.query.eu.consul", 1).1,
         &[192, 0, 2, 1]
     ));
-    assert_eq!(us.get("/v1/query?dc=eu").as_array().unwrap().len(), 3);
+    assert_eq!(us.get_json("/v1/query?dc=eu").as_array().unwrap().len(), 3);
     assert_eq!(
         us.resolve("web.query.consul", 1).0,
         NXDOMAIN,
@@ -132,7 +123,7 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
         &json!({"Datacenter": "eu", "Node": "hosted"}),
     );
     for name in ["web", "web-v1", "target"] {
-        let result = eu.get(&format!("/v1/query/{name}/execute"));
+        let result = eu.get_json(&format!("/v1/query/{name}/execute"));
         let found = [
             &result["Datacenter"],
             &result["Failovers"],
@@ -151,11 +142,11 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
             && contains(&response, &[192, 0, 2, 2]),
         "{response:?}"
     );
-    assert_eq!(eu.get("/v1/query/web-v2/execute")["Nodes"], json!([]));
+    assert_eq!(eu.get_json("/v1/query/web-v2/execute")["Nodes"], json!([]));
     assert_eq!(eu.resolve("web-v2.query.consul", 1).0, NXDOMAIN);
 
-    let wan = |site: &Site| {
-        let members = site.get("/v1/agent/members?wan=1");
+    let wan = |site: &Agent| {
+        let members = site.get_json("/v1/agent/members?wan=1");
         members
             .as_array()
             .unwrap()
@@ -164,7 +155,7 @@ fn a_query_fails_over_and_does_not_report_an_unreachable_cell_as_empty() {
             .collect::<Value>()
     };
     assert_eq!(wan(&eu), json!([["a.eu", 1], ["b.us", 1]]));
-    us.agent.kill();
+    us.kill();
     assert_eq!(eu.resolve("web-v2.query.consul", 1).0, SERVFAIL);
     assert!(
         eu.expect(500, "GET /v1/query/web/execute", &Value::Null)
@@ -188,7 +179,7 @@ fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
             "{body}"
         );
     }
-    wait_for_output(&us.agent, &["lock", "ready", "echo", "held"], "held");
+    wait_for_output(&us, &["lock", "ready", "echo", "held"], "held");
     let session: Value = serde_json::from_str(&eu.expect(
         200,
         "PUT /v1/session/create?dc=us",
@@ -198,13 +189,13 @@ fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
     let query = json!({"Session": session["ID"], "Service": {"Service": "web"}});
     us.expect(200, "POST /v1/query", &query);
 
-    let listed = fetch(&us.http, "GET /v1/query", "").to_lowercase();
+    let listed = fetch(&us.http_address(), "GET /v1/query", "").to_lowercase();
     let index = listed
         .lines()
         .find_map(|line| line.strip_prefix("x-consul-index: "))
         .unwrap();
     std::thread::scope(|threads| {
-        let blocked = threads.spawn(|| us.get(&format!("/v1/query?index={index}")));
+        let blocked = threads.spawn(|| us.get_json(&format!("/v1/query?index={index}")));
         us.expect(
             200,
             &format!(
@@ -223,7 +214,7 @@ fn a_session_in_another_cell_needs_a_node_and_takes_its_queries_with_it() {
 
 #[test]
 fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
-    let site = Site::start("a", None, &[]);
+    let site = start("a", None, &[]);
     for path in [
         "agent/services",
         "agent/members",
@@ -231,7 +222,7 @@ fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
         "coordinate/datacenters",
         "event/list",
     ] {
-        site.get(&format!("/v1/{path}?dc=mars"));
+        site.get_json(&format!("/v1/{path}?dc=mars"));
     }
     for path in [
         "catalog/nodes",
@@ -251,7 +242,7 @@ fn an_agent_without_a_cell_ignores_dc_only_where_consul_does() {
         "PUT /v1/catalog/register",
         &json!({"Datacenter": "mars", "Node": "x", "Address": "192.0.2.1"}),
     );
-    assert_eq!(site.get("/v1/catalog/nodes?dc=dc1")[0]["Node"], "a");
+    assert_eq!(site.get_json("/v1/catalog/nodes?dc=dc1")[0]["Node"], "a");
 }
 
 #[test]

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use thane_wire::rpc::{Query, Request};
 
-use crate::harness::{Agent, Client, unhex};
+use crate::support::Agent;
+use crate::support::rpc::{Client, unhex};
 
 /// Starts two agents in one cluster.
 fn pair(alpha: &[&str], beta: &[&str]) -> (Agent, Agent) {

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, unhex};
+use crate::support::Agent;
+use crate::support::rpc::unhex;
 
 #[test]
 fn conversations_match_the_serf_recordings() {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
-use crate::harness::Agent;
 use crate::loopback::fresh_host;
+use crate::support::Agent;
 
 #[test]
 fn the_data_of_0_1_0_without_locks_is_intact() {

@@ -9,7 +9,8 @@ use tempfile::{TempDir, tempdir};
 use thane_test_support::{ensure, wait_for};
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, Client};
+use crate::support::Agent;
+use crate::support::rpc::Client;
 
 /// A directory with a configuration file that can be replaced.
 struct Config {

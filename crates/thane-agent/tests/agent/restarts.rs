@@ -5,10 +5,10 @@ use std::net::{TcpListener, TcpStream};
 
 use thane_test_support::wait_until;
 
-use crate::harness::Agent;
 use crate::loopback::fresh_host;
-use crate::topics::{agent, thane};
-use crate::voters::{Folders, wait_for_output};
+use crate::support::commands::{thane, wait_for_output};
+use crate::support::{Agent, agent};
+use crate::voters::Folders;
 
 #[test]
 fn a_leader_hands_over_before_it_stops_and_is_ready_once_it_has_caught_up() {

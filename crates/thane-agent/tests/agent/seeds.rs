@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 use crate::voters::Folders;
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::json;
 use thane_test_support::skip;
 use thane_wire::rpc::Request;
 
-use crate::harness::Agent;
+use crate::support::Agent;
 
 #[test]
 fn the_banner_follows_serfs_layout_and_the_log_follows_the_banner() {

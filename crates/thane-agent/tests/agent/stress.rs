@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use thane_test_support::wait_for;
 use thane_wire::rpc::Request;
 
-use crate::harness::{Agent, Client};
+use crate::support::Agent;
+use crate::support::rpc::Client;
 
 fn ok(seq: u64) -> Value {
     json!({"Error": "", "Seq": seq})
@@ -194,7 +195,7 @@ fn an_agent_keeps_running_when_its_output_is_closed() {
         [ok(1)]
     );
     for seq in 2..50 {
-        assert_eq!(client.ask(seq, &event("said"), 1), [ok(seq)]);
+        assert_eq!(client.ask(seq, &event("printed"), 1), [ok(seq)]);
     }
     assert_eq!(client.ask(50, &Request::Leave, 1), [ok(50)]);
     let status = wait_for("the agent to exit", || {
@@ -235,7 +236,7 @@ fn a_reader_of_the_log_that_hangs_costs_lines_and_nothing_else() {
     let payload = Some(vec![b'x'; 400]);
     for seq in 2..1_900 {
         let event = Request::Event {
-            name: "said".to_owned(),
+            name: "printed".to_owned(),
             payload: payload.clone(),
             coalesce: false,
         };

@@ -2,48 +2,13 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output, Stdio};
 
 use thane_test_support::wait_until;
 
 use crate::handlers::Scratch;
-use crate::harness::Agent;
-
-pub(crate) fn agent(name: &str, seed: Option<&Agent>, flags: &[&str]) -> Agent {
-    let node: String = format!("-node={name}");
-    let join: Option<String> =
-        seed.map(|seed: &Agent| format!("-join={}", seed.address("Bind addr")));
-    let all: Vec<&str> = [node.as_str()]
-        .into_iter()
-        .chain(join.as_deref())
-        .chain(flags.iter().copied())
-        .collect();
-    Agent::start(&all)
-}
-
-fn command(agent: &Agent, words: &[&str]) -> Command {
-    let mut command: Command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command
-        .args(words)
-        .env("SERF_RPC_ADDR", agent.address("RPC addr"));
-    command
-}
-
-/// Runs a command, and returns whether it succeeded and its output. On failure, the output includes
-/// standard error.
-pub(crate) fn thane(agent: &Agent, words: &[&str]) -> (bool, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command(agent, words).output().unwrap();
-    let printed = if status.success() {
-        stdout
-    } else {
-        [stdout, stderr].concat()
-    };
-    (status.success(), String::from_utf8(printed).unwrap())
-}
+use crate::support::commands::{command, thane};
+use crate::support::{Agent, agent};
 
 /// Waits until the agent knows the topic.
 pub(crate) fn wait_for_topic(agent: &Agent, topic: &str) {

@@ -4,8 +4,9 @@ use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
-use crate::harness::Agent;
-use crate::topics::{agent, thane, wait_for_topic};
+use crate::support::commands::thane;
+use crate::support::{Agent, agent};
+use crate::topics::wait_for_topic;
 
 /// Returns the flag for a data directory inside `directory`.
 pub(crate) fn data_dir_flag(directory: &TempDir) -> String {

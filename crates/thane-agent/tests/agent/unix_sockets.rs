@@ -1,24 +1,18 @@
 //! The RPC and the HTTP API on Unix sockets.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use crate::harness::Agent;
-use crate::voters::{Folders, try_command};
+use crate::support::Agent;
+use crate::support::commands::try_command;
+use crate::support::http::exchange;
+use crate::voters::Folders;
 
-fn get(socket: &str, path: &str, headers: &str) -> String {
-    let mut stream = UnixStream::connect(socket).unwrap();
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n"
-    )
-    .unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+fn get(socket: &str, path: &str, headers: &str) -> (u16, Vec<u8>) {
+    let stream = UnixStream::connect(socket).unwrap();
+    exchange(stream, "localhost", &format!("GET {path}"), headers, b"").unwrap()
 }
 
 #[test]
@@ -46,8 +40,12 @@ fn both_apis_are_served_with_their_token() {
     }
     assert!(try_command(&agent, &["kv", "put", "-rpc-auth=sesame", "color", "blue"]).0);
     assert!(!try_command(&agent, &["members"]).0);
-    assert!(get(&http, "/v1/kv/color?raw", "X-Consul-Token: sesame\r\n").ends_with("blue"));
-    assert!(get(&http, "/v1/kv/color?raw", "").starts_with("HTTP/1.1 403"));
+    assert!(
+        get(&http, "/v1/kv/color?raw", "X-Consul-Token: sesame\r\n")
+            .1
+            .ends_with(b"blue")
+    );
+    assert_eq!(get(&http, "/v1/kv/color?raw", "").0, 403);
 
     for taken in [&rpc, &config] {
         let (status, output) = Agent::spawn(&[&format!("-rpc-addr=unix://{taken}")]).wait();

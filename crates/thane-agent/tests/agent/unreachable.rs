@@ -11,8 +11,8 @@ use thane_test_support::{skip, wait_until};
 use thane_wire::rpc::{Diagnose, EventName, Explain, Record};
 
 use crate::handlers::Scratch;
-use crate::harness::{Agent, DEADLINE};
 use crate::own_host::OwnHost;
+use crate::support::{Agent, DEADLINE};
 
 const THANE: &str = env!("CARGO_BIN_EXE_thane");
 const SILENCE: &str = "add table ip test; add chain ip test input { type filter hook input priority 0; }; add rule \

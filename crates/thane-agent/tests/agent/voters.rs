@@ -1,15 +1,15 @@
 //! Total order with real voters, from an operator's point of view.
 
 use std::fs;
-use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::{TempDir, tempdir};
 use thane_test_support::{TempDirExt as _, ensure, wait_for};
 
 use crate::handlers::Scratch;
-use crate::harness::Agent;
-use crate::topics::{agent, thane, wait_for_topic};
+use crate::support::commands::{output_of, thane, try_command, wait_for_output};
+use crate::support::{Agent, agent};
+use crate::topics::wait_for_topic;
 
 /// The agents' temporary data directories, which are removed on drop.
 pub(crate) struct Folders(TempDir);
@@ -33,53 +33,6 @@ impl Folders {
             ],
         )
     }
-}
-
-pub(crate) fn output_of(agent: &Agent, words: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_thane"));
-    command
-        .args(words)
-        .env("SERF_RPC_ADDR", agent.address("RPC addr"))
-        .output()
-        .unwrap()
-}
-
-/// Returns a command's standard output and standard error.
-pub(crate) fn try_command(agent: &Agent, words: &[&str]) -> (bool, String) {
-    let output = output_of(agent, words);
-    let printed = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8(printed).unwrap())
-}
-
-/// Runs a command on a terminal, where it must fail with this text.
-pub(crate) fn refused_on_terminal(agent: &Agent, words: &[&str], reason: &str) {
-    use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
-    grantpt(&ours).and_then(|()| unlockpt(&ours)).unwrap();
-    let path = ptsname(&ours, Vec::new()).unwrap().into_string().unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_thane"))
-        .args(words)
-        .env("SERF_RPC_ADDR", agent.address("RPC addr"))
-        .stdout(fs::File::create(path).unwrap())
-        .output()
-        .unwrap();
-    let mut shown = output.stderr;
-    // Linux reports the end of a terminal's output as an error.
-    _ = std::io::Read::read_to_end(&mut fs::File::from(ours), &mut shown);
-    let text = String::from_utf8_lossy(&shown);
-    assert!(
-        !output.status.success() && text.contains(reason),
-        "{words:?}: {text}"
-    );
-}
-
-/// Reruns a command until its output contains this text, and returns the whole output.
-pub(crate) fn wait_for_output(agent: &Agent, words: &[&str], wanted: &str) -> (bool, String) {
-    wait_for(&format!("{words:?} to print {wanted:?}"), || {
-        let all = try_command(agent, words);
-        ensure!(all.1.contains(wanted), "{}", all.1);
-        Ok(all)
-    })
 }
 
 /// Waits until the voters are in the expected state.

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::served::{Agent, Folder, block, get};
+use crate::fixtures::{Agent, Folder, block, get};
 use crate::support::manual::own_host;
 use crate::support::{thane, wait_for};
 

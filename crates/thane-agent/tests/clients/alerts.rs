@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::served::{Agent, Folder, get};
+use crate::fixtures::{Agent, Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{program, wait_for};
 use crate::{check, installed};

@@ -3,8 +3,8 @@
 use std::process::{Command, Stdio};
 
 use crate::acl::Enforcing;
+use crate::fixtures::{Agent, Folder, PAGE, Site, block, get, wait_for_answers};
 use crate::installed;
-use crate::served::{Agent, Folder, PAGE, Site, block, get, wait_for_answers};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, thane};
 

@@ -16,7 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use thane_test_support::poll;
 
-use crate::served::Folder;
+use crate::fixtures::Folder;
 use crate::support::Reaped;
 
 /// The timeout for any Chromium operation.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use crate::fixtures::{Agent, Folder, get};
 use crate::installed;
-use crate::served::{Agent, Folder, get};
 use crate::support::{Reaped, thane, wait_for};
 
 /// The manual page that lists the supported commands.
@@ -49,11 +49,11 @@ impl Consul {
     /// Runs a command whose output must contain this text, ignoring column widths.
     fn says(&self, call: &str, wanted: &str) {
         let arguments: Vec<&str> = call.split(' ').collect();
-        let said = self.run(&arguments);
+        let printed = self.run(&arguments);
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(
-            words(&said).contains(&words(wanted)),
-            "{call}: {wanted:?} is missing in {said:?}"
+            words(&printed).contains(&words(wanted)),
+            "{call}: {wanted:?} is missing in {printed:?}"
         );
     }
 
@@ -97,12 +97,12 @@ fn the_consul_commands_listed_in_the_manual_work() {
     });
     consul.says("info", "members = 2");
     wait_for("a round trip", || {
-        let said =
+        let printed =
             String::from_utf8(consul.command(&["rtt", "a", "b"]).output().unwrap().stdout).unwrap();
-        if said.contains("Estimated a <-> b rtt: ") {
+        if printed.contains("Estimated a <-> b rtt: ") {
             Ok(())
         } else {
-            Err(said)
+            Err(printed)
         }
     });
     consul.run(&["rtt", "b"]);
@@ -172,7 +172,7 @@ fn the_consul_commands_listed_in_the_manual_work() {
         }
     });
     consul.says("leave", "Graceful leave complete");
-    assert_eq!(a.process.exit_code(), Some(0));
+    assert_eq!(a.process.exit_status().code(), Some(0));
 
     let listed = PAGE
         .lines()

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use thane_test_support::{forward_skips, skip};
 
-use crate::served::{Agent, Folder, get};
+use crate::fixtures::{Agent, Folder, get};
 use crate::support::manual::own_host;
 use crate::support::{program, thane, wait_for};
 

@@ -14,6 +14,7 @@ mod balancers;
 mod browser;
 mod consul;
 mod firewall;
+mod fixtures;
 mod migration;
 mod nginx;
 mod nomad;
@@ -21,7 +22,6 @@ mod page;
 mod patroni;
 mod prometheus;
 mod resolvers;
-mod served;
 mod vault;
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use std::sync::LazyLock;
 use tempfile::{TempDir, tempdir};
 use thane_test_support::skip;
 
-use served::{Agent, Site};
+use fixtures::{Agent, Site};
 use support::loopback::Block;
 use support::manual::blocks;
 use support::{Reaped, program, thane, wait_for};
@@ -209,7 +209,7 @@ fn the_python_package_py_consul_works_unmodified() {
         .env("PYTHONPATH", package);
     check(&mut python);
     assert_eq!(
-        agent.process.exit_code(),
+        agent.process.exit_status().code(),
         Some(0),
         "the client made the agent leave"
     );

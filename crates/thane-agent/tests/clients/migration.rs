@@ -3,13 +3,11 @@
 mod copy;
 mod guide;
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::support::wait_for;
+use crate::support::{http, wait_for};
 
 /// Consul's management token.
 const MANAGEMENT: &str = "b1f0c6de-52a7-4c0e-9d31-7e44a8f2c905";
@@ -54,34 +52,11 @@ impl Api {
 
     /// Returns the status and the body. The status is 0 if the server does not respond.
     fn send(&self, method: &str, path: &str, body: &[u8]) -> (u16, Vec<u8>) {
-        let exchange = || {
-            let mut stream = TcpStream::connect(&self.address).ok()?;
-            stream
-                .set_read_timeout(Some(Duration::from_secs(30)))
-                .ok()?;
-            let head = format!(
-                "X-Consul-Token: {}\r\nContent-Length: {}",
-                self.token,
-                body.len()
-            );
-            stream
-                .write_all(
-                    &[
-                        format!("{method} /v1/{path} HTTP/1.0\r\n{head}\r\n\r\n").as_bytes(),
-                        body,
-                    ]
-                    .concat(),
-                )
-                .ok()?;
-            let mut response = Vec::new();
-            stream.read_to_end(&mut response).ok()?;
-            let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
-            Some((
-                str::from_utf8(response.get(9..12)?).ok()?.parse().ok()?,
-                response.split_off(end + 4),
-            ))
-        };
-        exchange().unwrap_or_default()
+        let request = format!("{method} /v1/{path}");
+        let token = format!("X-Consul-Token: {}\r\n", self.token);
+        http::connect(&self.address, Duration::from_secs(30))
+            .and_then(|stream| http::exchange(stream, &self.address, &request, &token, body))
+            .unwrap_or_default()
     }
 
     fn status(&self, method: &str, path: &str) -> u16 {

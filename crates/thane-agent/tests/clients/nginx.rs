@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::acl::Enforcing;
+use crate::fixtures::{Agent, Folder, PAGE, Site, block, wait_for_answers};
 use crate::installed;
-use crate::served::{Agent, Folder, PAGE, Site, block, wait_for_answers};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, program, thane, wait_for};
 

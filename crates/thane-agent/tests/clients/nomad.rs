@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use crate::acl::Enforcing;
+use crate::fixtures::{Folder, block, get};
 use crate::installed;
-use crate::served::{Folder, block, get};
 use crate::support::manual::own_host;
 use crate::support::{thane, wait_for};
 

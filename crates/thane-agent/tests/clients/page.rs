@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::browser::Browser;
-use crate::served::{Agent, Folder};
+use crate::fixtures::{Agent, Folder};
 use crate::support::{Reaped, program, thane, wait_for};
 use crate::{Site, installed};
 
@@ -519,7 +519,7 @@ fn what_the_page_costs() {
         .collect();
     std::thread::sleep(Duration::from_secs(5));
     let used = || {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.process.0.id())).unwrap();
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", agent.process.id())).unwrap();
         let fields = stat
             .rsplit_once(") ")
             .unwrap()

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use crate::acl::{Enforcing, init};
 use crate::firewall::{Network, is_root};
+use crate::fixtures::{Folder, block, get, wait_for_address};
 use crate::installed;
-use crate::served::{Folder, block, get, wait_for_address};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use thane_test_support::skip;
 
 use crate::acl::Enforcing;
+use crate::fixtures::{Agent, Folder, PAGE, Site, block, get, wait_for_address};
 use crate::installed;
-use crate::served::{Agent, Folder, PAGE, Site, block, get, wait_for_address};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 

@@ -4,8 +4,8 @@
 use std::process::{Command, Stdio};
 
 use crate::firewall::enter_namespace;
+use crate::fixtures::{Agent, Folder, Site, block, wait_for_address};
 use crate::installed;
-use crate::served::{Agent, Folder, Site, block, wait_for_address};
 use crate::support::Reaped;
 use crate::support::manual::own_host;
 

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::acl::Enforcing;
+use crate::fixtures::{Folder, block, wait_for_address};
 use crate::installed;
-use crate::served::{Folder, block, wait_for_address};
 use crate::support::manual::own_host;
 use crate::support::{Reaped, wait_for};
 

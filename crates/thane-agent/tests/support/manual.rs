@@ -2,9 +2,14 @@
 
 use std::fmt::Write as _;
 
-/// Returns the loopback address in this process's block that has this last byte.
+use std::sync::LazyLock;
+
+use super::loopback::Block;
+
+/// Like `loopback::own_host`, but in a separate block for the manual's examples.
 pub(crate) fn own_host(last: u8) -> String {
-    super::loopback::own_host(last)
+    static BLOCK: LazyLock<Block> = LazyLock::new(Block::take);
+    BLOCK.address(last).to_string()
 }
 
 /// Returns a page's code blocks in this language, without their indentation.

@@ -1,20 +1,26 @@
-//! Shared helpers for the CLI tests: loading recorded commands, running the binary, and comparing
-//! its output.
+//! The harness for tests that run the binary: agents, their clients, and recorded commands.
 
 #![allow(dead_code, reason = "each test binary uses a different part")]
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod agent;
+pub(crate) mod commands;
 pub(crate) mod fake_agent;
+pub(crate) mod http;
 pub(crate) mod manual;
+pub(crate) mod operator;
+pub(crate) mod rpc;
 pub(crate) mod terminal;
 
+#[allow(unused_imports, reason = "each test binary uses a different part")]
+pub(crate) use self::{
+    agent::{Agent, DEADLINE, agent},
+    http::get,
+};
 pub(crate) use thane_test_support::{loopback, wait_for};
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use serde::Deserialize;
 
@@ -261,19 +267,4 @@ pub(crate) fn stable_info(text: &str) -> Vec<String> {
         }
     };
     text.lines().map(stable).collect()
-}
-
-/// Returns the status and body of a response, or `None` if the server does not respond. An empty
-/// host defaults to the address.
-pub(crate) fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream
-        .set_read_timeout(Some(Duration::from_secs(10)))
-        .ok()?;
-    let host = if host.is_empty() { address } else { host };
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n").ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
 }

@@ -6,9 +6,9 @@ use serde_json::json;
 use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
-use super::{Guarded, Operator, ROOT, Response};
+use super::{AclAgent, Operator, ROOT, Response};
 
-fn check(agent: &Guarded<'_>, token: &str, allowed: &[&str], refused: &[&str]) {
+fn check(agent: &AclAgent<'_>, token: &str, allowed: &[&str], refused: &[&str]) {
     for line in allowed {
         agent
             .run(token, line)
@@ -92,7 +92,7 @@ fn each_command_needs_only_its_own_rule() {
         (
             r#"acl = "read""#,
             &["acl list"],
-            &["acl token revoke -operator-key=operator.key token-0"],
+            &["acl token revoke -operator-key=key token-0"],
         ),
     ];
     for (number, (rules, allowed, refused)) in table.into_iter().enumerate() {

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Guarded, Operator, ROOT};
+use super::{AclAgent, Operator, ROOT};
 
 const SCOPED: &str = r#"
     key_prefix "app/" { policy = "write" }
@@ -14,7 +14,7 @@ const SCOPED: &str = r#"
     event "deploy" { policy = "write" }
 "#;
 
-fn check_keys(agent: &Guarded<'_>, scoped: &str) {
+fn check_keys(agent: &AclAgent<'_>, scoped: &str) {
     agent.check(
         ROOT,
         "PUT kv/app/a?flags=7 1 -> 200\n PUT kv/app/secret/x 1 -> 200\n PUT kv/other/b 1 -> 200",
@@ -47,7 +47,7 @@ fn check_keys(agent: &Guarded<'_>, scoped: &str) {
 
 /// Sends one request with different tokens in turn. From the second round on, the responses can
 /// come from a cache.
-fn check_no_response_is_shared(agent: &Guarded<'_>, scoped: &str, request: &str, hidden: &str) {
+fn check_no_response_is_shared(agent: &AclAgent<'_>, scoped: &str, request: &str, hidden: &str) {
     for _ in 0..3 {
         let [all, some, none] = [ROOT, scoped, ""].map(|token| agent.http(token, request));
         assert!(all.body.contains(hidden) && !all.is_filtered(), "{all:?}");

@@ -8,7 +8,7 @@ use thane_test_support::wait_until;
 use thane_wire::msgpack::Writer;
 use thane_wire::rpc::{AskCells, Command, Request, ThaneRequest};
 
-use super::{Guarded, Operator, ROOT};
+use super::{AclAgent, Operator, ROOT};
 
 /// The name of the node, and of a key, a service, a topic, an event, a lock and a session. No
 /// response to the empty token may contain it.
@@ -87,7 +87,7 @@ const FILTERED_ROUTES: &[&str] = &[
 ];
 
 struct Fixture<'a> {
-    agent: Guarded<'a>,
+    agent: AclAgent<'a>,
     empty: String,
     admin: String,
     session: String,

@@ -7,10 +7,10 @@ use serde_json::json;
 use thane_test_support::wait_until;
 use thane_wire::rpc::Request;
 
-use super::{Guarded, Operator, ROOT, Response};
+use super::{AclAgent, Operator, ROOT, Response};
 
 /// Starts a query that would block for longer than the test waits.
-fn block(agent: &Guarded<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
+fn block(agent: &AclAgent<'_>, token: &str, path: &str) -> BufReader<TcpStream> {
     let first = agent.http(token, &format!("GET {path}"));
     let query = agent.send(
         token,
@@ -120,7 +120,7 @@ fn expiry_and_a_narrower_policy_apply_to_waiting_requests() {
 
     let expired = agent.run(
         ROOT,
-        "acl token create -operator-key=operator.key -policy=app -ttl=1ns late",
+        "acl token create -operator-key=key -policy=app -ttl=1ns late",
     );
     assert!(expired.unwrap_err().contains("has already expired"));
 

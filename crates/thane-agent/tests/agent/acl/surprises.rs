@@ -18,11 +18,11 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
         r#"event "deploy" { policy = "write" } key "vault/a" { policy = "read" }"#,
     );
     let token = agent.token_with("app", "-policy=broad,limits,extra");
-    agent.as_root("acl policy delete -operator-key=operator.key extra");
+    agent.as_root("acl policy delete -operator-key=key extra");
 
     let key = format!(
         "-operator-key={}",
-        operator.directory.path().join("operator.key").display()
+        operator.directory.path().join("key").display()
     );
     let words = [
         "acl",
@@ -33,9 +33,9 @@ fn a_policy_that_restricts_a_token_is_deleted_only_deliberately() {
         "limits",
     ];
     let reason = r#"'app' would no longer be limited by key_prefix "vault/" { policy = "read" }."#;
-    crate::voters::refused_on_terminal(&agent.agent, &words, reason);
+    crate::support::commands::refused_on_terminal(&agent.agent, &words, reason);
     agent.check(&token, "PUT kv/vault/a 1 -> 403");
-    agent.as_root("acl policy delete -operator-key=operator.key limits");
+    agent.as_root("acl policy delete -operator-key=key limits");
     agent
         .run(&format!("\t{token}\n"), "kv put vault/a 1")
         .unwrap();

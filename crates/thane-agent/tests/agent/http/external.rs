@@ -1,7 +1,8 @@
 //! External services and the `consul` service, with real agents.
 
 use super::*;
-use crate::voters::{Folders, try_command, wait_for_output};
+use crate::support::commands::{try_command, wait_for_output};
+use crate::voters::Folders;
 
 impl Agent {
     fn catalog(&self, method: &str, path: &str, body: &str) -> Value {
@@ -68,7 +69,7 @@ fn a_backup_has_external_services_and_prepared_queries_and_the_store_does_not() 
     );
 
     let (restored, refusal) = try_command(
-        &crate::topics::agent("c", None, &[]),
+        &crate::support::agent("c", None, &[]),
         &["backup", "restore", &file],
     );
     assert!(

@@ -6,7 +6,7 @@ use std::process::Command;
 use thane_wire::rpc::Request;
 
 use super::own_address;
-use crate::harness::Agent;
+use crate::support::Agent;
 
 #[test]
 fn the_agent_raises_its_file_limit_and_keeps_a_reserve() {

@@ -3,7 +3,8 @@
 use thane_test_support::{ensure, wait_for};
 
 use super::*;
-use crate::voters::{Folders, output_of};
+use crate::support::commands::output_of;
+use crate::voters::Folders;
 
 impl Agent {
     /// An agent that is the only voter, once it has become the leader.

@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
-use crate::voters::{Folders, output_of};
+use crate::support::commands::output_of;
+use crate::voters::Folders;
 
 fn definition(tag: &str) -> String {
     json!({"Name": "web", "Tags": [tag], "Check": {"TTL": "1h"}}).to_string()

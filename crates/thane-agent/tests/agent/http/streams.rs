@@ -111,7 +111,7 @@ fn a_lost_quorum_ends_watches_and_held_locks_with_a_reason() {
         b.stream("consistent?prefix=c/&stale", "").next(),
         Some(json!({"complete": true}))
     );
-    let missing = crate::voters::output_of(&b, &["kv", "get", "color"]);
+    let missing = crate::support::commands::output_of(&b, &["kv", "get", "color"]);
     assert!(
         String::from_utf8_lossy(&missing.stderr).contains("Could not check the consistent keys"),
         "{missing:?}"

@@ -5,9 +5,9 @@ use std::net::UdpSocket;
 use serde_json::{Value, json};
 use thane_test_support::{ensure, wait_for};
 
-use crate::harness::Agent;
-
-use crate::voters::{Folders, output_of, try_command};
+use crate::support::Agent;
+use crate::support::commands::{output_of, try_command};
+use crate::voters::Folders;
 
 impl Agent {
     fn scrape(&self) -> String {

@@ -1,28 +1,28 @@
 //! Identities across cells.
 
-use super::{Site, entry, http_flag, wait_for, wait_for_member};
-use crate::harness::http::fetch;
+use super::{Operator, entry, http_flag, wait_for, wait_for_member};
+use crate::support::http::fetch;
 
 #[test]
 fn a_role_holds_in_other_cells() {
     for (mode, is_refused) in [("off", false), ("required", true)] {
-        let site = Site::new();
+        let operator = Operator::new();
         let flags = |cell: &str, host| format!("-identity={mode} -cell={cell} {}", http_flag(host));
         for (name, role) in [("db", "voter"), ("vault", "locks"), ("web", "member")] {
-            site.token(name, role, name);
+            operator.token(name, role, name);
         }
-        let db = site.start(
+        let db = operator.enroll(
             "db",
             "db",
             None,
             &format!("{} -order-voters=db -http-kv=order", flags("data", 184)),
         );
         let [vault, web] = [("vault", 185), ("web", 186)]
-            .map(|(name, host)| site.start(name, name, Some(&db), &flags(name, host)));
+            .map(|(name, host)| operator.enroll(name, name, Some(&db), &flags(name, host)));
         wait_for(&vault, "lock -cell=data job echo held", "held");
-        site.run(&vault, "kv put -cell=data -consistent secret sesame");
+        operator.run(&vault, "kv put -cell=data -consistent secret sesame");
         wait_for(&web, "cells", "3 cells");
-        site.run(&web, "kv put -cell=data color blue");
+        operator.run(&web, "kv put -cell=data color blue");
 
         for (line, shown) in [
             ("kv get -cell=data -consistent secret", "sesame"),
@@ -30,9 +30,9 @@ fn a_role_holds_in_other_cells() {
             ("lock -cell=data job echo held", "held"),
         ] {
             let text = if is_refused {
-                site.fails(&web, line, "role locks")
+                operator.fails(&web, line, "role locks")
             } else {
-                site.run(&web, line)
+                operator.run(&web, line)
             };
             assert_eq!(text.contains(shown), !is_refused, "{line}: {text}");
         }
@@ -41,7 +41,7 @@ fn a_role_holds_in_other_cells() {
             "PUT /v1/kv/a?dc=data",
             "GET /v1/session/list?dc=data",
         ] {
-            let status = |agent: &crate::harness::Agent| {
+            let status = |agent: &crate::support::Agent| {
                 fetch(&agent.address("HTTP addr"), request, "")[9..12].to_owned()
             };
             assert_eq!(
@@ -55,20 +55,20 @@ fn a_role_holds_in_other_cells() {
 
 #[test]
 fn a_token_is_closed_only_with_the_members_of_all_cells() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    let eu = site.start("web-eu", "web", None, "-cell=eu");
-    let mut us = site.start("web-us", "web", Some(&eu), "-cell=us");
-    let _first = site.start("web-1", "web", Some(&eu), "-cell=eu");
-    let mut second = site.start("web-2", "web", Some(&us), "-cell=us");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    let eu = operator.enroll("web-eu", "web", None, "-cell=eu");
+    let mut us = operator.enroll("web-us", "web", Some(&eu), "-cell=us");
+    let _first = operator.enroll("web-1", "web", Some(&eu), "-cell=eu");
+    let mut second = operator.enroll("web-2", "web", Some(&us), "-cell=us");
     wait_for(&eu, "identity list -all-cells", "web-2");
 
-    site.run(&eu, "identity revoke -operator-key=@key -keep-token web-2");
+    operator.run(&eu, "identity revoke -operator-key=@key -keep-token web-2");
     wait_for_member(&us, "web-2", "left");
     let bind = us.address("Bind addr");
     second.kill();
     us.kill();
-    let text = site.fails(
+    let text = operator.fails(
         &eu,
         "identity revoke -operator-key=@key web-1",
         "the cell 'us' did not list its members",
@@ -79,7 +79,7 @@ fn a_token_is_closed_only_with_the_members_of_all_cells() {
     );
     assert_eq!(entry(&eu, "web-1")["identity"], "refused");
 
-    let us = site.start(
+    let us = operator.enroll(
         "web-us",
         "web",
         Some(&eu),
@@ -88,7 +88,7 @@ fn a_token_is_closed_only_with_the_members_of_all_cells() {
     wait_for(
         &eu,
         "identity revoke -operator-key=KEY web-1"
-            .replace("KEY", &site.path("key"))
+            .replace("KEY", &operator.path("key"))
             .as_str(),
         "stay: web-eu, web-us",
     );
@@ -97,18 +97,18 @@ fn a_token_is_closed_only_with_the_members_of_all_cells() {
 
 #[test]
 fn revoking_the_only_gateway_of_another_cell_reaches_that_cell_or_fails() {
-    let site = Site::new();
+    let operator = Operator::new();
     for name in ["eu", "gate", "us"] {
-        site.token(name, "member", name);
+        operator.token(name, "member", name);
     }
-    let eu = site.start("eu", "eu", None, "-cell=eu");
-    let gate = site.start("gate", "gate", Some(&eu), "-cell=us -cell-gateway");
-    let us = site.start("us", "us", Some(&gate), "-cell=us");
+    let eu = operator.enroll("eu", "eu", None, "-cell=eu");
+    let gate = operator.enroll("gate", "gate", Some(&eu), "-cell=us -cell-gateway");
+    let us = operator.enroll("us", "us", Some(&gate), "-cell=us");
     wait_for_member(&us, "gate", "alive");
     wait_for(&eu, "identity list -all-cells", "gate");
 
     // The revoked gateway's word does not count, even though this one has passed the revocation on.
-    site.fails(
+    operator.fails(
         &eu,
         "identity revoke -operator-key=@key gate",
         "on another agent of that cell",

@@ -4,10 +4,9 @@ use std::fs;
 
 use thane_test_support::wait_until;
 
-use super::{Site, borrowed, entry, http_flag, wait_for, wait_for_member};
-use crate::harness::Agent;
-use crate::harness::http::fetch;
-use crate::topics::agent;
+use super::{Operator, borrowed, entry, http_flag, wait_for, wait_for_member};
+use crate::support::http::fetch;
+use crate::support::{Agent, agent};
 
 /// Stops an agent as a reboot does, and waits until `witness` has noticed.
 fn stop(mut agent: Agent, name: &str, witness: &Agent) {
@@ -18,13 +17,13 @@ fn stop(mut agent: Agent, name: &str, witness: &Agent) {
 
 #[test]
 fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_why() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
-    site.token("new", "member", "new");
-    let first = site.start("web-1", "web", None, "");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
+    operator.token("new", "member", "new");
+    let first = operator.enroll("web-1", "web", None, "");
     let retire = "operator checkpoint -operator-key=@key -retire-join-tokens";
-    site.fails(&first, retire, "knows no other member");
-    let revoked = site.start(
+    operator.fails(&first, retire, "knows no other member");
+    let revoked = operator.enroll(
         "web-2",
         "web",
         Some(&first),
@@ -32,13 +31,13 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     );
     wait_for(
         &first,
-        &site.words(retire).join(" "),
+        &operator.words(retire).join(" "),
         "no records to forget",
     );
     let [rebooting, wiped] =
-        ["web-3", "web-4"].map(|name| site.start(name, "web", Some(&first), ""));
-    site.run(&wiped, "topics create -token=ed25519 deploys");
-    site.run(&wiped, "publish deploys farewell");
+        ["web-3", "web-4"].map(|name| operator.enroll(name, "web", Some(&first), ""));
+    operator.run(&wiped, "topics create -token=ed25519 deploys");
+    operator.run(&wiped, "publish deploys farewell");
     for agent in [&first, &revoked] {
         wait_for(
             agent,
@@ -49,19 +48,19 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     // With a new key for web-4, only the message still depends on the previous one.
     stop(wiped, "web-4", &first);
     wait_for_member(&revoked, "web-4", "left");
-    fs::remove_dir_all(site.path("web-4")).unwrap();
-    let _reinstalled = site.start("web-4", "web", Some(&first), "");
+    fs::remove_dir_all(operator.path("web-4")).unwrap();
+    let _reinstalled = operator.enroll("web-4", "web", Some(&first), "");
     wait_for_member(&first, "web-4", "alive");
 
     // A member keeps its place from the moment that the member list forgets it.
     wait_until("web-3 to be on the roster", || {
-        fs::read_to_string(site.path("web-1/admitted-members.json"))
+        fs::read_to_string(operator.path("web-1/admitted-members.json"))
             .is_ok_and(|roster| roster.contains("web-3"))
     });
     stop(rebooting, "web-3", &first);
-    site.run(&first, "force-leave -prune web-3");
+    operator.run(&first, "force-leave -prune web-3");
 
-    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
+    let plan = operator.run(&first, "identity revoke -operator-key=@key -dry-run web-2");
     let stay = format!("Would close token {token}. These members stay: web-1, web-3, web-4\n");
     for expected in [
         "Would revoke",
@@ -72,32 +71,32 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
     ] {
         assert!(plan.contains(expected), "{expected}: {plan}");
     }
-    let plan = site.run(
+    let plan = operator.run(
         &first,
         "identity revoke -operator-key=@key -dry-run -keep-token web-2",
     );
     assert!(plan.contains("any earlier disk"), "{plan}");
-    assert!(!site.run(&first, "identity list").contains("closed"));
+    assert!(!operator.run(&first, "identity list").contains("closed"));
     assert_eq!(entry(&first, "web-2")["identity"], "valid");
 
-    site.run(&first, "identity revoke -operator-key=@key web-2");
-    let _rebooted = site.start("web-3", "web", Some(&first), "");
+    operator.run(&first, "identity revoke -operator-key=@key web-2");
+    let _rebooted = operator.enroll("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    let newcomer = site.start("new", "new", Some(&first), "");
+    let newcomer = operator.enroll("new", "new", Some(&first), "");
     wait_for(
         &newcomer,
         "subscribe -from=oldest -until-now deploys",
         "farewell",
     );
 
-    let refused = site.start_knocking("web-5", "web", &first);
+    let refused = operator.enroll_with_retries("web-5", "web", &first);
     let report = wait_for(&newcomer, "doctor -format=json", "identity-hosts-refused");
     assert!(
         report.contains("web-5") && report.contains("token has been closed"),
         "{report}"
     );
     refused.wait_for("token has been closed");
-    site.fails(&refused, "kv put color blue", "token has been closed");
+    operator.fails(&refused, "kv put color blue", "token has been closed");
 
     revoked.wait_for("revoked");
     for line in [
@@ -112,7 +111,7 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
         "force-leave web-1",
         "identity revoke -operator-key=@key web-1",
     ] {
-        site.fails(&revoked, line, "has been revoked");
+        operator.fails(&revoked, line, "has been revoked");
     }
     let address = revoked.address("HTTP addr");
     for request in [
@@ -126,11 +125,14 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
             "{request}: {response}"
         );
     }
-    assert!(site.run(&revoked, "kv status").contains("stale"));
+    assert!(operator.run(&revoked, "kv status").contains("stale"));
     for line in ["kv list", "services"] {
-        assert!(site.run(&revoked, line).contains("may be stale"), "{line}");
+        assert!(
+            operator.run(&revoked, line).contains("may be stale"),
+            "{line}"
+        );
     }
-    site.fails(&revoked, "kv get missing", "may be stale");
+    operator.fails(&revoked, "kv get missing", "may be stale");
     for path in ["kv/missing", "topics", "topics/missing"] {
         let response = fetch(&address, &format!("GET /v1/thane/{path}"), "").to_lowercase();
         assert!(response.contains("x-thane-stale-ms: "), "{response}");
@@ -144,89 +146,89 @@ fn a_revocation_affects_only_the_revoked_member_and_new_machines_and_tells_both_
 
 #[test]
 fn a_rebuilt_cluster_keeps_its_members_when_the_backup_closes_their_token() {
-    let site = Site::new();
-    let token = site.token("web", "member", "web-*");
+    let operator = Operator::new();
+    let token = operator.token("web", "member", "web-*");
     let close = format!("identity close-token -operator-key=@key {token}");
     let start = || {
-        let first = site.start("web-1", "web", None, "");
-        let second = site.start("web-2", "web", Some(&first), "");
+        let first = operator.enroll("web-1", "web", None, "");
+        let second = operator.enroll("web-2", "web", Some(&first), "");
         wait_for_member(&first, "web-2", "alive");
         (first, second)
     };
     let (mut first, mut second) = start();
-    site.run(&first, "kv put color blue");
-    let mut third = site.start("web-3", "web", Some(&first), "");
+    operator.run(&first, "kv put color blue");
+    let mut third = operator.enroll("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    site.run(&first, "identity revoke -operator-key=@key web-3");
-    site.run(&first, "backup save @all.backup");
+    operator.run(&first, "identity revoke -operator-key=@key web-3");
+    operator.run(&first, "backup save @all.backup");
     for (agent, name) in [
         (&mut first, "web-1"),
         (&mut second, "web-2"),
         (&mut third, "web-3"),
     ] {
         agent.kill();
-        fs::remove_dir_all(site.path(name)).unwrap();
+        fs::remove_dir_all(operator.path(name)).unwrap();
     }
 
     let (mut first, second) = start();
     stop(second, "web-2", &first);
     // After a restart, only the agent's own file tells it about the member that is down.
-    let roster = site.path("web-1/admitted-members.json");
+    let roster = operator.path("web-1/admitted-members.json");
     wait_until("a saved roster", || {
         fs::read_to_string(&roster).is_ok_and(|text| text.contains("web-2"))
     });
     first.kill();
-    let first = site.start("web-1", "web", None, "");
-    let _third = site.start("web-3", "web", Some(&first), "");
+    let first = operator.enroll("web-1", "web", None, "");
+    let _third = operator.enroll("web-3", "web", Some(&first), "");
     wait_for_member(&first, "web-3", "alive");
-    site.fails(
+    operator.fails(
         &first,
         "backup restore @all.backup",
         "an old join token: web-3.",
     );
-    let plan = site.run(&first, "identity revoke -operator-key=@key -dry-run web-3");
+    let plan = operator.run(&first, "identity revoke -operator-key=@key -dry-run web-3");
     assert!(
         plan.contains("These members stay: web-1, web-2\n"),
         "{plan}"
     );
-    site.run(
+    operator.run(
         &first,
         "identity revoke -operator-key=@key -keep-token web-3",
     );
-    site.fails(
+    operator.fails(
         &first,
         "backup restore @all.backup",
         "would shut out web-1, web-2",
     );
-    assert!(!site.run(&first, "kv list").contains("color"));
-    site.run(&first, &close);
-    site.run(&first, "backup restore @all.backup");
-    let second = site.start("web-2", "web", Some(&first), "");
+    assert!(!operator.run(&first, "kv list").contains("color"));
+    operator.run(&first, &close);
+    operator.run(&first, "backup restore @all.backup");
+    let second = operator.enroll("web-2", "web", Some(&first), "");
     wait_for(&second, "kv get color", "blue");
 }
 
 #[test]
 fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
-    let site = Site::new();
+    let operator = Operator::new();
     for (name, role) in [("db", "voter"), ("web", "locks"), ("thief", "member")] {
-        site.token(name, role, name);
+        operator.token(name, role, name);
     }
-    let old = site.public_key.clone();
-    let new = site.keygen("new.key");
+    let old = operator.public_key.clone();
+    let new = operator.keygen("new.key");
     let trust = |keys: &[&str]| {
         for name in ["db", "web", "thief"] {
             let settings = serde_json::json!({
                 "node_name": name, "identity": "required", "operator_public_keys": keys, "order_voters": ["db"],
-                "data_dir": site.path(name), "join_token_file": site.path(&format!("{name}.token")),
+                "data_dir": operator.path(name), "join_token_file": operator.path(&format!("{name}.token")),
             });
-            fs::write(site.path(&format!("{name}.json")), settings.to_string()).unwrap();
+            fs::write(operator.path(&format!("{name}.json")), settings.to_string()).unwrap();
         }
     };
     let start = |name: &str, seed| {
         agent(
             name,
             seed,
-            &borrowed(&site.words(&format!("-config-file=@{name}.json"))),
+            &borrowed(&operator.words(&format!("-config-file=@{name}.json"))),
         )
     };
     trust(&[&old]);
@@ -234,21 +236,21 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
     let [web, thief] = ["web", "thief"].map(|name| start(name, Some(&db)));
     wait_for(&web, "lock job echo held", "held");
     wait_for_member(&db, "thief", "alive");
-    site.fails(
+    operator.fails(
         &web,
         "identity revoke -operator-key=@key db",
         "lose their quorum",
     );
 
     trust(&[&new]);
-    site.fails(&db, "reload", "identities of these members: db, thief, web");
-    let validated = site.offline("validate @db.json");
+    operator.fails(&db, "reload", "identities of these members: db, thief, web");
+    let validated = operator.offline("validate @db.json");
     assert!(
         !validated.status.success() && String::from_utf8_lossy(&validated.stdout).contains(&old)
     );
 
     trust(&[&old, &new]);
-    site.run(&db, "reload");
+    operator.run(&db, "reload");
     for (line, reason) in [
         (
             "identity revoke -operator-key=@new.key thief",
@@ -259,36 +261,40 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
             "the change: thief.",
         ),
     ] {
-        crate::voters::refused_on_terminal(&db, &borrowed(&site.words(line)), reason);
+        crate::support::commands::refused_on_terminal(
+            &db,
+            &borrowed(&operator.words(line)),
+            reason,
+        );
     }
-    site.run(&web, "reload");
+    operator.run(&web, "reload");
     stop(web, "web", &db);
-    let revoked = site.run(&db, "identity revoke -operator-key=@new.key thief");
+    let revoked = operator.run(&db, "identity revoke -operator-key=@new.key thief");
     assert!(
         revoked.contains("another operator key is also in use"),
         "{revoked}"
     );
-    site.run(&db, "operator resign -operator-key=@new.key");
+    operator.run(&db, "operator resign -operator-key=@new.key");
     trust(&[&new]);
     wait_until("a valid configuration", || {
-        site.offline("validate @db.json").status.success()
+        operator.offline("validate @db.json").status.success()
     });
-    site.run(&db, "reload");
+    operator.run(&db, "reload");
     trust(&[&old]);
     assert!(
-        String::from_utf8_lossy(&site.offline("validate @db.json").stdout)
+        String::from_utf8_lossy(&operator.offline("validate @db.json").stdout)
             .contains("revocations depend on")
     );
     trust(&[&new]);
 
     let web = start("web", Some(&db));
     wait_for(&web, "lock job echo held", "held");
-    site.fails(
+    operator.fails(
         &thief,
         &format!("join {}", db.address("Bind addr")),
         "revoked",
     );
-    site.fails(
+    operator.fails(
         &db,
         "identity revoke -operator-key=@key web",
         "does not trust this operator key",
@@ -297,29 +303,29 @@ fn a_stolen_operator_key_is_replaced_while_the_cluster_keeps_its_quorum() {
 
 #[test]
 fn an_absent_voter_with_a_new_key_is_not_reported_as_revoked() {
-    let site = Site::new();
+    let operator = Operator::new();
     for name in ["db-1", "db-2"] {
-        site.token(name, "voter", name);
+        operator.token(name, "voter", name);
     }
-    let first = site.start("db-1", "db-1", None, "-voters=db-1");
-    let stolen = site.start("db-2", "db-2", Some(&first), "-voters=db-1");
+    let first = operator.enroll("db-1", "db-1", None, "-voters=db-1");
+    let stolen = operator.enroll("db-2", "db-2", Some(&first), "-voters=db-1");
     wait_for_member(&first, "db-2", "alive");
     let revoke = "identity revoke -operator-key=@key -keep-token db-2";
-    site.run(&first, revoke);
+    operator.run(&first, revoke);
     drop(stolen);
-    let roster = site.path("db-1/admitted-members.json");
+    let roster = operator.path("db-1/admitted-members.json");
     let is_on_roster = || fs::read_to_string(&roster).is_ok_and(|text| text.contains("db-2"));
     wait_until("the old key to leave the roster", || !is_on_roster());
 
-    fs::remove_dir_all(site.path("db-2")).unwrap();
-    let reinstalled = site.start("db-2", "db-2", Some(&first), "-voters=db-1");
+    fs::remove_dir_all(operator.path("db-2")).unwrap();
+    let reinstalled = operator.enroll("db-2", "db-2", Some(&first), "-voters=db-1");
     wait_until("the new key to be on the roster", is_on_roster);
     wait_for(&first, "voters add db-2", "Added");
     stop(reinstalled, "db-2", &first);
-    site.run(&first, "force-leave -prune db-2");
+    operator.run(&first, "force-leave -prune db-2");
 
     let report = wait_for(&first, "doctor -format=json", "order-");
     assert!(!report.contains("identity-voter-revoked"), "{report}");
-    site.run(&first, revoke);
+    operator.run(&first, revoke);
     wait_for(&first, "doctor -format=json", "identity-voter-revoked");
 }

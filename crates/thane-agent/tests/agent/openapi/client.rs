@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use serde_json::Value;
 
 use super::validator::{resolve, validate};
-use crate::harness::Agent;
+use crate::support::Agent;
 
 const JSON: &str = "application/json";
 pub(super) const STREAM: &str = "text/event-stream";

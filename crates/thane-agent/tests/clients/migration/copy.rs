@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::{Api, MANAGEMENT, consul_settings, merged};
 use crate::acl::Enforcing;
+use crate::fixtures::{Agent, Folder};
 use crate::installed;
-use crate::served::{Agent, Folder};
 use crate::support::manual::own_host;
 use crate::support::{Answer, Reaped, thane};
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{Api, MANAGEMENT, consul_settings, merged};
+use crate::fixtures::{Folder, Site, get, wait_for_address, wait_for_answers};
 use crate::installed;
-use crate::served::{Folder, Site, get, wait_for_address, wait_for_answers};
 use crate::support::manual::{blocks, own_host};
 use crate::support::{Reaped, wait_for};
 

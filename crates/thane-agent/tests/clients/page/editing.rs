@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::{MAIN, ODD_NAME, SIDE, says, start_browser};
 use crate::acl::Enforcing;
 use crate::browser::Browser;
+use crate::fixtures::{Agent, Folder, Site, get};
 use crate::installed;
-use crate::served::{Agent, Folder, Site, get};
 use crate::support::{thane, wait_for};
 
 /// Clicks the first link or button with this text below `place`, once it is visible.

@@ -1,7 +1,7 @@
 //! After an eventful night and a rolling restart, every member can still say what happened.
 
 use super::{HEADLINE, MAIN, SIDE, STORY, says, start_browser};
-use crate::served::{Agent, Folder, Site};
+use crate::fixtures::{Agent, Folder, Site};
 use crate::support::manual::own_host;
 use crate::support::wait_for;
 
@@ -78,7 +78,7 @@ fn every_member_tells_the_night_after_a_rolling_restart() {
 
     for (index, agent) in (0..).zip(&mut agents) {
         agent.signal("-TERM");
-        agent.process.exit_code();
+        agent.process.exit_status();
         *agent = start(&folder, index);
         agent.run("ready");
     }

@@ -135,12 +135,12 @@ impl Agent {
             // Check for an exit before reading the log, so that the log is complete if the process
             // has exited.
             let ended = self.ended();
-            let said = self.log().split_off(before);
-            if said.contains(RUNNING_LINE) {
+            let printed = self.log().split_off(before);
+            if printed.contains(RUNNING_LINE) {
                 return true;
             }
             if let Some(status) = ended {
-                if logs::tells_of_a_timeout(&said) && Instant::now() < deadline {
+                if logs::tells_of_a_timeout(&printed) && Instant::now() < deadline {
                     return false;
                 }
                 panic!(

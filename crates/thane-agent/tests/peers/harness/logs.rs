@@ -51,8 +51,8 @@ const CLOSED_EARLY: &str = "the peer closed the stream after ";
 const AFTER_HOLD_UP_MAX: usize = 4;
 
 /// Whether the output of a command or an agent reports a timed-out exchange.
-pub(crate) fn tells_of_a_timeout(said: &str) -> bool {
-    TIMEOUTS.iter().any(|words| said.contains(words))
+pub(crate) fn tells_of_a_timeout(printed: &str) -> bool {
+    TIMEOUTS.iter().any(|words| printed.contains(words))
 }
 
 /// Whether an agent reports that it was stalled.

@@ -262,7 +262,7 @@ fn examples_are_what_the_commands_print() {
 
 #[test]
 fn every_command_with_the_flag_has_an_example() {
-    let text = include_str!("../../../../docs/reference/json.md");
+    let text = include_str!("../../../../../docs/reference/json.md");
     let list = thane(&["-h"], &BTreeMap::new()).stderr;
     let commands = list
         .lines()

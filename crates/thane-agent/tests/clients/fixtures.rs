@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use thane_test_support::TempDirExt as _;
 
 use crate::support::manual::{blocks, own_host};
-use crate::support::{Reaped, program, thane, wait_for};
+use crate::support::{self, program, thane, wait_for};
 
 /// The manual page whose examples configure the clients.
 pub(crate) const PAGE: &str = include_str!("../../../../docs/how-to/load-balancers.md");
@@ -52,7 +52,7 @@ impl Folder {
 #[derive(Debug)]
 pub(crate) struct Agent {
     pub(crate) host: String,
-    pub(crate) process: Reaped,
+    pub(crate) process: support::Agent,
     /// The token that the methods below send.
     pub(crate) token: String,
 }
@@ -81,8 +81,11 @@ impl Agent {
             format!("-http-addr={host}:8500"),
             format!("-dns-addr={host}:8600"),
         ]);
-        let process = Reaped(command.args(flags).stdout(Stdio::null()).spawn().unwrap());
-        let mut agent = Self {
+        command.args(flags);
+        let process = support::Agent::run(command);
+        // The agent has bound its ports by now, so no other process can respond.
+        process.http_address();
+        let agent = Self {
             host,
             process,
             token: String::new(),
@@ -97,12 +100,7 @@ impl Agent {
                 answer => Err(format!("{answer:?}")),
             }
         });
-        // Otherwise, the response came from a different process.
-        assert!(
-            agent.process.0.try_wait().unwrap().is_none(),
-            "{} is already in use",
-            agent.host
-        );
+
         agent
     }
 
@@ -136,7 +134,7 @@ impl Agent {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        crate::check(Command::new("kill").args([name, &self.process.0.id().to_string()]));
+        self.process.signal(name.trim_start_matches('-'));
     }
 
     /// Registers a server as an instance of `web` with a check every second, and waits until it is

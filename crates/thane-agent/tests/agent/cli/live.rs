@@ -41,7 +41,7 @@ struct Cluster {
     /// Maps each recorded port to the actual port.
     ports: BTreeMap<u16, u16>,
     /// Alpha's output so far.
-    alpha_said: Arc<Mutex<String>>,
+    alpha_printed: Arc<Mutex<String>>,
 }
 
 impl Cluster {
@@ -69,18 +69,18 @@ impl Cluster {
             Reaped(child.unwrap())
         });
         let mut processes: Vec<Reaped> = processes.collect();
-        let alpha_said = Arc::new(Mutex::new(String::new()));
+        let alpha_printed = Arc::new(Mutex::new(String::new()));
         let stdout = processes[0].0.stdout.take().unwrap();
-        let said = Arc::clone(&alpha_said);
+        let printed = Arc::clone(&alpha_printed);
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                *said.lock().unwrap() += &(line + "\n");
+                *printed.lock().unwrap() += &(line + "\n");
             }
         });
         let cluster = Self {
             processes,
             ports,
-            alpha_said,
+            alpha_printed,
         };
         for (name, [_, rpc], _) in AGENTS {
             cluster.wait_for_members(rpc, &format!("{name} to see three members"), |members| {
@@ -536,11 +536,11 @@ fn a_cluster_that_dies_is_told_as_recorded(
     let golden = &states["leave_agent_exit"];
     assert_eq!(cluster.processes[0].exit_code(), Some(golden.exit_code));
     wait_for("the agent's last lines", || {
-        let said = cluster.alpha_said.lock().unwrap().clone();
-        let mut rest = said.as_str();
+        let printed = cluster.alpha_printed.lock().unwrap().clone();
+        let mut rest = printed.as_str();
         for line in golden.stdout.lines() {
             let Some((_, after)) = rest.split_once(line) else {
-                return Err(format!("{line} in {said}"));
+                return Err(format!("{line} in {printed}"));
             };
             rest = after;
         }
@@ -551,7 +551,7 @@ fn a_cluster_that_dies_is_told_as_recorded(
 #[test]
 fn a_cluster_answers_as_recorded() {
     let mut cluster = Cluster::start();
-    let live = goldens(include_str!("../goldens/cli_live.json"));
+    let live = goldens(include_str!("../../goldens/cli_live.json"));
     for golden in &live {
         check(&cluster, golden);
     }

@@ -1,10 +1,5 @@
 //! The commands and the examples in the manual, run as real processes.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod answers;
 mod demo;
 mod explain;

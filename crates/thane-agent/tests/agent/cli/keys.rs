@@ -98,7 +98,7 @@ fn keys_are_managed_as_recorded() {
          Error changing primary key: 1/2 nodes reported failure\n"
     );
     let states = state_goldens();
-    let recorded = goldens(include_str!("../goldens/cli_keys.json"));
+    let recorded = goldens(include_str!("../../goldens/cli_keys.json"));
     for golden in &recorded {
         if golden.name == "keys_list_partial" {
             let info = pair.ask(&["info"]);

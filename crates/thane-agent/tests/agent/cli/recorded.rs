@@ -127,7 +127,7 @@ fn interrupted(golden: &Golden, env: &BTreeMap<String, String>) -> Answer {
 #[test]
 fn serfs_recorded_responses_produce_serfs_output() {
     let recordings: Vec<Recording> =
-        serde_json::from_str(include_str!("../goldens/cli_client.json")).unwrap();
+        serde_json::from_str(include_str!("../../goldens/cli_client.json")).unwrap();
     let cases = recordings.len();
     for Recording { golden, exchanges } in recordings {
         let name = &golden.name;

@@ -15,7 +15,7 @@ fn tokens_and_addresses_are_used_as_recorded() {
     let ipv6: Vec<u8> = [0; 15].into_iter().chain([1]).collect();
     let guarded = agent("sesame", with_members(&[member("alpha", &[127, 0, 0, 1])]));
     let open = agent("", with_members(&[member("six", &ipv6)]));
-    let recorded = goldens(include_str!("../goldens/cli_answers.json"));
+    let recorded = goldens(include_str!("../../goldens/cli_answers.json"));
     for golden in &recorded {
         let name = &golden.name;
         let address = if name.contains("ipv6") {

@@ -25,7 +25,7 @@ fn closed_address() -> (Socket, String) {
 #[test]
 fn every_recorded_call_is_answered_alike() {
     let (_held, unreachable) = closed_address();
-    let recorded = goldens(include_str!("../goldens/cli_offline.json"));
+    let recorded = goldens(include_str!("../../goldens/cli_offline.json"));
     let mut listed = 0;
     for golden in &recorded {
         let name = &golden.name;

@@ -3,9 +3,6 @@
 #![cfg(unix)]
 
 #[allow(dead_code, reason = "these tests reach their hosts from a shell")]
-#[path = "../agent/own_host.rs"]
-mod own_host;
-
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -13,15 +10,15 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::own_host::OwnHost;
 use crate::support::manual::{blocks, with_transcripts};
 use crate::support::{Answer, Reaped, get, loopback, program, thane, wait_for};
-use own_host::OwnHost;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 use thane_test_support::skip;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_thane");
-const TUTORIAL: &str = include_str!("../../../../docs/tutorials/production-cluster.md");
+const TUTORIAL: &str = include_str!("../../../../../docs/tutorials/production-cluster.md");
 
 /// A temporary directory that is removed on drop.
 struct Directory(TempDir);
@@ -115,7 +112,7 @@ fn on_hosts(name: &str, script: &str) -> Option<String> {
     symlink(BINARY, directory.0.path().join("bin/thane")).unwrap();
     fs::write(
         directory.0.path().join("script"),
-        [include_str!("../init/hosts.sh"), script].concat(),
+        [include_str!("../../init/hosts.sh"), script].concat(),
     )
     .unwrap();
     let log = File::create(directory.0.path().join("log")).unwrap();
@@ -202,7 +199,7 @@ fn the_tutorial_works_as_printed() {
 
 #[test]
 fn the_readme_has_the_first_commands_of_the_tutorial() {
-    let readme = blocks(include_str!("../../../../README.md"), "sh");
+    let readme = blocks(include_str!("../../../../../README.md"), "sh");
     let commands = readme
         .iter()
         .find(|block| block.starts_with("thane init"))
@@ -215,12 +212,12 @@ fn the_readme_has_the_first_commands_of_the_tutorial() {
 
 #[test]
 fn members_stay_out_of_the_voters_while_hosts_are_added_and_wiped() {
-    on_hosts("changes", include_str!("../init/changes.sh"));
+    on_hosts("changes", include_str!("../../init/changes.sh"));
 }
 
 #[test]
 fn a_cluster_lives_through_two_years_of_absences_losses_and_replacements() {
-    on_hosts("years", include_str!("../init/years.sh"));
+    on_hosts("years", include_str!("../../init/years.sh"));
 }
 
 #[test]
@@ -379,7 +376,7 @@ fn another_run_only_adds_files() {
 #[test]
 fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
     let directory = Directory::new("no-voters");
-    let [first, second] = [1, 2].map(loopback::own_host);
+    let [first, second] = [1, 2].map(crate::support::manual::own_host);
     let run = |command: &str| directory.as_administrator(command, &format!("{first}:7373"));
     assert!(directory.init(&[]).stdout.contains("no seeds"));
     let _member = directory.start("member.toml", &first, &["-node=m"]);
@@ -407,7 +404,7 @@ fn a_cluster_without_voters_is_secured_and_can_get_voters_later() {
 #[test]
 fn a_restore_does_not_reserve_the_name_of_a_member() {
     let directory = Directory::new("reserved");
-    let [first, second] = [3, 4].map(loopback::own_host);
+    let [first, second] = [3, 4].map(crate::support::manual::own_host);
     let backup = r#""${1%/env}/saved.backup""#;
     directory.init(&[]);
     directory.init(&["-voters=v", &format!("-seeds={first}")]);

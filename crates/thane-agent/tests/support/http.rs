@@ -1,7 +1,8 @@
 //! HTTP requests to an agent.
 
-use std::io::{BufRead, BufReader, Read as _, Write as _};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
@@ -10,7 +11,7 @@ use super::{Agent, DEADLINE};
 
 /// An address that no other test process uses.
 pub(crate) fn own_address(last: u8) -> String {
-    format!("{}:8500", crate::loopback::own_host(last))
+    format!("{}:8500", super::loopback::own_host(last))
 }
 
 /// Sends a request, given as `METHOD PATH`. Each of the `headers` ends with CRLF.
@@ -22,12 +23,49 @@ pub(crate) fn send(address: &str, request: &str, headers: &str, body: &[u8]) -> 
     socket.connect(&target.into()).unwrap();
     let mut stream = TcpStream::from(socket);
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    let length = body.len();
-    let head = format!(
-        "{request} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {length}\r\n{headers}\r\n"
-    );
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
     stream
+        .write_all(&encode(address, request, headers, body))
+        .unwrap();
+    stream
+}
+
+fn encode(host: &str, request: &str, headers: &str, body: &[u8]) -> Vec<u8> {
+    let length = body.len();
+    let head =
+        format!("{request} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n");
+    [head.as_bytes(), body].concat()
+}
+
+pub(crate) fn connect(address: &str, timeout: Duration) -> Option<TcpStream> {
+    let stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
+    Some(stream)
+}
+
+/// Returns the status and body of the response, or `None` if the server does not respond.
+pub(crate) fn exchange(
+    mut stream: impl Read + Write,
+    host: &str,
+    request: &str,
+    headers: &str,
+    body: &[u8],
+) -> Option<(u16, Vec<u8>)> {
+    stream
+        .write_all(&encode(host, request, headers, body))
+        .ok()?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).ok()?;
+    let status = str::from_utf8(response.get(9..12)?).ok()?.parse().ok()?;
+    let end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
+    Some((status, response.split_off(end + 4)))
+}
+
+/// Like [`exchange`], but gets text. An empty host defaults to the address.
+pub(crate) fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
+    let stream = connect(address, Duration::from_secs(10))?;
+    let host = if host.is_empty() { address } else { host };
+    let (status, body) = exchange(stream, host, &format!("GET {path}"), "", b"")?;
+    Some((status, String::from_utf8(body).ok()?))
 }
 
 /// Returns the whole response as text, which is empty if the server resets the connection.
