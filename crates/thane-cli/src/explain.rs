@@ -32,7 +32,7 @@ const WIDTH_MIN: usize = 40;
 const HISTORY_MS: u64 = 7 * 24 * 3_600_000;
 const HISTORY_MAX: usize = 20;
 /// Times older than this are shown with their date.
-const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
+pub(super) const DATED_NS: i64 = 20 * 3600 * 1_000_000_000;
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
@@ -59,6 +59,10 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let member = client.call(&Explain { node: name.clone() });
     let service = member.is_err().then(|| Service::read(&mut client, name));
+    let name = &match &service {
+        Some(Ok(service)) => service.name.clone(),
+        _ => name.clone(),
+    };
     // This comes last, because an earlier release closes the connection.
     let request = ReadHistory {
         since_ms: HISTORY_MS,
@@ -95,6 +99,12 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
                 format!("Error explaining '{name}': {error}"),
                 "If this is a service, check its name, and that the token may read both the \
                  service and its nodes.",
+            ));
+        }
+        (Err(RpcError::Agent(error)), Some(Ok(_))) if error.kind() == ErrorKind::NotFound => {
+            return Err(Failure::with_hint(
+                format!("Error explaining '{name}': {error}"),
+                "No service has that name either. See 'thane members' and 'thane services'.",
             ));
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),

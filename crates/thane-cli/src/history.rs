@@ -11,7 +11,7 @@ use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
 
 use super::connection::{connect_as_host, failed, with_connection};
 use super::encoding::{Format, with_format};
-use super::explain::clock_text;
+use super::explain::{DATED_NS, clock_text};
 
 thane_term::flags! {
     SINCE: GoDuration = "since",
@@ -65,8 +65,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
                 return Ok(());
             }
             output.line(&format!(
-                "No entry mentions a member or service named {about:?}. Check the name (an \
-                 instance ID does not match), or look further back with -since."
+                "No entry mentions a member or service named {about:?}."
             ))?;
             Ok(())
         }
@@ -79,7 +78,14 @@ pub(super) fn print(history: &History, since_ms: u64, output: &mut Output) -> Co
     let since = history.now.saturating_sub(since_ms).max(history.begins);
     let notes = [
         (since == history.begins, ", when its journal begins"),
-        (!history.is_persistent, " (not saved to disk)"),
+        (
+            since > history.begins,
+            " ('thane history -since' looks further back)",
+        ),
+        (
+            !history.is_persistent,
+            " (not saved to disk, so a restart clears it)",
+        ),
         (
             history.is_filtered,
             ", without the entries that your token may not read",
@@ -98,14 +104,21 @@ pub(super) fn print(history: &History, since_ms: u64, output: &mut Output) -> Co
     if history.entries.is_empty() {
         output.line("No entries.")?;
     }
+    // If the first line needs a date, all lines have one.
+    let now = nanoseconds(history.now);
+    let is_dated = history
+        .entries
+        .first()
+        .is_some_and(|first| now.saturating_sub(nanoseconds(first.at)) > DATED_NS);
+    let now = if is_dated { i64::MAX } else { now };
     for entry in &history.entries {
-        output.line(&one_line(&line(entry, history.now, &zone)))?;
+        output.line(&one_line(&line(entry, now, &zone)))?;
     }
     Ok(())
 }
 
-fn line(entry: &HistoryEntry, now: u64, zone: &TimeZone) -> String {
-    let at = clock_text(nanoseconds(entry.at), nanoseconds(now), zone);
+fn line(entry: &HistoryEntry, now_ns: i64, zone: &TimeZone) -> String {
+    let at = clock_text(nanoseconds(entry.at), now_ns, zone);
     let cause = entry.cause.split_whitespace().collect::<Vec<_>>().join(" ");
     let separator = if cause.is_empty() { "" } else { ": " };
     format!("{at}  {:<7}  {}{separator}{cause}", entry.level, entry.text)

@@ -11,7 +11,7 @@ use crate::{checks, services};
 
 /// The current state of a service.
 pub(super) struct Service {
-    name: String,
+    pub(super) name: String,
     pub(super) instances: Vec<ServiceEntry>,
     failing: Vec<CheckEntry>,
 }
@@ -24,22 +24,36 @@ pub(super) struct Document<'a> {
 }
 
 impl Service {
+    /// Reads a service, given its name or the ID of an instance.
     pub(super) fn read(client: &mut Client, name: &str) -> Result<Self, Failure> {
         let unread = |error| failed(&format!("explaining '{name}'"), &error);
-        let instances = client
+        let mut instances = client
             .call(&ListServices {
                 name: name.to_owned(),
             })
             .map_err(unread)?;
+        let mut service = name.to_owned();
+        if instances.is_empty() {
+            let id = name.strip_prefix("service:").unwrap_or(name);
+            let all = client
+                .call(&ListServices {
+                    name: String::new(),
+                })
+                .map_err(unread)?;
+            if let Some(instance) = all.iter().find(|instance| instance.id == id) {
+                service.clone_from(&instance.name);
+            }
+            instances.extend(all.into_iter().filter(|instance| instance.name == service));
+        }
         let mut failing = client
             .call(&ListChecks {
-                service: name.to_owned(),
+                service: service.clone(),
                 node: String::new(),
             })
             .map_err(unread)?;
         failing.retain(|check| check.health != "passing");
         Ok(Self {
-            name: name.to_owned(),
+            name: service,
             instances,
             failing,
         })

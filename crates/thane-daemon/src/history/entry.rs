@@ -117,6 +117,9 @@ pub(super) struct Entry {
     /// The latest start or end.
     pub(super) until: u64,
     pub(super) count: u32,
+    /// The number of earlier entries in the same series of repeats.
+    #[serde(skip)]
+    pub(super) splits: u8,
     /// One subject, unless entries were merged. The cause belongs to the first.
     pub(super) subjects: Vec<Subject>,
     pub(super) cause: String,

@@ -10,6 +10,9 @@ const HOUR: u64 = 60 * MINUTE;
 const RETENTION: u64 = 7 * 24 * HOUR;
 /// A repeat within this time is added to the existing entry.
 const FOLD_WINDOW: u64 = 15 * MINUTE;
+/// Maximum number of times that a new cause splits the repeats of a check, whose output may differ
+/// every time.
+const SPLITS_MAX: u8 = 3;
 /// Maximum total size of the entries.
 pub(super) const BYTES_MAX: usize = 768 << 10;
 
@@ -104,20 +107,15 @@ impl Journal {
             .latest(kind, subject)
             .filter(|it| folds && at.abs_diff(it.until) <= FOLD_WINDOW)
             .filter(|it| (it.kind, it.state) != (Kind::Failed, State::Removed));
+        let last_id = self.entries.last_key_value().map_or(0, |(id, _)| *id);
         let mut entry = Entry {
-            id: earlier.map_or_else(
-                || {
-                    self.entries
-                        .last_key_value()
-                        .map_or(1, |(id, _)| id.saturating_add(1))
-                },
-                |it| it.id,
-            ),
+            id: last_id.saturating_add(1),
             kind,
             state,
-            at: earlier.map_or(at, |it| it.at.min(at)),
+            at,
             until: at,
-            count: earlier.map_or(1, |it| it.count.saturating_add(1)),
+            count: 1,
+            splits: earlier.map_or(0, |it| it.splits),
             subjects: vec![subject.clone()],
             cause: String::new(),
             addr: None,
@@ -125,7 +123,22 @@ impl Journal {
             affects: Vec::new(),
         };
         entry.set_cause(cause);
-        if self.bytes > BYTES_MAX && earlier.is_none() {
+        match earlier {
+            Some(earlier)
+                if Kind::ILLNESSES.contains(&kind)
+                    && earlier.splits < SPLITS_MAX
+                    && !is_same_cause(&earlier.cause, &entry.cause) =>
+            {
+                entry.splits += 1;
+            }
+            Some(earlier) => {
+                entry.id = earlier.id;
+                entry.at = earlier.at.min(at);
+                entry.count = earlier.count.saturating_add(1);
+            }
+            None => {}
+        }
+        if self.bytes > BYTES_MAX && entry.id > last_id {
             self.shrink(at);
         }
         self.put(entry);
@@ -233,4 +246,11 @@ impl Journal {
             }
         }
     }
+}
+
+/// Ignores numbers, such as source ports and durations.
+fn is_same_cause(left: &str, right: &str) -> bool {
+    let [left, right] =
+        [left, right].map(|cause| cause.bytes().filter(|byte| !byte.is_ascii_digit()));
+    left.eq(right)
 }

@@ -60,8 +60,9 @@ impl Journal {
             if causes.is_empty() {
                 self.end(&[kind], subject, at, State::Recovered);
             } else {
-                self.begin(kind, subject, at, "");
-                self.amend(kind, subject, |entry| entry.set_cause(&causes.join("; ")));
+                let cause = causes.join("; ");
+                self.begin(kind, subject, at, &cause);
+                self.amend(kind, subject, |entry| entry.set_cause(&cause));
             }
         }
     }

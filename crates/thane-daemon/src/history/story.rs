@@ -184,7 +184,7 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
         && let Some(first) = all.subjects.first()
     {
         all.cause = format!(
-            "{} (on {}; the other causes differ)",
+            "{} (on {}; 'thane history -all' has the other causes)",
             all.cause, first.member
         );
     }

@@ -61,6 +61,23 @@ fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
 }
 
 #[test]
+fn a_later_failure_keeps_the_cause_of_an_earlier_one() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    let causes = ["exited", "took 10s", "took 9s", "a", "b", "c", "d"];
+    for (at, cause) in (0..).zip(causes) {
+        journal.begin(Kind::CheckCritical, &web, at, cause);
+        journal.end(&Kind::ILLNESSES, &web, at, State::Recovered);
+    }
+    let entries: Vec<_> = journal
+        .entries
+        .values()
+        .map(|it| (&*it.cause, it.count))
+        .collect();
+    assert_eq!(entries, [("exited", 1), ("took 9s", 2), ("a", 1), ("d", 3)]);
+}
+
+#[test]
 fn a_mass_failure_and_days_of_churn_do_not_push_out_the_night() {
     let mut journal = Journal::default();
     journal.begin(Kind::Failed, &Subject::member("web-3"), 0, "power cut");
