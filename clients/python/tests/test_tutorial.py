@@ -106,8 +106,8 @@ class Tutorial(ClusterTest):
         self.shops.pop(victim := self.start(c)).kill()
         wait_for("the killed process to leave", lambda: victim not in listed())
         failures = load.failures()
-        # Each second in discovery would cost about 20.
-        self.assertLess(len(failures), 10)
+        explanation = a.run("explain", f"shop:{victim}")
+        self.assertIn(f"service:shop:{victim}  The process exited", explanation, "its TTL should not have expired")
         self.assertLessEqual(set(failures), {victim})
 
         cluster.leader()
