@@ -302,6 +302,32 @@ async fn nodes_that_restart_in_a_minority_do_not_convince_each_other() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_neighbor_that_lists_the_lost_members_does_not_make_their_services_look_empty() {
+    let builder = |net: &Network, name: &str| {
+        builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
+    };
+    let net = Network::new(1);
+    let nodes = cluster(&net, 5, builder).await;
+    net.partition(["n0", "n1"], ["n2", "n3", "n4"]);
+    until("the majority has failed", async || {
+        count(&nodes[1], Status::Failed).await == 3
+    })
+    .await;
+
+    let node = net
+        .restart("n0", async || builder(&net, "n0").start().await.unwrap())
+        .await;
+    until("the catalog is loaded", async || {
+        node.services().catalog().freshness().is_loaded()
+    })
+    .await;
+    for _ in 0..3000 {
+        assert_ne!(count_tagged(&node, "n4"), Ok(0));
+        sleep(STEP).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cluster_that_has_shrunk_is_not_cut_off() {
     let builder = |net: &Network, name: &str| {
         builder(net, name).snapshot_path(net.data_dir(name).join("snapshot"))
