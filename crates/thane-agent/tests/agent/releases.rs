@@ -36,6 +36,11 @@ fn the_data_of_0_1_2_is_intact() {
 }
 
 #[test]
+fn the_data_of_0_1_3_is_intact() {
+    check(6);
+}
+
+#[test]
 fn a_voter_that_met_another_cluster_under_0_1_2_is_recovered_only_by_force() {
     let directory = unpack("refused");
     let refused = thane(&directory, "voters recover -node=a data");
@@ -205,6 +210,10 @@ impl<'a> Upgraded<'a> {
                 );
                 Ok(())
             });
+        }
+        if release >= 6 {
+            let history = self.ask("token", "GET /v1/thane/history?since=876000h&about=b");
+            assert!(history.contains("left gracefully"), "{history}");
         }
     }
 }

@@ -126,6 +126,13 @@ fi
 if ((release >= 5)); then
     thane voters resize 100MiB
 fi
+if ((release >= 6)); then
+    thane lock -min-interval=876000h nightly -- true
+    # A snapshot with more than 4 MiB of keys has its own format.
+    for number in {1..9}; do
+        head -c 500000 /dev/zero | thane kv put "large/$number" -
+    done
+fi
 
 # More than 16 MiB of entries make the voter save a Raft snapshot.
 for _ in {1..36}; do
