@@ -591,6 +591,7 @@ mod tests {
 
     /// Covers everything that Raft does to a log: append, truncate and purge.
     #[test]
+    #[cfg_attr(debug_assertions, ignore = "long")]
     fn any_sequence_of_log_operations_survives_a_restart() {
         for seed in 0..5 {
             let folder = tempdir().unwrap();

@@ -17,6 +17,7 @@ const STEP_DOWN_MAX: Duration = Duration::from_secs(7);
 const ADD_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_transfer_fails_no_write_and_does_not_wait_for_the_lease() {
     for seed in 1..=3 {
         transfer_under_writes(seed, &VOTERS);
@@ -53,6 +54,7 @@ fn transfer_under_writes(seed: u64, voters: &'static [&str]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_leader_that_accepts_no_connections_hands_over_unless_a_follower_can_relay() {
     for (seed, voters) in (1..=10).zip([&VOTERS[..], &FIVE_VOTERS].into_iter().cycle()) {
         in_virtual_time(async {

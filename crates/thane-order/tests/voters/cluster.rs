@@ -824,6 +824,7 @@ async fn a_newcomer_with_an_address_in_each_cluster_joins_only_one() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
 async fn a_single_member_delivers_a_topic_whose_earlier_deletion_is_forgotten() {
     let net = Network::new(1);
     let member = Member::start(&net, "a", &Order::voters(["a"]), None).await;

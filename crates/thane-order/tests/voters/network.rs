@@ -252,6 +252,7 @@ fn history(seed: u64) -> Vec<(Duration, String)> {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_same_seed_gives_the_same_run() {
     let histories: Vec<_> = (0..2).map(history).collect();
     for (seed, first) in (0..).zip(&histories) {
@@ -373,6 +374,7 @@ async fn a_busy_lock_has_one_holder_at_a_time_and_shows_that_holders_value() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
 async fn a_silent_voter_does_not_stall_a_leader_that_serves_many_reads() {
     let net = Network::new(7);
     net.delay(Duration::from_millis(1));

@@ -157,6 +157,7 @@ fn reuse(
 const SAME: &[&str] = &["db-0", "db-1", "db-2"];
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn clusters_with_the_same_names_stay_apart_when_an_address_is_reused() {
     use Reuse::{
         AfterReaping, Alone, InSnapshot, Restart, RestartWithoutDisk, Twice, WhileRunning,
@@ -327,6 +328,7 @@ fn two_members_that_move_before_and_during_a_partition_meet_again() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_running_member_announces_its_new_address() {
     for (gap, seed) in [0, 0, 0, 2, 3, 5, 8, 20, 60, 200].into_iter().zip(0..) {
         for of_others in [Capabilities::CORE, Capabilities::NONE] {

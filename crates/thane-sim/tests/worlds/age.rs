@@ -26,6 +26,7 @@ fn months_of_churn_lose_nothing_and_leave_idle_traffic_flat() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn evicting_the_key_of_the_voters_is_caught() {
     let mut setup = small(20);
     setup.evicts_voters_key = true;

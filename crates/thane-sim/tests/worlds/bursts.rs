@@ -157,6 +157,7 @@ fn every_accepted_user_event_reaches_all_members() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn every_accepted_query_reaches_all_members() {
     let (mut world, hosts) = cluster(8, 5, Quality::good());
     let params = QueryParams {

@@ -180,6 +180,7 @@ fn malformed_messages_are_dropped_and_counted() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn replayed_messages_have_no_effect() {
     for seed in 0..5 {
         let world = lied_to(20 + seed, seed % 2 == 0, false, Lie::Replayed);

@@ -352,6 +352,7 @@ fn a_crash_listed_as_a_leave_is_caught() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_event_that_one_node_misses_is_caught() {
     let text = broken(|_, process, seen| {
         !(is_host(process, 0) && matches!(seen, Observation::Told(Event::User(_))))

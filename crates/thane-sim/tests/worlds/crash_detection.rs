@@ -206,6 +206,7 @@ fn the_eager_detector_finds_a_silent_machine_in_half_of_serfs_time() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn without_tcp_pings_a_killed_process_looks_like_a_dead_machine() {
     let deaf = Detector {
         refusals: false,
@@ -294,6 +295,7 @@ fn paused_and_starved_members_are_failed_no_more_often_than_by_serfs_rules() {
 
 /// A member that shuts down for a fifth of a second is not declared failed.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_fast_restart_is_no_failure() {
     for seed in 0..20 {
         let mut world = cluster(seed, 8, Quality::good(), |_| Detector::thane());

@@ -119,6 +119,7 @@ fn a_member_that_left_rejoins_only_if_configured_to() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn failed_writes_are_retried_once_the_disk_has_space() {
     for fault in [DiskFault::Full, DiskFault::Failing] {
         let (mut world, hosts) = cluster(3, 2, false, &Keyring::default());
@@ -159,6 +160,7 @@ fn failed_writes_are_retried_once_the_disk_has_space() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_process_recovers_from_a_snapshot_torn_by_a_machine_crash() {
     let mut torn = 0;
     for seed in 0..20 {

@@ -152,6 +152,7 @@ impl Cluster {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn restarts_partitions_and_prunes_hide_no_failure_and_leave_no_ghost() {
     for seed in seeds(6) {
         let mut rng = SimRng::new(seed, "failures", 0);
@@ -199,6 +200,7 @@ fn restarts_partitions_and_prunes_hide_no_failure_and_leave_no_ghost() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn restarts_do_not_delay_reaping() {
     let mut cluster = Cluster::new(1, 0);
     cluster.kill(SURVIVORS);

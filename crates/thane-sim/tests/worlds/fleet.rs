@@ -426,6 +426,7 @@ fn members_with_the_tag_but_without_the_guard_are_caught() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn cells_that_forget_each_other_in_a_partition_are_caught() {
     let mut fleet = running(Shape {
         cells: 2,

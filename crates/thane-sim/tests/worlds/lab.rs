@@ -689,6 +689,7 @@ fn a_member_with_a_snapshot_finds_the_others_by_itself_unless_its_disk_was_full(
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn clock_drift_affects_the_traffic_of_a_member() {
     // Coordinate updates cause traffic. Without them, only the clocks make a difference.
     let packets = |setup: &str| {

@@ -344,6 +344,7 @@ fn an_idle_link_is_silent_and_then_closes() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn ten_thousand_blocking_queries_through_a_gateway_delay_no_other_call() {
     let mut lab = Lab::new(1, 2, with_gateways);
     lab.time(Kind::Read);

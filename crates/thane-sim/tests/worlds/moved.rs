@@ -189,6 +189,7 @@ fn left_in(bytes: &Bytes) -> bool {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_does_not_free_its_name_is_caught() {
     // With these seeds, it returns to a cluster of 18 before its crash is detected, so only the
     // leave message can help.

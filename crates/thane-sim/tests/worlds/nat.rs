@@ -81,6 +81,7 @@ fn hubs_are_accused(seed: u64, of_hubs: Detector, of_laptop: Detector, check: Re
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_behind_nat_accuses_no_one() {
     for seed in 0..3 {
         for hubs in [Detector::thane(), Detector::lifeguard()] {

@@ -80,6 +80,7 @@ fn tunneled(world: &World<Log>) -> u64 {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn gossip_reaches_and_leaves_a_member_without_udp() {
     for seed in 0..6 {
         let (mut world, hosts) = cluster(seed, if seed < 3 { 5 } else { 50 });
@@ -122,6 +123,7 @@ fn one_blocked_pair_uses_a_tunnel() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_cluster_without_udp_spreads_changes_and_detects_failures() {
     for (seed, size) in [(0, 3), (1, 8), (2, 100)] {
         let (mut world, hosts) = cluster(seed, size);

@@ -374,6 +374,7 @@ fn mass_crashes_are_not_all_trusted_at_once() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_all_others_refuse_has_no_proof() {
     for size in [2, 3, 4, 12] {
         for seed in 0..SEEDS {
@@ -402,6 +403,7 @@ fn a_member_that_all_others_refuse_has_no_proof() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_firewall_that_rejects_traffic_proves_no_crash() {
     for (size, side) in [(3, 1), (5, 2), (6, 3), (16, 1), (16, 8)] {
         for seed in 0..SEEDS {
@@ -486,6 +488,7 @@ fn a_live_member_that_missed_its_death_notice_refutes_it_with_its_next_probe() {
 // ---- silence ----
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_silent_host_is_marked_within_two_seconds_and_fails_on_serfs_schedule() {
     for seed in 0..SEEDS {
         for mut world in [
@@ -555,6 +558,7 @@ fn a_mark_is_lifted_as_soon_as_the_host_returns() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn pauses_short_blackouts_and_loss_raise_no_mark() {
     for seed in 0..SEEDS {
         for mut world in [cluster(seed, 8), cluster_with_identities(seed, 5)] {

@@ -343,6 +343,7 @@ fn survive_faults(seed: u64, bug: Option<Bug>) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn records_converge_and_revocations_hold_under_loss_partitions_and_restarts() {
     for seed in 0..if cfg!(debug_assertions) { 8 } else { 100 } {
         println!("seed {seed}");
@@ -364,6 +365,7 @@ fn the_checker_catches_planted_bugs() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_change_reaches_fifty_members_within_two_seconds() {
     let mut cluster = Cluster::new(1, Quality::good(), 50, None);
     cluster.run(Duration::from_secs(5));

@@ -153,6 +153,7 @@ fn an_event_that_is_delivered_with_another_payload_is_found() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_event_that_is_swallowed_is_found() {
     let text = broken_by(&Outputs(|_, output| match output {
         Output::Event(Event::User(_)) => Vec::new(),
@@ -353,6 +354,7 @@ fn query_broken_by(bug: fn(Time, Output) -> Vec<Output>) -> String {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn duplicate_replies_and_unfinished_or_unanswered_queries_are_caught() {
     let rule = "a query receives each member's reply at most once, and ends by its deadline";
     let twice = query_broken_by(|_, output| match output {

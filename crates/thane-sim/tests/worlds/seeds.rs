@@ -106,6 +106,7 @@ impl Site {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn racks_merge_when_their_link_comes_up_late() {
     for seed in 0..RUNS {
         let mut site = Site::new(seed);
@@ -123,6 +124,7 @@ fn racks_merge_when_their_link_comes_up_late() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn groups_merge_when_a_name_becomes_complete() {
     for seed in 0..RUNS {
         let mut site = Site::new(seed);
@@ -140,6 +142,7 @@ fn groups_merge_when_a_name_becomes_complete() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn workers_find_the_seeds_that_replace_theirs() {
     for seed in 0..RUNS {
         let mut site = Site::new(seed);
@@ -160,6 +163,7 @@ fn workers_find_the_seeds_that_replace_theirs() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_seed_address_that_another_cluster_has_taken_is_reported_and_not_merged() {
     for seed in 0..RUNS * 2 {
         let mut site = Site::new(seed);
@@ -273,6 +277,7 @@ fn a_seed_that_is_about_to_join_does_not_count_as_another_cluster() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_rate_of_lookups_does_not_grow_with_the_cluster() {
     for size in [3, 60] {
         let mut site = Site::new(1);

@@ -442,6 +442,7 @@ fn a_few_histories_end_the_same_on_every_member() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_owner_that_accepts_false_claims_is_caught() {
     assert!((0..100).any(|seed| {
         let run = || trouble(seed, 120, Services::believe_others).settle(SETTLED_MAX);
@@ -764,6 +765,7 @@ fn a_large_cluster_at_rest_sends_next_to_nothing() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn oversized_writes_are_rejected_with_advice() {
     let mut cluster = Cluster::new(1, Quality::good(), &[false]);
     let mut write = |records| {

@@ -139,6 +139,7 @@ fn topics_keep_working_on_a_full_disk_and_are_persisted_afterwards() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_late_joiner_gets_the_history_and_fetches_large_messages_once() {
     let mut cluster = Cluster::new(3, Quality::good(), 8);
     cluster.world.crash(cluster.hosts[7], Crash::Process);

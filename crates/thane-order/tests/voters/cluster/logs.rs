@@ -204,6 +204,7 @@ async fn an_unused_log_yields_to_a_survivor() {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
 async fn a_member_without_layers_does_not_connect_the_data_of_two_clusters() {
     for seed in 0..4 {
         let net = Network::new(seed);

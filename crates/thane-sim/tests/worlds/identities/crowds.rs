@@ -69,6 +69,7 @@ fn no_member_is_left_with_an_incomplete_list() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn events_and_failures_spread_while_a_crowd_joins() {
     const CRASHED: usize = 19;
     let (mut cluster, token) = empty(1);

@@ -51,6 +51,7 @@ fn join_late(cluster: &mut Cluster) -> usize {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_new_member_reports_them_as_a_gap_and_gets_all_later_messages() {
     for order in ["none", "sender", "causal"] {
         let mut cluster = Cluster::new(&[Mode::Required; 3], with_topics);

@@ -30,6 +30,7 @@ fn totals(cluster: &Cluster) -> (u64, u64) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_idle_cluster_compares_its_state_without_handshakes() {
     for mode in [Mode::Optional, Mode::Required] {
         let mut cluster = Cluster::new(&[mode; 5], with_topics);

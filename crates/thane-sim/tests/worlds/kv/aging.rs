@@ -167,6 +167,7 @@ fn leave_for_weeks(seed: u64) -> Aging {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_returns_with_any_clock_brings_only_its_unseen_writes() {
     for (seed, ahead) in [(1, 0), (2, 200 * YEAR_MS), (3, -100 * YEAR_MS)] {
         let mut aging = leave_for_weeks(seed);
@@ -203,6 +204,7 @@ fn a_member_that_keeps_counting_while_cut_off_is_counted_once() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn two_halves_that_run_apart_for_weeks_lose_nothing() {
     let mut aging = Aging::new(5, Quality::good(), 5);
     aging.age(10, &[2, 4]);

@@ -65,6 +65,7 @@ fn a_copy_arrives_in_the_order_of_names() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_crash_during_a_copy_deletes_nothing() {
     let mut cluster = copying();
     step_until(&mut cluster, |cluster| rows(cluster) > 100);
@@ -98,6 +99,7 @@ fn a_copy_includes_large_values_and_concurrent_changes() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn keys_that_were_deleted_during_a_partition_are_not_copied_back() {
     let mut cluster = copying();
     cluster.settle(MINUTE);
@@ -175,6 +177,7 @@ fn delete_a_scattered_copy(cluster: &mut Cluster) -> usize {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_writer_that_failed_in_a_burst_does_not_bring_back_deleted_keys() {
     let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
     let remaining = delete_a_scattered_copy(&mut cluster);
@@ -186,6 +189,7 @@ fn a_writer_that_failed_in_a_burst_does_not_bring_back_deleted_keys() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_new_member_learns_of_scattered_deletions() {
     let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
     let remaining = delete_a_scattered_copy(&mut cluster);
@@ -201,6 +205,7 @@ fn a_new_member_learns_of_scattered_deletions() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn deleting_a_partial_copy_does_not_bring_back_the_values_that_it_had_replaced() {
     let mut cluster = Cluster::new(1, Quality::good(), &[true; 3]);
     cluster.world.crash(cluster.hosts[1], Crash::Process);

@@ -151,12 +151,14 @@ fn returns_with_every_change(keys: usize, change: impl Fn(&str) -> Edit) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_missed_many_deletions_loads_until_it_has_applied_them() {
     // More keys than a current replica would send to an empty peer in one comparison.
     returns_with_every_change(10_000, |key| edit(key, Action::Delete));
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_that_missed_more_updates_than_fit_in_a_message_keeps_no_old_values() {
     returns_with_every_change(3000, |key| put(key, &"v".repeat(400)));
 }

@@ -217,6 +217,7 @@ fn a_counter_keeps_its_old_limit_while_an_earlier_release_is_a_member() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn absorbing_parts_keeps_the_value_until_the_counter_is_deleted() {
     let mut cluster = with_history(1500, uncompressed);
     start_all(&mut cluster);

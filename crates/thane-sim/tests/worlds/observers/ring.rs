@@ -32,6 +32,7 @@ fn misses(size: usize, loss: f64, updates: usize) -> usize {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn no_update_misses_one_of_nine_members() {
     assert_eq!(misses(9, 0.0, 500), 0);
 }

@@ -63,6 +63,7 @@ fn join(world: &mut World, host: HostId, seeds: &[HostId]) {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn members_that_join_together_never_serve_a_partial_copy() {
     const EACH: usize = 60;
     for seed in 0..4 {
@@ -192,6 +193,7 @@ fn a_member_that_reaches_no_seed_serves_what_it_has() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn the_minority_of_a_partition_is_stale_until_it_has_caught_up() {
     for seed in 0..4 {
         let Cluster {

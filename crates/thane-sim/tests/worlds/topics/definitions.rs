@@ -14,6 +14,7 @@ use super::cluster::{Cluster, TOPIC, ids, payloads, topics_at};
 /// Two concurrent definitions have different orders. Data persisted under the losing definition
 /// must not break a restart.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_restarts_with_data_persisted_under_a_different_order() {
     for seed in 0..10 {
         let equip = |world: &mut World, host: HostId| world.add_disk(host, false);
@@ -63,6 +64,7 @@ fn a_member_restarts_with_data_persisted_under_a_different_order() {
 
 /// Two halves of a cluster create the same topic with different settings, and publish to it.
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn halves_that_were_apart_agree_on_one_definition_and_all_its_messages() {
     for seed in 0..10 {
         let mut cluster = Cluster::new(seed, Quality::good(), 6);
@@ -231,6 +233,7 @@ fn a_newcomer_that_insists_on_its_own_topic_is_found() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn messages_of_a_losing_topic_are_archived_under_another_name() {
     for seed in 0..10 {
         let mut cluster = with_newcomer(seed, &["early".to_owned()]);

@@ -22,6 +22,7 @@ fn cluster(members: usize, small: &[usize], settings: &str) -> Flood {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn unread_topics_are_evicted_first_and_never_sent_again() {
     let mut flood = cluster(3, &[2], "");
     flood.publish(BUSY, 35, 20_000);
@@ -43,6 +44,7 @@ fn unread_topics_are_evicted_first_and_never_sent_again() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn an_eviction_makes_no_other_member_skip_anything() {
     let mut flood = cluster(8, &[0, 1, 2, 3, 4, 5], "");
     flood.world.crash(flood.hosts[7], Crash::Process);

@@ -12,6 +12,7 @@ use super::flood::{BUSY, Flood, SECOND};
 const SMALL: &str = "keep-bytes=500000";
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_publisher_waits_for_its_own_line() {
     for (seed, settings) in [
         SMALL,
@@ -32,6 +33,7 @@ fn a_publisher_waits_for_its_own_line() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_member_at_half_the_speed_loses_nothing() {
     let mut flood = Flood::started(0, 3, SMALL);
     flood.limit(1, 1_000_000);
@@ -41,6 +43,7 @@ fn a_member_at_half_the_speed_loses_nothing() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn slow_stalled_and_older_members_hold_up_no_one() {
     let mut flood = Flood::new(0, 5, |at, config| {
         if at == 4 {
@@ -86,6 +89,7 @@ fn a_slow_member_is_named_and_catches_up_at_the_rate_of_its_line() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn members_relay_for_a_publisher_whose_line_cannot_carry_a_copy_for_each() {
     let mut flood = Flood::started(0, 9, "");
     flood.limit(0, 250_000);
@@ -137,6 +141,7 @@ fn small_messages_arrive_once_and_an_idle_topic_keeps_no_connection() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn large_values_of_the_store_cross_a_slow_line_about_once() {
     for slow in [0, 3] {
         let mut flood = Flood::new(0, 4, |_, config| config.kv = true);

@@ -171,6 +171,7 @@ fn reunited(seed: u64, before: &str, after: &str) -> Cluster {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_returning_member_neither_changes_a_topic_nor_loses_its_copy() {
     let mut seed = 0;
     for order in ["sender", "total"] {
@@ -198,6 +199,7 @@ fn a_deletion_in_the_old_cluster_does_not_apply_to_the_new_one() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn a_topic_that_the_backup_lacks_comes_back_unless_the_old_voters_numbered_it() {
     let before = "create plain none; publish plain old; create t total; publish t old";
     for seed in 0..10 {
@@ -364,6 +366,7 @@ fn the_floor_of_an_unrelated_cluster_retires_no_topic() {
 }
 
 #[test]
+#[cfg_attr(debug_assertions, ignore = "long")]
 fn gossip_does_not_bring_in_a_refused_member() {
     for seed in 0..10 {
         let mut cluster = Cluster::new(seed, Quality::good(), 4);

@@ -139,6 +139,7 @@ async fn run(seed: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[cfg_attr(debug_assertions, ignore = "long")]
 async fn production_takes_no_foreign_data_and_leaves_no_member_without_a_way_back() {
     for seed in thane_test_support::seeds(3) {
         Box::pin(run(seed)).await;
