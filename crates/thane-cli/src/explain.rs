@@ -59,10 +59,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let member = client.call(&Explain { node: name.clone() });
     let service = member.is_err().then(|| Service::read(&mut client, name));
-    let name = &match &service {
-        Some(Ok(service)) => service.name.clone(),
-        _ => name.clone(),
-    };
+
     // This comes last, because an earlier release closes the connection.
     let request = ReadHistory {
         since_ms: HISTORY_MS,
@@ -70,9 +67,11 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         ..ReadHistory::default()
     };
     let past = client.call(&request).ok();
-    let entries = || past.iter().flat_map(|it| &it.entries);
-    let was_service = entries().any(|it| it.services.contains(name));
-    let was_member = entries().any(|it| it.members.contains(name));
+    let mut entries = past.iter().flat_map(|it| &it.entries);
+    let was_service = entries.any(|it| it.services.contains(name));
+    let is_remembered = past
+        .as_ref()
+        .is_some_and(|past| history::mentions(past, name));
 
     match (member, service) {
         (Ok(member), _) if format == Format::Json => {
@@ -88,10 +87,18 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             }
         }
         (_, Some(Err(failure))) if was_service => return Err(failure),
-        (Err(error), _) if was_member => {
+        (_, Some(Ok(service))) if !service.candidates.is_empty() => {
+            return Err(Failure::with_hint(
+                format!(
+                    "Error explaining '{name}': several services have an instance with this ID"
+                ),
+                format!("Specify the service: {}.", service.candidates.join(", ")),
+            ));
+        }
+        (Err(error), _) if is_remembered => {
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
-                format!("Run 'thane history -since=168h {name}' to see what happened to it."),
+                format!("Run 'thane history -since=7d {name}' to see what happened to it."),
             ));
         }
         (Err(RpcError::Agent(error)), _) if error.kind() == ErrorKind::Denied => {
@@ -104,7 +111,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         (Err(RpcError::Agent(error)), Some(Ok(_))) if error.kind() == ErrorKind::NotFound => {
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
-                "No service has that name either. See 'thane members' and 'thane services'.",
+                "No service that you may read has that name either. See 'thane members' and \
+                 'thane services'.",
             ));
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),

@@ -1,10 +1,12 @@
 //! `thane history`.
 
+use std::time::Duration;
+
 use jiff::tz::TimeZone;
 use thane::milliseconds;
 use thane_api::documents::history::{HistoryDocument, SINCE_DEFAULT, nanoseconds};
 use thane_term::format::one_line;
-use thane_term::goflags::{FlagSet, GoDuration, Parsed};
+use thane_term::goflags::{FlagSet, Parsed, parse_duration};
 use thane_term::local_time;
 use thane_term::output::{CommandResult, Failure, Output};
 use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
@@ -14,25 +16,25 @@ use super::encoding::{Format, with_format};
 use super::explain::{DATED_NS, clock_text};
 
 thane_term::flags! {
-    SINCE: GoDuration = "since",
+    SINCE: str = "since",
     MEMBER: str = "member",
     ALL: bool = "all",
 }
 
 pub fn flags() -> FlagSet {
     with_format(with_connection(FlagSet::new(
-        "history [flags] [MEMBER|SERVICE]",
+        "history [flags] [MEMBER|SERVICE|INSTANCE]",
         "Show what happened in the cluster, and why",
         "Shows what the agent has seen: failures, restarts, failing checks, registrations, elections \
          and lost sessions.\n\
          Related entries share a line. The history survives restarts if the agent has a -data-dir.",
     )))
     .mixed()
-    .flag(SINCE, "How far to look back; 24h by default. Ongoing problems are always shown.")
+    .flag(SINCE, "How far to look back, such as 90m or 2d; 24h by default. Ongoing problems are always shown.")
     .flag(MEMBER, "Read this member's history, for example for a time when this agent was down.")
     .flag(ALL, "Include minor entries, and give each entry its own line.")
     .example("thane history -since=12h")
-    .example("thane history -since=168h -all web")
+    .example("thane history -since=7d -all web")
 }
 
 pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
@@ -44,9 +46,12 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     let format = Format::of(parsed)?;
     let since = parsed
         .given(SINCE)
-        .map_or(Some(SINCE_DEFAULT), |since| since.to_std());
+        .map_or(Some(SINCE_DEFAULT), parse_since)
+        .ok_or(Failure::Usage(
+            "-since takes a duration that is not negative, as in -since=90m, 12h or 2d.",
+        ))?;
     let request = ReadHistory {
-        since_ms: milliseconds(since.ok_or(Failure::Usage("-since must not be negative."))?),
+        since_ms: milliseconds(since),
         about: about.to_owned(),
         member: parsed[MEMBER].to_owned(),
         all: parsed[ALL],
@@ -57,20 +62,32 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
     match format {
         Format::Text => {
             print(&history, request.since_ms, output)?;
-            let mut names = history
-                .entries
-                .iter()
-                .flat_map(|entry| entry.members.iter().chain(&entry.services));
-            if about.is_empty() || names.any(|name| name.eq_ignore_ascii_case(about)) {
+            if about.is_empty() || mentions(&history, about) {
                 return Ok(());
             }
             output.line(&format!(
-                "No entry mentions a member or service named {about:?}."
+                "No entry mentions a member, service or instance named {about:?}."
             ))?;
             Ok(())
         }
         Format::Json => output.json(&HistoryDocument::of(&history)),
     }
+}
+
+/// Parses a duration in Go's syntax, which has no days, or a whole number of days.
+fn parse_since(text: &str) -> Option<Duration> {
+    match text.strip_suffix('d') {
+        Some(days) => Duration::from_secs(24 * 3600).checked_mul(days.parse().ok()?),
+        None => parse_duration(text).ok()?.to_std(),
+    }
+}
+
+/// Whether the history of `name` has more than the gaps in the agent's knowledge, which every
+/// response includes.
+pub(super) fn mentions(history: &History, name: &str) -> bool {
+    history.entries.iter().any(|entry| {
+        !entry.services.is_empty() || entry.members.iter().any(|member| member == name)
+    })
 }
 
 pub(super) fn print(history: &History, since_ms: u64, output: &mut Output) -> CommandResult {

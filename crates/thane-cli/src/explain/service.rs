@@ -1,6 +1,7 @@
 //! `thane explain` for a service.
 
 use serde::Serialize;
+use thane::CollectExt;
 use thane_api::client::Client;
 use thane_term::format::plural;
 use thane_term::output::{CommandResult, Failure, Output};
@@ -14,6 +15,8 @@ pub(super) struct Service {
     pub(super) name: String,
     pub(super) instances: Vec<ServiceEntry>,
     failing: Vec<CheckEntry>,
+    /// The services that an ambiguous instance ID could refer to.
+    pub(super) candidates: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -33,6 +36,7 @@ impl Service {
             })
             .map_err(unread)?;
         let mut service = name.to_owned();
+        let mut candidates = Vec::new();
         if instances.is_empty() {
             let id = name.strip_prefix("service:").unwrap_or(name);
             let all = client
@@ -40,8 +44,10 @@ impl Service {
                     name: String::new(),
                 })
                 .map_err(unread)?;
-            if let Some(instance) = all.iter().find(|instance| instance.id == id) {
-                service.clone_from(&instance.name);
+            let matching = all.iter().filter(|instance| instance.id == id);
+            candidates.extend(matching.map(|instance| instance.name.clone()).collect_set());
+            if candidates.len() == 1 {
+                service = candidates.remove(0);
             }
             instances.extend(all.into_iter().filter(|instance| instance.name == service));
         }
@@ -56,6 +62,7 @@ impl Service {
             name: service,
             instances,
             failing,
+            candidates,
         })
     }
 

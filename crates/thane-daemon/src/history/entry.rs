@@ -8,6 +8,12 @@ use thane::access::{self, Level, Principal};
 
 /// Maximum length of a cause, in characters.
 const CAUSE_MAX: usize = 300;
+/// Separates the cause with which a period began from its latest one.
+const LATER: &str = "; later: ";
+/// Separates the cause of a member's failure from its witnesses.
+pub(super) const SEEN_BY: &str = " (seen by ";
+/// The end of the cause of a check that has not run yet, or that prints nothing.
+pub(super) const NO_OUTPUT: &str = "has no output";
 /// The cause of an orderly [`Kind::AgentDown`].
 pub(super) const STOPPED: &str = "it was stopped";
 
@@ -73,7 +79,7 @@ impl Kind {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Subject {
+pub(crate) struct Subject {
     pub(super) member: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) service: String,
@@ -93,6 +99,10 @@ impl Subject {
             service: String::new(),
             part: part.to_owned(),
         }
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.member == name || self.service.eq_ignore_ascii_case(name)
     }
 }
 
@@ -128,14 +138,39 @@ pub(super) struct Entry {
     pub(super) addr: Option<SocketAddr>,
     #[serde(default, skip_serializing_if = "Tags::is_empty")]
     pub(super) tags: Tags,
-    /// The services that a failed or unreachable member had.
+    /// The services that a member had while it was absent, or failed a check of its node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) affects: Vec<String>,
 }
 
 impl Entry {
     pub(super) fn set_cause(&mut self, cause: &str) {
-        self.cause = cause.trim().chars().take(CAUSE_MAX).collect();
+        self.cause = shorten(cause);
+    }
+
+    /// Records the current cause of a period. The first one is kept, because later ones often come
+    /// from the repair: a service that is being restarted refuses connections.
+    pub(super) fn update_cause(&mut self, cause: &str) {
+        if cause.ends_with(NO_OUTPUT) {
+            return;
+        }
+        let cause = shorten(cause);
+        let first = self.first_cause();
+        let is_redundant =
+            self.began_with(&cause) || cause.starts_with(first) || first.ends_with(NO_OUTPUT);
+        self.cause = if is_redundant {
+            cause
+        } else {
+            format!("{first}{LATER}{cause}")
+        };
+    }
+
+    pub(super) fn began_with(&self, cause: &str) -> bool {
+        stable_words(self.first_cause()).eq(stable_words(cause))
+    }
+
+    fn first_cause(&self) -> &str {
+        self.cause.split(LATER).next().unwrap_or_default()
     }
 
     /// The approximate size of the JSON form.
@@ -184,7 +219,11 @@ impl Entry {
         let is_operator = reader.may(Operator, "", Level::Read);
         if kind.is_about_member() && !is_operator {
             // The cause names other members.
-            self.cause.clear();
+            self.set_cause(if kind == Kind::Failed {
+                "the cause requires a token with operator read"
+            } else {
+                ""
+            });
         }
         for lock in self.subjects.iter_mut().map(|it| &mut it.part) {
             if kind == Kind::SessionLost && !lock.is_empty() && !reader.sees(Key, lock) {
@@ -206,4 +245,20 @@ impl Entry {
             },
         )
     }
+}
+
+fn shorten(cause: &str) -> String {
+    cause.trim().chars().take(CAUSE_MAX).collect()
+}
+
+/// Drops the details that differ between repeats: witnesses, and numbers such as source ports and
+/// durations. A short number that stands alone is kept, because it may be a status or an exit code.
+fn stable_words(cause: &str) -> impl Iterator<Item = String> {
+    let reason = cause.split(SEEN_BY).next().unwrap_or_default();
+    reason.split_whitespace().map(|word| {
+        match word.trim_end_matches([':', ',', ';', '.']).parse::<u16>() {
+            Ok(..1000) => word.to_owned(),
+            _ => word.replace(char::is_numeric, ""),
+        }
+    })
 }

@@ -10,8 +10,8 @@ const HOUR: u64 = 60 * MINUTE;
 const RETENTION: u64 = 7 * 24 * HOUR;
 /// A repeat within this time is added to the existing entry.
 const FOLD_WINDOW: u64 = 15 * MINUTE;
-/// Maximum number of times that a new cause splits the repeats of a check, whose output may differ
-/// every time.
+/// Maximum number of times that a new cause splits a series of failures, because a check's output
+/// may differ every time.
 const SPLITS_MAX: u8 = 3;
 /// Maximum total size of the entries.
 pub(super) const BYTES_MAX: usize = 768 << 10;
@@ -125,9 +125,9 @@ impl Journal {
         entry.set_cause(cause);
         match earlier {
             Some(earlier)
-                if Kind::ILLNESSES.contains(&kind)
+                if (Kind::ILLNESSES.contains(&kind) || kind == Kind::Failed)
                     && earlier.splits < SPLITS_MAX
-                    && !is_same_cause(&earlier.cause, &entry.cause) =>
+                    && !earlier.began_with(&entry.cause) =>
             {
                 entry.splits += 1;
             }
@@ -246,11 +246,4 @@ impl Journal {
             }
         }
     }
-}
-
-/// Ignores numbers, such as source ports and durations.
-fn is_same_cause(left: &str, right: &str) -> bool {
-    let [left, right] =
-        [left, right].map(|cause| cause.bytes().filter(|byte| !byte.is_ascii_digit()));
-    left.eq(right)
 }

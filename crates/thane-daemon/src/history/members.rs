@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::failures::Failure;
-use thane::{Cause, Change, CollectExt, Event, Member};
+use thane::{Cause, Change, Event, Member};
 use thane_term::format::some_of;
 
-use super::entry::{Kind, State, Subject};
+use super::entry::{Kind, SEEN_BY, State, Subject};
 use super::journal::{Journal, MINUTE};
 
 /// A member that leaves and joins again within this time has restarted.
@@ -148,10 +148,13 @@ impl Journal {
         let returns = self.entries.values().filter(|it| {
             it.kind == Kind::Failed && it.state == State::Recovered && it.until >= since
         });
-        returns
-            .filter(|it| it.count > 1 || it.until.saturating_sub(it.at) < MINUTE)
-            .filter_map(|it| Some((it.subjects.first()?.member.clone(), it.count.into())))
-            .collect_map()
+        let mut counts = BTreeMap::new();
+        for entry in returns.filter(|it| it.count > 1 || it.until.saturating_sub(it.at) < MINUTE) {
+            if let Some(subject) = entry.subjects.first() {
+                *counts.entry(subject.member.clone()).or_default() += u64::from(entry.count);
+            }
+        }
+        counts
     }
 }
 
@@ -160,7 +163,7 @@ fn describe(cause: &Cause) -> String {
     match cause {
         Cause::FailedEarlier { .. } => cause.to_string(),
         _ if names.is_empty() => reason(cause).to_owned(),
-        _ => format!("{} (seen by {})", reason(cause), some_of(&names, 3)),
+        _ => format!("{}{SEEN_BY}{})", reason(cause), some_of(&names, 3)),
     }
 }
 

@@ -410,6 +410,9 @@ impl Recorder {
         }
         for node in index.nodes().filter(|node| Some(node.changed) > seen) {
             journal.record_checks(&Subject::member(&node.name), &node.checks, now);
+            if failing(&node.checks).next().is_some() {
+                journal.record_affected(&node.name, &index);
+            }
         }
     }
 

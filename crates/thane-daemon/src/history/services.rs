@@ -1,9 +1,12 @@
 //! Records registrations and failing checks.
 
+use std::collections::BTreeSet;
+
 use thane::CollectExt;
+use thane::access::{self, Level, Principal};
 use thane::services::{Check, Health, Index, Instance, MEMBER_CHECK};
 
-use super::entry::{Kind, State, Subject};
+use super::entry::{Kind, NO_OUTPUT, State, Subject};
 use super::journal::Journal;
 
 /// Maximum number of services that are recorded with a member's outage.
@@ -45,7 +48,7 @@ fn kind_of(check: &Check) -> Kind {
 fn describe(check: &Check) -> String {
     match check.output.trim() {
         _ if kind_of(check) == Kind::Maintenance => check.notes.clone(),
-        "" => format!("check {} has no output", check.id),
+        "" => format!("check {} {NO_OUTPUT}", check.id),
         output => format!("{output} (check {})", check.id),
     }
 }
@@ -62,7 +65,7 @@ impl Journal {
             } else {
                 let cause = causes.join("; ");
                 self.begin(kind, subject, at, &cause);
-                self.amend(kind, subject, |entry| entry.set_cause(&cause));
+                self.amend(kind, subject, |entry| entry.update_cause(&cause));
             }
         }
     }
@@ -84,6 +87,32 @@ impl Journal {
         entry.map_or(instance.changed, |entry| entry.until)
     }
 
+    /// Returns the current and former instances that `name` identifies, and that the reader may see.
+    pub(crate) fn instances_named(
+        &self,
+        name: &str,
+        index: &Index,
+        reader: &Principal,
+    ) -> BTreeSet<Subject> {
+        // Causes name an instance by the ID of its check.
+        let id = name.strip_prefix("service:").unwrap_or(name);
+        let current = index
+            .instances()
+            .filter(|it| it.service.id == id)
+            .map(Subject::instance);
+        let recorded = self
+            .entries
+            .values()
+            .flat_map(|entry| &entry.subjects)
+            .filter(|it| it.part == id && !it.service.is_empty());
+        current
+            .chain(recorded.cloned())
+            .filter(|it| !it.is_named(name))
+            .filter(|it| reader.may(access::Kind::Service, &it.service, Level::Read))
+            .filter(|it| reader.may(access::Kind::Node, &it.member, Level::Read))
+            .collect_set()
+    }
+
     /// Adds a member's services to its open outage, so that their history includes it.
     pub(super) fn record_affected(&mut self, member: &str, index: &Index) {
         let subject = Subject::member(member);
@@ -95,7 +124,7 @@ impl Journal {
             .filter(|it| !it.service.is_agent_api())
             .map(|it| it.service.name.clone())
             .collect_set();
-        for kind in Kind::ABSENCES {
+        for kind in Kind::ABSENCES.into_iter().chain(Kind::ILLNESSES) {
             if !names.is_empty() && self.open(kind, &subject).is_some() {
                 self.amend(kind, &subject, |entry| {
                     entry.affects = names.iter().take(AFFECTED_MAX).cloned().collect();

@@ -1,6 +1,6 @@
 //! Turns entries into a short story, in which related entries share a line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,9 @@ pub(crate) struct Excerpt {
     begins: u64,
     is_persistent: bool,
     pub(super) entries: Vec<Entry>,
+    /// The instances that the request names by their ID.
+    #[serde(skip)]
+    pub(crate) instances: BTreeSet<Subject>,
 }
 
 impl Journal {
@@ -41,13 +44,14 @@ impl Journal {
             it.state == State::Open || end >= since
         });
         let mut entries: Vec<_> = recent.cloned().collect();
-        entries.retain_mut(|entry| entry.narrow_to(&request.about));
+        entries.retain_mut(|entry| entry.narrow_to(&request.about, &BTreeSet::new()));
         Excerpt {
             agent: agent.to_owned(),
             now,
             begins: self.begins,
             is_persistent: self.is_persistent,
             entries,
+            instances: BTreeSet::new(),
         }
     }
 }
@@ -59,7 +63,7 @@ impl Excerpt {
             entry.kind != Kind::Unknown
                 && (request.all || !entry.is_minor(&self.agent))
                 && entry.redact(reader)
-                && entry.narrow_to(&request.about)
+                && entry.narrow_to(&request.about, &self.instances)
         });
         self.entries.sort_by_key(|entry| entry.at);
 
@@ -72,6 +76,9 @@ impl Excerpt {
                 if lines.len() <= LINES_WANTED {
                     break;
                 }
+            }
+            if !request.about.is_empty() {
+                lines = separate_problems(lines);
             }
         }
         History {
@@ -86,15 +93,21 @@ impl Excerpt {
 }
 
 impl Entry {
-    /// Keeps what concerns a member or a service, which includes the gaps in this agent's knowledge.
-    fn narrow_to(&mut self, name: &str) -> bool {
+    /// Keeps what concerns a member, a service or an instance, which includes the gaps in this agent's
+    /// knowledge.
+    fn narrow_to(&mut self, name: &str, instances: &BTreeSet<Subject>) -> bool {
+        let is_host_of = |instance: &Subject| {
+            self.affects.contains(&instance.service)
+                && self.subjects.iter().any(|it| it.member == instance.member)
+        };
         name.is_empty()
+            || instances.iter().any(is_host_of)
             || matches!(self.kind, Kind::AgentDown | Kind::CutOff)
             || self
                 .affects
                 .iter()
                 .any(|service| service.eq_ignore_ascii_case(name))
-            || self.narrow(|it| it.member == name || it.service.eq_ignore_ascii_case(name))
+            || self.narrow(|it| it.is_named(name) || instances.contains(it))
     }
 
     fn is_minor(&self, agent: &str) -> bool {
@@ -162,6 +175,21 @@ fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
     lines
 }
 
+/// Gives each problem its own line, and thereby its own cause, if the story stays short.
+fn separate_problems(lines: Vec<Vec<&Entry>>) -> Vec<Vec<&Entry>> {
+    let mut separate: Vec<_> = lines
+        .iter()
+        .flat_map(|line| line.chunk_by(|entry, _| entry.level() == "info"))
+        .map(<[_]>::to_vec)
+        .collect();
+    separate.sort_by_key(|line| line[0].at);
+    if separate.len() <= LINES_WANTED {
+        separate
+    } else {
+        lines
+    }
+}
+
 fn describe(line: &[&Entry]) -> HistoryEntry {
     let mut all = line[0].clone();
     for entry in &line[1..] {
@@ -175,7 +203,12 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
         .iter()
         .rfind(|it| matches!(it.kind, Kind::Registered | Kind::Changed))
     {
-        all.cause.clone_from(&latest.cause);
+        let differs = line.iter().any(|it| it.cause != latest.cause);
+        all.cause = format!(
+            "{}{}",
+            if differs { "most recently with " } else { "" },
+            latest.cause
+        );
     }
 
     let is_check = Kind::ILLNESSES.contains(&all.kind) && !all.cause.is_empty();
@@ -184,7 +217,7 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
         && let Some(first) = all.subjects.first()
     {
         all.cause = format!(
-            "{} (on {}; 'thane history -all' has the other causes)",
+            "{} (on {}; 'thane history -since=7d -all' has the other causes)",
             all.cause, first.member
         );
     }
@@ -255,7 +288,9 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
             );
         }
         Kind::Voters => return format!("The voters became {}", last.part),
-        Kind::SessionLost if last.part.is_empty() => return format!("{who} lost a session{times}"),
+        Kind::SessionLost if all.subjects.iter().all(|it| it.part.is_empty()) => {
+            return format!("{who} lost a session{times}");
+        }
         Kind::SessionLost => {
             let locks = distinct(all.subjects.iter().map(|it| &it.part));
             return format!(

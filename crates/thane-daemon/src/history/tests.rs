@@ -64,7 +64,7 @@ fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
 fn a_later_failure_keeps_the_cause_of_an_earlier_one() {
     let mut journal = Journal::default();
     let web = instance("b", "web");
-    let causes = ["exited", "took 10s", "took 9s", "a", "b", "c", "d"];
+    let causes = ["exit 1", "exit 2", "took 10s", "took 9s", "b", "c", "d"];
     for (at, cause) in (0..).zip(causes) {
         journal.begin(Kind::CheckCritical, &web, at, cause);
         journal.end(&Kind::ILLNESSES, &web, at, State::Recovered);
@@ -74,7 +74,55 @@ fn a_later_failure_keeps_the_cause_of_an_earlier_one() {
         .values()
         .map(|it| (&*it.cause, it.count))
         .collect();
-    assert_eq!(entries, [("exited", 1), ("took 9s", 2), ("a", 1), ("d", 3)]);
+    assert_eq!(
+        entries,
+        [("exit 1", 1), ("exit 2", 1), ("took 9s", 2), ("d", 3)]
+    );
+}
+
+#[test]
+fn a_crash_and_a_freeze_of_one_member_are_separate_entries() {
+    let mut journal = Journal::default();
+    let member = Subject::member("c");
+    for (at, cause) in (0..).zip(["refused (seen by a)", "refused (seen by b)", "silent"]) {
+        journal.begin(Kind::Failed, &member, at, cause);
+        journal.end(&Kind::ABSENCES, &member, at, State::Recovered);
+    }
+    assert_eq!(story(&journal, "").len(), 2);
+    assert_eq!(journal.flapping(0)["c"], 3);
+}
+
+#[test]
+fn a_service_has_a_line_for_each_failure_unless_there_are_many() {
+    for (instances, lines) in [(3, 3), (30, 1)] {
+        let mut journal = Journal::default();
+        for at in 0..instances {
+            journal.begin(
+                Kind::CheckCritical,
+                &instance(&format!("m{at}"), "web"),
+                at,
+                "refused",
+            );
+        }
+        assert_eq!(story(&journal, "web").len(), lines);
+        assert_eq!(story(&journal, "").len(), 1);
+    }
+}
+
+#[test]
+fn an_outage_keeps_its_first_and_its_latest_cause() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    journal.begin(Kind::CheckCritical, &web, 0, "check web has no output");
+    for (cause, expected) in [
+        ("500 in 3ms", "500 in 3ms"),
+        ("500 in 12ms", "500 in 12ms"),
+        ("refused", "500 in 12ms; later: refused"),
+        ("503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
+    ] {
+        journal.amend(Kind::CheckCritical, &web, |entry| entry.update_cause(cause));
+        assert_eq!(journal.entries[&1].cause, expected);
+    }
 }
 
 #[test]

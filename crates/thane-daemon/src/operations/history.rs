@@ -25,8 +25,19 @@ impl Operation for ReadHistory {
     async fn run(self, cx: Context<'_>) -> Result<History, Error> {
         let node = cx.node();
         let reader = cx.principal;
+        // The host token comes from the directory that also has the journal.
+        let root = Principal::internal();
+        let viewer = if reader.is_host() { &root } else { reader };
+        let journal = &cx.agent().journal;
+        let instances = {
+            let services = node.services();
+            let index = services.catalog().read();
+            lock(journal).instances_named(&self.about, &index, viewer)
+        };
+
         // An empty history would suggest a quiet night.
         let may_read_subject = self.about.is_empty()
+            || !instances.is_empty()
             || [Kind::Node, Kind::Service]
                 .iter()
                 .any(|kind| reader.may(*kind, &self.about, Level::Read));
@@ -34,21 +45,25 @@ impl Operation for ReadHistory {
             reader.require(Need::read(Kind::Operator, ""))?;
         }
 
+        let mut selection = self.clone();
+        if !instances.is_empty() {
+            // The outages of an instance's host do not mention its ID.
+            selection.about.clear();
+        }
         let mut excerpt = if self.member.is_empty() || self.member == node.name() {
-            lock(&cx.agent().journal).excerpt(node.name(), &self, unix_ms())
+            lock(journal).excerpt(node.name(), &selection, unix_ms())
         } else if reader.is_host() {
             return Err(Error::denied(
                 "Permission denied: the host token only reads its own agent's history",
             ));
         } else {
-            let fetched = remote::fetch(node, &self.member, &self, TIMEOUT).await;
+            let fetched = remote::fetch(node, &self.member, &selection, TIMEOUT).await;
             fetched.map_err(|error| doctor::call_failed(error, &self.member, "history"))?
         };
         if self.about.is_empty() {
             remote::add_raft(node, &self, &mut excerpt).await;
         }
-        // The host token comes from the directory that also has the journal.
-        let root = Principal::internal();
-        Ok(excerpt.tell(&self, if reader.is_host() { &root } else { reader }))
+        excerpt.instances = instances;
+        Ok(excerpt.tell(&self, viewer))
     }
 }

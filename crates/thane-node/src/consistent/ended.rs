@@ -5,6 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane_core::consistent::{Command, ConsistentStore, Session};
 
+use super::queue::Entry;
+
 /// Maximum number of ended sessions that a replica keeps until they are taken.
 pub(super) const ENDED_MAX: usize = 256;
 
@@ -13,7 +15,7 @@ pub(super) const ENDED_MAX: usize = 256;
 #[derive(Debug, Clone)]
 pub struct EndedSession {
     pub session: Session,
-    /// One of the keys that it held.
+    /// One of the keys that it held, other than a place in a lock's queue.
     pub lock: Option<Arc<str>>,
     pub has_expired: bool,
 }
@@ -33,7 +35,10 @@ impl EndedSession {
             })
             .then(|| Self {
                 session: session.clone(),
-                lock: store.locks_of(id).next().cloned(),
+                lock: store
+                    .locks_of(id)
+                    .find(|key| store.get(key).and_then(Entry::of).is_none())
+                    .cloned(),
                 has_expired: renewed.is_some(),
             })
     }

@@ -107,7 +107,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn of(pair: &'a Pair) -> Option<Self> {
+    pub(super) fn of(pair: &'a Pair) -> Option<Self> {
         let (lock, session) = parse(&pair.key)?;
         let holder = pair.holder.filter(|holder| holder.session == session)?;
         Some(Self { pair, holder, lock })

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
+use crate::support::agent;
 use crate::support::commands::output_of;
 use crate::voters::Folders;
 
@@ -69,6 +70,55 @@ fn the_newest_living_process_owns_an_id() {
     drop(a.attach("killed"));
     a.until_web_is("critical  killed");
     a.until_shown(&["history", "web"], "without deregistering");
+}
+
+#[test]
+fn explain_and_history_accept_the_id_of_an_instance() {
+    let flags = ["-http-addr=127.0.0.1:0"];
+    let a = agent("a", None, &flags);
+    let b = agent("b", Some(&a), &flags);
+    a.until_shown(
+        &["services", "register", "-name=web", "-id=main"],
+        "Registered",
+    );
+    a.until_shown(&["explain", "main"], "Service web: 1 of 1");
+    a.until_shown(&["explain", "other"], "No service that you may read");
+    a.until_shown(&["history", "other"], "No entry mentions");
+
+    b.until_shown(
+        &["services", "register", "-name=db", "-id=main"],
+        "Registered",
+    );
+    a.until_shown(&["explain", "main"], "Specify the service: db, web.");
+
+    for member in [&a, &b] {
+        member.until_shown(&["services", "deregister", "main"], "Deregistered");
+    }
+    a.until_shown(&["explain", "main"], "thane history -since=7d main");
+    a.until_shown(
+        &["history", "-since=7d", "-all", "main"],
+        "web on a deregistered",
+    );
+    a.until_shown(&["history", "-since=-1d"], "-since takes a duration");
+}
+
+#[test]
+fn the_history_of_an_instance_includes_the_outages_of_its_host() {
+    let flags = ["-http-addr=127.0.0.1:0", "-profile=local"];
+    let a = agent("a", None, &flags);
+    let mut b = agent("b", Some(&a), &flags);
+    b.until_shown(
+        &["services", "register", "-name=web", "-id=main"],
+        "Registered",
+    );
+    a.until_web_is("passing");
+
+    b.send("PUT", "/v1/agent/maintenance?enable=true", "", "")
+        .read_exact(&mut [0])
+        .unwrap();
+    a.until_shown(&["explain", "main"], "b entered maintenance");
+    b.kill();
+    a.until_shown(&["history", "main"], "b failed");
 }
 
 #[test]
