@@ -111,8 +111,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         (Err(RpcError::Agent(error)), Some(Ok(_))) if error.kind() == ErrorKind::NotFound => {
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
-                "No service that you may read has that name either. See 'thane members' and \
-                 'thane services'.",
+                "No service or instance that you may read has that name either. See 'thane \
+                 members' and 'thane services'.",
             ));
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),

@@ -66,7 +66,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
                 return Ok(());
             }
             output.line(&format!(
-                "No entry mentions a member, service or instance named {about:?}."
+                "No entry mentions {about:?} in this period. 'thane explain' covers a whole week, and \
+                 checks the name."
             ))?;
             Ok(())
         }

@@ -201,7 +201,8 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
 
     if let Some(latest) = line
         .iter()
-        .rfind(|it| matches!(it.kind, Kind::Registered | Kind::Changed))
+        .filter(|it| matches!(it.kind, Kind::Registered | Kind::Changed))
+        .max_by_key(|it| it.until)
     {
         let differs = line.iter().any(|it| it.cause != latest.cause);
         all.cause = format!(

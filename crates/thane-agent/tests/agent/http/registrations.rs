@@ -82,7 +82,7 @@ fn explain_and_history_accept_the_id_of_an_instance() {
         "Registered",
     );
     a.until_shown(&["explain", "main"], "Service web: 1 of 1");
-    a.until_shown(&["explain", "other"], "No service that you may read");
+    a.until_shown(&["explain", "other"], "No service or instance");
     a.until_shown(&["history", "other"], "No entry mentions");
 
     b.until_shown(
@@ -113,9 +113,7 @@ fn the_history_of_an_instance_includes_the_outages_of_its_host() {
     );
     a.until_web_is("passing");
 
-    b.send("PUT", "/v1/agent/maintenance?enable=true", "", "")
-        .read_exact(&mut [0])
-        .unwrap();
+    b.until_shown(&["services", "maint"], "maintenance");
     a.until_shown(&["explain", "main"], "b entered maintenance");
     b.kill();
     a.until_shown(&["history", "main"], "b failed");
