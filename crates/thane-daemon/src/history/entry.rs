@@ -8,6 +8,9 @@ use thane::access::{self, Level, Principal};
 
 /// Maximum length of a cause, in characters.
 const CAUSE_MAX: usize = 300;
+/// A long output travels apart from its check's status. For this many milliseconds, a failure may
+/// still show the previous output.
+const OUTPUT_DELAY: u64 = 2000;
 /// Separates the cause with which a period began from its latest one.
 const LATER: &str = "; later: ";
 /// Separates the cause of a member's failure from its witnesses.
@@ -150,7 +153,7 @@ impl Entry {
 
     /// Records the current cause of a period. The first one is kept, because later ones often come
     /// from the repair: a service that is being restarted refuses connections.
-    pub(super) fn update_cause(&mut self, cause: &str) {
+    pub(super) fn update_cause(&mut self, cause: &str, at: u64) {
         if cause.ends_with(NO_OUTPUT) {
             return;
         }
@@ -158,7 +161,7 @@ impl Entry {
         let first = self.first_cause();
         let is_redundant =
             self.began_with(&cause) || cause.starts_with(first) || first.ends_with(NO_OUTPUT);
-        self.cause = if is_redundant {
+        self.cause = if is_redundant || at.abs_diff(self.until) <= OUTPUT_DELAY {
             cause
         } else {
             format!("{first}{LATER}{cause}")

@@ -65,7 +65,7 @@ impl Journal {
             } else {
                 let cause = causes.join("; ");
                 self.begin(kind, subject, at, &cause);
-                self.amend(kind, subject, |entry| entry.update_cause(&cause));
+                self.amend(kind, subject, |entry| entry.update_cause(&cause, at));
             }
         }
     }

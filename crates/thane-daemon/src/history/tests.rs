@@ -113,14 +113,17 @@ fn a_service_has_a_line_for_each_failure_unless_there_are_many() {
 fn an_outage_keeps_its_first_and_its_latest_cause() {
     let mut journal = Journal::default();
     let web = instance("b", "web");
-    journal.begin(Kind::CheckCritical, &web, 0, "check web has no output");
-    for (cause, expected) in [
-        ("500 in 3ms", "500 in 3ms"),
-        ("500 in 12ms", "500 in 12ms"),
-        ("refused", "500 in 12ms; later: refused"),
-        ("503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
+    journal.begin(Kind::CheckCritical, &web, 0, "200 OK");
+    for (at, cause, expected) in [
+        (0, "500 in 3ms", "500 in 3ms"),
+        (MINUTE, "500 in 12ms", "500 in 12ms"),
+        (MINUTE, "check web has no output", "500 in 12ms"),
+        (MINUTE, "refused", "500 in 12ms; later: refused"),
+        (MINUTE, "503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
     ] {
-        journal.amend(Kind::CheckCritical, &web, |entry| entry.update_cause(cause));
+        journal.amend(Kind::CheckCritical, &web, |entry| {
+            entry.update_cause(cause, at)
+        });
         assert_eq!(journal.entries[&1].cause, expected);
     }
 }
