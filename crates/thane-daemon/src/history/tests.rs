@@ -122,7 +122,7 @@ fn an_outage_keeps_its_first_and_its_latest_cause() {
         (MINUTE, "503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
     ] {
         journal.amend(Kind::CheckCritical, &web, |entry| {
-            entry.update_cause(cause, at)
+            entry.update_cause(cause, at);
         });
         assert_eq!(journal.entries[&1].cause, expected);
     }
