@@ -216,6 +216,7 @@ impl Reports {
             Some((_, status)) => status.voters.clone(),
             None => self.statuses.keys().map(unknown).collect(),
         };
+        let committed = leader.map_or(0, |(_, status)| status.decided);
         let leader = leader.map(|(name, _)| name);
         let cut = self.cut_voters();
         let row = |Voter {
@@ -253,6 +254,13 @@ impl Reports {
                         }),
                     )
                 }
+            };
+            // A new leader counts its whole log as lag until the voter's first acknowledgment.
+            let behind = match *behind {
+                Some(lag) if (1..=lag).contains(&committed) => {
+                    status.map(|it| committed.saturating_sub(it.decided))
+                }
+                lag => lag,
             };
             // The leader's figure is that of the lost disk.
             let behind = behind.filter(|_| problem.as_deref() != Some(NEW_DISK));
@@ -389,6 +397,24 @@ mod tests {
             assert_eq!(reports.describe(0)[2].behind, -1, "{step}");
             assert!(!reports.disagree(), "{step}");
         }
+    }
+
+    #[test]
+    fn a_new_leader_does_not_report_its_whole_log_as_lag() {
+        let mut reports = reports(&["a b c d", "a b c d", "a b c d", "-"]);
+        for (status, decided) in reports
+            .statuses
+            .values_mut()
+            .flatten()
+            .zip([5000, 4990, 4998])
+        {
+            status.decided = decided;
+            for (voter, lag) in status.voters.iter_mut().zip([0, 7, 5001, 5001]) {
+                voter.behind = Some(lag);
+            }
+        }
+        let lags: Vec<_> = reports.describe(0).iter().map(|it| it.behind).collect();
+        assert_eq!(lags, [0, 7, 2, -1]);
     }
 
     #[test]
