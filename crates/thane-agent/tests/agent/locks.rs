@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
-use thane_test_support::{ensure, wait_for};
+use thane_test_support::{ensure, wait_for, wait_until};
 
 use crate::handlers::Scratch;
 use crate::support::commands::{output_of, try_command};
@@ -496,6 +496,17 @@ fn a_job_runs_once_per_interval_and_can_try_its_lock() {
 
     let (mut holder, _) = hold(&a, ":");
     assert_eq!(code("-try"), Some(75));
+    // A waiter holds only its place in the queue, which is not a lock.
+    let mut waiter = lock(&a, &["-lease=4s"], ":");
+    wait_for_waiters(&a, 1);
+    waiter.kill().unwrap();
+    waiter.wait().unwrap();
+    wait_until("the waiter's lost session", || {
+        try_command(&a, &["history"])
+            .1
+            .contains("a lost a session: its lease")
+    });
+
     holder.kill().unwrap();
     holder.wait().unwrap();
     wait_for("the lost session", || {

@@ -11,12 +11,8 @@ const CAUSE_MAX: usize = 300;
 /// A long output travels apart from its check's status. For this many milliseconds, a failure may
 /// still show the previous output.
 const OUTPUT_DELAY: u64 = 2000;
-/// Separates the cause with which a period began from its latest one.
-const LATER: &str = "; later: ";
 /// Separates the cause of a member's failure from its witnesses.
 pub(super) const SEEN_BY: &str = " (seen by ";
-/// The end of the cause of a check that has not run yet, or that prints nothing.
-pub(super) const NO_OUTPUT: &str = "has no output";
 /// The cause of an orderly [`Kind::AgentDown`].
 pub(super) const STOPPED: &str = "it was stopped";
 
@@ -42,6 +38,8 @@ pub(super) enum Kind {
     CheckCritical,
     CheckWarning,
     Maintenance,
+    /// A new instance was briefly critical before its checks first passed.
+    Starting,
     Registered,
     Deregistered,
     Changed,
@@ -107,6 +105,16 @@ impl Subject {
     pub(super) fn is_named(&self, name: &str) -> bool {
         self.member == name || self.service.eq_ignore_ascii_case(name)
     }
+
+    /// Whether `name` is the ID of this instance, and not the name of its service or its member.
+    pub(super) fn has_id(&self, name: &str) -> bool {
+        self.part == instance_id(name) && !self.service.is_empty() && !self.is_named(name)
+    }
+
+    pub(super) fn is_readable_by(&self, reader: &Principal) -> bool {
+        reader.may(access::Kind::Service, &self.service, Level::Read)
+            && reader.may(access::Kind::Node, &self.member, Level::Read)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -136,6 +144,9 @@ pub(super) struct Entry {
     /// One subject, unless entries were merged. The cause belongs to the first.
     pub(super) subjects: Vec<Subject>,
     pub(super) cause: String,
+    /// The latest cause of a period, if it differs from the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) later_cause: Option<String>,
     /// The address and the tags of a failed member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) addr: Option<SocketAddr>,
@@ -149,31 +160,37 @@ pub(super) struct Entry {
 impl Entry {
     pub(super) fn set_cause(&mut self, cause: &str) {
         self.cause = shorten(cause);
+        self.later_cause = None;
     }
 
     /// Records the current cause of a period. The first one is kept, because later ones often come
     /// from the repair: a service that is being restarted refuses connections.
     pub(super) fn update_cause(&mut self, cause: &str, at: u64) {
-        if cause.ends_with(NO_OUTPUT) {
-            return;
-        }
         let cause = shorten(cause);
-        let first = self.first_cause();
-        let is_redundant =
-            self.began_with(&cause) || cause.starts_with(first) || first.ends_with(NO_OUTPUT);
-        self.cause = if is_redundant || at.abs_diff(self.until) <= OUTPUT_DELAY {
-            cause
+        let is_redundant = self.began_with(&cause) || cause.starts_with(&self.cause);
+        if is_redundant || at.abs_diff(self.until) <= OUTPUT_DELAY {
+            self.set_cause(&cause);
         } else {
-            format!("{first}{LATER}{cause}")
-        };
+            self.later_cause = Some(cause);
+        }
     }
 
     pub(super) fn began_with(&self, cause: &str) -> bool {
-        stable_words(self.first_cause()).eq(stable_words(cause))
+        stable_words(&self.cause).eq(stable_words(cause))
     }
 
-    fn first_cause(&self) -> &str {
-        self.cause.split(LATER).next().unwrap_or_default()
+    /// The first cause, followed by the latest one.
+    pub(super) fn causes(&self) -> String {
+        match &self.later_cause {
+            Some(later) => format!("{}; later: {later}", self.cause),
+            None => self.cause.clone(),
+        }
+    }
+
+    pub(super) fn affects(&self, service: &str) -> bool {
+        self.affects
+            .iter()
+            .any(|it| it.eq_ignore_ascii_case(service))
     }
 
     /// The approximate size of the JSON form.
@@ -189,6 +206,7 @@ impl Entry {
         160 + self.cause.len()
             + subjects
                 .chain(tags)
+                .chain(self.later_cause.iter().map(|it| 17 + it.len()))
                 .chain(self.affects.iter().map(String::len))
                 .sum::<usize>()
     }
@@ -204,7 +222,7 @@ impl Entry {
     /// Keeps the matching subjects, and returns whether any remain.
     pub(super) fn narrow(&mut self, matches: impl Fn(&Subject) -> bool) -> bool {
         if !self.subjects.first().is_some_and(&matches) {
-            self.cause.clear();
+            self.set_cause("");
         }
         let before = self.subjects.len();
         self.subjects.retain(matches);
@@ -248,6 +266,11 @@ impl Entry {
             },
         )
     }
+}
+
+/// Causes name an instance by the ID of its check, so users may paste that instead.
+pub(super) fn instance_id(name: &str) -> &str {
+    name.strip_prefix("service:").unwrap_or(name)
 }
 
 fn shorten(cause: &str) -> String {

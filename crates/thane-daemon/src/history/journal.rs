@@ -56,6 +56,16 @@ impl Journal {
         open.flat_map(|entry| entry.subjects.clone()).collect()
     }
 
+    pub(super) fn subjects(&self) -> impl Iterator<Item = &Subject> {
+        self.entries.values().flat_map(|entry| &entry.subjects)
+    }
+
+    /// Whether an entry is about a member or a service with this name.
+    pub(crate) fn mentions(&self, name: &str) -> bool {
+        self.subjects().any(|it| it.is_named(name))
+            || self.entries.values().any(|it| it.affects(name))
+    }
+
     pub(super) fn last_of(&self, kind: Kind) -> Option<&Entry> {
         self.entries.values().rfind(|entry| entry.kind == kind)
     }
@@ -118,6 +128,7 @@ impl Journal {
             splits: earlier.map_or(0, |it| it.splits),
             subjects: vec![subject.clone()],
             cause: String::new(),
+            later_cause: None,
             addr: None,
             tags: thane::Tags::new(),
             affects: Vec::new(),

@@ -1,6 +1,6 @@
 //! The task that feeds the journal from a running node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -61,6 +61,7 @@ impl Recording {
             first_peer: None,
             is_loading_slowly: false,
             unsettled: BTreeMap::new(),
+            starting: BTreeSet::new(),
             checks_seen: None,
             has_replica: false,
         };
@@ -100,6 +101,8 @@ struct Recorder {
     is_loading_slowly: bool,
     /// The instances whose failing checks may still get their output, and since when.
     unsettled: BTreeMap<Subject, u64>,
+    /// The instances that have been critical ever since this agent saw them register.
+    starting: BTreeSet<Subject>,
     /// The catalog's last change of a check at the last review. `None` if events were missed.
     checks_seen: Option<u64>,
     has_replica: bool,
@@ -174,7 +177,7 @@ impl Recorder {
                 },
                 event = instances.recv() => match event {
                     Ok(event) => self.record_instance(&event, unix_ms()),
-                    Err(RecvError::Lagged(_)) => self.checks_seen = None,
+                    Err(RecvError::Lagged(_)) => { self.checks_seen = None; self.starting.clear(); }
                     Err(RecvError::Closed) => break,
                 },
             }
@@ -250,6 +253,18 @@ impl Recorder {
         }
 
         let checks = &instance.service.checks;
+        let is_critical = failing(checks).any(|check| check.health == Health::Critical);
+        let is_new = kind == Some(Kind::Registered)
+            && !is_with_member
+            && journal.open(Kind::CheckCritical, &subject).is_none();
+        if kind == Some(Kind::Deregistered) {
+            self.starting.remove(&subject);
+        } else if is_critical && is_new {
+            self.starting.insert(subject.clone());
+        } else if !is_critical && self.starting.remove(&subject) {
+            journal.record_ready(&subject, now);
+        }
+
         let lacks_output = failing(checks).any(|check| check.output.is_empty());
         if kind == Some(Kind::Deregistered) {
             journal.end(&Kind::ILLNESSES, &subject, now, State::Removed);

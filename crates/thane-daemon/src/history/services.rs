@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 
 use thane::CollectExt;
-use thane::access::{self, Level, Principal};
+use thane::access::Principal;
 use thane::services::{Check, Health, Index, Instance, MEMBER_CHECK};
 
-use super::entry::{Kind, NO_OUTPUT, State, Subject};
-use super::journal::Journal;
+use super::entry::{Kind, State, Subject, instance_id};
+use super::journal::{Journal, MINUTE};
 
 /// Maximum number of services that are recorded with a member's outage.
 const AFFECTED_MAX: usize = 32;
+/// A new instance that stays critical for longer than this has failed.
+const STARTUP_MAX: u64 = MINUTE;
 
 impl Subject {
     pub(super) fn instance(instance: &Instance) -> Self {
@@ -48,7 +50,7 @@ fn kind_of(check: &Check) -> Kind {
 fn describe(check: &Check) -> String {
     match check.output.trim() {
         _ if kind_of(check) == Kind::Maintenance => check.notes.clone(),
-        "" => format!("check {} {NO_OUTPUT}", check.id),
+        "" => format!("check {} has no output", check.id),
         output => format!("{output} (check {})", check.id),
     }
 }
@@ -56,17 +58,30 @@ fn describe(check: &Check) -> String {
 impl Journal {
     pub(super) fn record_checks(&mut self, subject: &Subject, checks: &[Check], at: u64) {
         for kind in Kind::ILLNESSES {
-            let causes: Vec<_> = failing(checks)
-                .filter(|check| kind_of(check) == kind)
-                .map(describe)
-                .collect();
+            let matching = || failing(checks).filter(|check| kind_of(check) == kind);
+            let causes: Vec<_> = matching().map(describe).collect();
             if causes.is_empty() {
                 self.end(&[kind], subject, at, State::Recovered);
-            } else {
-                let cause = causes.join("; ");
-                self.begin(kind, subject, at, &cause);
+                continue;
+            }
+            let cause = causes.join("; ");
+            self.begin(kind, subject, at, &cause);
+            // A check has no output until it has run again after a restart.
+            if kind == Kind::Maintenance || matching().any(|check| !check.output.trim().is_empty())
+            {
                 self.amend(kind, subject, |entry| entry.update_cause(&cause, at));
             }
+        }
+    }
+
+    /// Records that a new instance has passed its checks for the first time.
+    pub(super) fn record_ready(&mut self, subject: &Subject, at: u64) {
+        let period = self.open(Kind::CheckCritical, subject);
+        if period.is_some_and(|it| it.count == 1 && at.abs_diff(it.at) <= STARTUP_MAX) {
+            self.end(&[Kind::CheckCritical], subject, at, State::Recovered);
+            self.amend(Kind::CheckCritical, subject, |entry| {
+                entry.kind = Kind::Starting
+            });
         }
     }
 
@@ -94,22 +109,12 @@ impl Journal {
         index: &Index,
         reader: &Principal,
     ) -> BTreeSet<Subject> {
-        // Causes name an instance by the ID of its check.
-        let id = name.strip_prefix("service:").unwrap_or(name);
-        let current = index
+        index
             .instances()
-            .filter(|it| it.service.id == id)
-            .map(Subject::instance);
-        let recorded = self
-            .entries
-            .values()
-            .flat_map(|entry| &entry.subjects)
-            .filter(|it| it.part == id && !it.service.is_empty());
-        current
-            .chain(recorded.cloned())
-            .filter(|it| !it.is_named(name))
-            .filter(|it| reader.may(access::Kind::Service, &it.service, Level::Read))
-            .filter(|it| reader.may(access::Kind::Node, &it.member, Level::Read))
+            .filter(|it| it.service.id == instance_id(name))
+            .map(Subject::instance)
+            .chain(self.subjects().cloned())
+            .filter(|it| it.has_id(name) && it.is_readable_by(reader))
             .collect_set()
     }
 

@@ -17,6 +17,8 @@ use super::journal::{Journal, MINUTE};
 const LINES_WANTED: usize = 17;
 /// Maximum number of names in a sentence.
 const NAMES_MAX: usize = 5;
+/// Milliseconds after its start within which an agent notices the periods that have ended.
+const CATCH_UP: u64 = 20_000;
 
 /// The entries that a request selects.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,7 +29,7 @@ pub(crate) struct Excerpt {
     is_persistent: bool,
     pub(super) entries: Vec<Entry>,
     /// The instances that the request names by their ID.
-    #[serde(skip)]
+    #[serde(default)]
     pub(crate) instances: BTreeSet<Subject>,
 }
 
@@ -44,14 +46,19 @@ impl Journal {
             it.state == State::Open || end >= since
         });
         let mut entries: Vec<_> = recent.cloned().collect();
-        entries.retain_mut(|entry| entry.narrow_to(&request.about, &BTreeSet::new()));
+        let instances = self
+            .subjects()
+            .filter(|it| it.has_id(&request.about))
+            .cloned()
+            .collect_set();
+        entries.retain_mut(|entry| entry.narrow_to(&request.about, &instances));
         Excerpt {
             agent: agent.to_owned(),
             now,
             begins: self.begins,
             is_persistent: self.is_persistent,
             entries,
-            instances: BTreeSet::new(),
+            instances,
         }
     }
 }
@@ -59,6 +66,7 @@ impl Journal {
 impl Excerpt {
     pub(crate) fn tell(mut self, request: &ReadHistory, reader: &Principal) -> History {
         reader.take_hidden();
+        self.instances.retain(|it| it.is_readable_by(reader));
         self.entries.retain_mut(|entry| {
             entry.kind != Kind::Unknown
                 && (request.all || !entry.is_minor(&self.agent))
@@ -81,8 +89,13 @@ impl Excerpt {
                 lines = separate_problems(lines);
             }
         }
+        let gaps: Vec<_> = self
+            .entries
+            .iter()
+            .filter(|it| it.kind == Kind::AgentDown && it.until.saturating_sub(it.at) > CATCH_UP)
+            .collect();
         History {
-            entries: lines.iter().map(|line| describe(line)).collect(),
+            entries: lines.iter().map(|line| describe(line, &gaps)).collect(),
             agent: self.agent,
             now: self.now,
             begins: self.begins,
@@ -103,10 +116,7 @@ impl Entry {
         name.is_empty()
             || instances.iter().any(is_host_of)
             || matches!(self.kind, Kind::AgentDown | Kind::CutOff)
-            || self
-                .affects
-                .iter()
-                .any(|service| service.eq_ignore_ascii_case(name))
+            || self.affects(name)
             || self.narrow(|it| it.is_named(name) || instances.contains(it))
     }
 
@@ -190,8 +200,10 @@ fn separate_problems(lines: Vec<Vec<&Entry>>) -> Vec<Vec<&Entry>> {
     }
 }
 
-fn describe(line: &[&Entry]) -> HistoryEntry {
+/// `gaps` are the periods in which the agent was down.
+fn describe(line: &[&Entry], gaps: &[&Entry]) -> HistoryEntry {
     let mut all = line[0].clone();
+    all.cause = all.causes();
     for entry in &line[1..] {
         all.absorb((*entry).clone());
     }
@@ -214,7 +226,7 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
 
     let is_check = Kind::ILLNESSES.contains(&all.kind) && !all.cause.is_empty();
     if is_check
-        && line.iter().any(|it| it.cause != all.cause)
+        && line.iter().any(|it| it.causes() != all.cause)
         && let Some(first) = all.subjects.first()
     {
         all.cause = format!(
@@ -232,6 +244,7 @@ fn describe(line: &[&Entry]) -> HistoryEntry {
     let text = sentence(
         &all,
         line,
+        gaps,
         &some_of(&members, NAMES_MAX),
         &some_of(&services, NAMES_MAX),
     );
@@ -262,7 +275,13 @@ fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
         .collect()
 }
 
-fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> String {
+fn sentence(
+    all: &Entry,
+    line: &[&Entry],
+    gaps: &[&Entry],
+    members: &str,
+    services: &str,
+) -> String {
     let last = all.subjects.last().cloned().unwrap_or_default();
     let who = if last.service.is_empty() {
         members.to_owned()
@@ -322,17 +341,21 @@ fn sentence(all: &Entry, line: &[&Entry], members: &str, services: &str) -> Stri
         Kind::Suspected => (" missed a probe", "suspect"),
         Kind::Updated | Kind::Unknown => (" changed tags or versions", ""),
         Kind::Forgotten => (" dropped off the member list", ""),
+        Kind::Starting => (" started", "not ready"),
         Kind::CheckCritical => (" failed a check", "critical"),
         Kind::CheckWarning => (" got a warning from a check", "warning"),
         Kind::Maintenance => (" entered maintenance", "out of service"),
         Kind::NoLeader => ("No Raft leader with a quorum was reachable", "unavailable"),
     };
 
-    let longest = line
-        .iter()
-        .max_by_key(|it| it.until.saturating_sub(it.at))
-        .map(|it| length(it))
-        .unwrap_or_default();
+    let longest = match line {
+        [only] => known_length(only, gaps),
+        _ => line
+            .iter()
+            .max_by_key(|it| it.until.saturating_sub(it.at))
+            .map(|it| length(it))
+            .unwrap_or_default(),
+    };
     let outcome = match all.state {
         _ if condition.is_empty() => String::new(),
         State::Noted => String::new(),
@@ -371,6 +394,22 @@ fn registrations(line: &[&Entry]) -> String {
         (count > 0).then(|| format!("{count} {verb}"))
     });
     parts.collect::<Vec<_>>().join(", ")
+}
+
+/// Like [`length`], but gives a range if the period may have ended while the agent was down.
+fn known_length(entry: &Entry, gaps: &[&Entry]) -> String {
+    let hides_end = |gap: &Entry| entry.at <= gap.at && entry.until.abs_diff(gap.until) <= CATCH_UP;
+    match gaps
+        .iter()
+        .find(|gap| entry.kind != Kind::AgentDown && hides_end(gap))
+    {
+        Some(gap) => format!(
+            "{} to {}; the agent that recorded this was down in between",
+            span(Duration::from_millis(gap.at - entry.at)),
+            length(entry)
+        ),
+        None => length(entry),
+    }
 }
 
 fn length(entry: &Entry) -> String {

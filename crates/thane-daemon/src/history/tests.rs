@@ -1,12 +1,14 @@
 use std::sync::{Arc, Mutex};
 
 use thane::access::Principal;
+use thane::services::{Check, Health};
 use thane::sync::lock;
 use thane_wire::rpc::ReadHistory;
 
 use super::entry::{Entry, Kind, State, Subject};
 use super::file::{self, Writer};
 use super::journal::{BYTES_MAX, Journal, MINUTE};
+use super::story::Excerpt;
 
 const HOUR: u64 = 60 * MINUTE;
 
@@ -117,15 +119,85 @@ fn an_outage_keeps_its_first_and_its_latest_cause() {
     for (at, cause, expected) in [
         (0, "500 in 3ms", "500 in 3ms"),
         (MINUTE, "500 in 12ms", "500 in 12ms"),
-        (MINUTE, "check web has no output", "500 in 12ms"),
         (MINUTE, "refused", "500 in 12ms; later: refused"),
         (MINUTE, "503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
     ] {
         journal.amend(Kind::CheckCritical, &web, |entry| {
             entry.update_cause(cause, at);
         });
-        assert_eq!(journal.entries[&1].cause, expected);
+        assert_eq!(journal.entries[&1].causes(), expected);
     }
+}
+
+#[test]
+fn a_silent_check_neither_replaces_a_cause_nor_hides_a_new_one() {
+    let mut journal = Journal::default();
+    let mut record = |at, outputs: &[&str]| {
+        let check = |output: &&str| Check {
+            id: "c".to_owned(),
+            health: Health::Critical,
+            output: (*output).to_owned(),
+            ..Check::default()
+        };
+        let checks: Vec<_> = outputs.iter().map(check).collect();
+        journal.record_checks(&instance("b", "web"), &checks, at);
+        journal.entries[&1].causes()
+    };
+    record(0, &["slow; later: full"]);
+    assert_eq!(record(MINUTE, &[""]), "slow; later: full (check c)");
+    assert_eq!(
+        record(MINUTE, &["refused", ""]),
+        "slow; later: full (check c); later: refused (check c); check c has no output"
+    );
+}
+
+#[test]
+fn a_period_that_may_have_ended_unseen_has_a_range() {
+    for (end, expected) in [
+        (9 * HOUR + 6000, "(critical for 1h to 9h;"),
+        (10 * HOUR, "(critical for 10h)"),
+    ] {
+        let mut journal = Journal::default();
+        let web = instance("b", "web");
+        let own = Subject::member("a");
+        journal.begin(Kind::CheckCritical, &web, 0, "refused");
+        journal.begin(Kind::AgentDown, &own, HOUR, "");
+        journal.end(&[Kind::AgentDown], &own, 9 * HOUR, State::Recovered);
+        journal.end(&Kind::ILLNESSES, &web, end, State::Recovered);
+        let lines = story(&journal, "web");
+        assert!(lines[0].contains(expected), "{lines:?}");
+        assert_eq!(lines[1], "a was down (saw nothing for 8h)");
+    }
+}
+
+#[test]
+fn another_member_resolves_the_id_of_an_instance() {
+    let mut journal = Journal::default();
+    let main = Subject {
+        part: "main".to_owned(),
+        ..instance("b", "web")
+    };
+    journal.note(Kind::Registered, &main, 0, "");
+    journal.note(Kind::Registered, &instance("c", "web"), 0, "");
+    let request = ReadHistory {
+        about: "main".to_owned(),
+        ..ReadHistory::default()
+    };
+    let sent = serde_json::to_vec(&journal.excerpt("b", &request, 0)).unwrap();
+    let received: Excerpt = serde_json::from_slice(&sent).unwrap();
+    let history = received.tell(&request, &Principal::internal());
+    assert_eq!(history.entries[0].text, "web on b registered");
+}
+
+#[test]
+fn a_summary_of_lost_sessions_names_the_lost_lock() {
+    let mut journal = Journal::default();
+    journal.note(Kind::SessionLost, &Subject::part("b", "locks/job"), 0, "");
+    journal.note(Kind::SessionLost, &Subject::member("c"), 1, "");
+    assert_eq!(
+        story(&journal, ""),
+        ["b, c lost a session, and with it the lock locks/job"]
+    );
 }
 
 #[test]

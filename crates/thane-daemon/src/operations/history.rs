@@ -29,18 +29,27 @@ impl Operation for ReadHistory {
         let root = Principal::internal();
         let viewer = if reader.is_host() { &root } else { reader };
         let journal = &cx.agent().journal;
+        let may_read_name = [Kind::Node, Kind::Service]
+            .iter()
+            .any(|kind| reader.may(*kind, &self.about, Level::Read));
+        let services = node.services();
+        if !self.about.is_empty() && cx.agent().registry().is_ok() {
+            // The name may be the ID of an instance that has not been loaded yet. Members and services do not wait,
+            // because an isolated agent may never finish loading.
+            let is_known =
+                node.member(&self.about).await.is_some() || lock(journal).mentions(&self.about);
+            let may_know = may_read_name || reader.may(Kind::Operator, "", Level::Read);
+            if !(is_known && may_know) {
+                services.loaded().await?;
+            }
+        }
         let instances = {
-            let services = node.services();
             let index = services.catalog().read();
             lock(journal).instances_named(&self.about, &index, viewer)
         };
 
         // An empty history would suggest a quiet night.
-        let may_read_subject = self.about.is_empty()
-            || !instances.is_empty()
-            || [Kind::Node, Kind::Service]
-                .iter()
-                .any(|kind| reader.may(*kind, &self.about, Level::Read));
+        let may_read_subject = self.about.is_empty() || may_read_name || !instances.is_empty();
         if !may_read_subject || !reader.may_some(Kind::Node, Level::Read) {
             reader.require(Need::read(Kind::Operator, ""))?;
         }
@@ -63,7 +72,7 @@ impl Operation for ReadHistory {
         if self.about.is_empty() {
             remote::add_raft(node, &self, &mut excerpt).await;
         }
-        excerpt.instances = instances;
+        excerpt.instances.extend(instances);
         Ok(excerpt.tell(&self, viewer))
     }
 }

@@ -70,6 +70,24 @@ fn a_query_names_only_the_members_that_the_token_may_read() {
 }
 
 #[test]
+fn the_history_says_when_a_token_hides_a_cause() {
+    let operator = Operator::new();
+    let a = operator.start("a", 169, &json!({ "profile": "local" }));
+    let token = a.token("nodes", r#"node_prefix "" { policy = "read" }"#);
+    let mut b = crate::support::agent("b", Some(&a.agent), &[]);
+    super::wait_until("the join", || a.as_root("history").contains("b joined"));
+    b.kill();
+    super::wait_until("the failure", || a.as_root("history").contains("b failed"));
+
+    let history = a.run(&token, "history b").unwrap();
+    assert!(
+        history.contains("the cause requires a token with operator read")
+            && !history.contains("seen by"),
+        "{history}"
+    );
+}
+
+#[test]
 fn the_history_shows_only_what_a_token_may_read() {
     let operator = Operator::new();
     let a = operator.start("a", 164, &json!({}));

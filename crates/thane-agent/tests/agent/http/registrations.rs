@@ -120,6 +120,39 @@ fn the_history_of_an_instance_includes_the_outages_of_its_host() {
 }
 
 #[test]
+fn the_history_tells_a_slow_start_from_a_failure() {
+    let a = agent("a", None, &["-http-addr=127.0.0.1:0"]);
+    let report = |status: &str| {
+        let path = format!("/v1/agent/check/{status}/service:web");
+        assert_eq!(a.ask_with("PUT", &path, "", "").status, 200);
+    };
+    a.until_shown(
+        &["services", "register", "-name=web", "-check-ttl=1h"],
+        "Registered",
+    );
+    a.until_shown(&["history", "web"], "failed a check (still critical)");
+    report("pass");
+    a.until_shown(
+        &["history", "web"],
+        "info     web on a started (not ready for",
+    );
+
+    report("fail");
+    a.until_shown(&["history", "web"], "failed a check (still critical)");
+    report("pass");
+    a.until_shown(&["history", "web"], "failed a check (critical for");
+}
+
+#[test]
+fn a_loading_agent_does_not_deny_that_an_instance_has_a_history() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let join = format!("-retry-join={}", silent.local_addr().unwrap());
+    let a = agent("a", None, &["-services", &join]);
+    a.until_shown(&["history", "a"], "History according to a");
+    a.until_shown(&["history", "main"], "still loading");
+}
+
+#[test]
 fn a_command_is_registered_while_it_runs() {
     let a = Agent::with_http(166, &[]);
     for (signal, code, state) in [
