@@ -86,7 +86,18 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
                 Format::Text => service.print(output)?,
             }
         }
-        (_, Some(Err(failure))) if was_service => return Err(failure),
+        (Err(RpcError::Agent(unknown)), Some(Err(RpcError::Agent(error))))
+            if error.kind() == ErrorKind::Unavailable
+                && (was_service || unknown.kind() == ErrorKind::NotFound) =>
+        {
+            return Err(Failure::with_hint(
+                format!("Error explaining '{name}': {error}"),
+                "Run 'thane history -since=7d' to see what this agent has recorded.",
+            ));
+        }
+        (_, Some(Err(error))) if was_service => {
+            return Err(failed(&format!("explaining '{name}'"), &error));
+        }
         (_, Some(Ok(service))) if !service.candidates.is_empty() => {
             return Err(Failure::with_hint(
                 format!(
@@ -112,7 +123,8 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
                 "No service or instance that you may read has that name either. See 'thane \
-                 members' and 'thane services'.",
+                 members' and 'thane services'. If it existed only while this agent was down, try \
+                 'thane history -member'.",
             ));
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),

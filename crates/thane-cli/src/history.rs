@@ -67,7 +67,7 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             }
             output.line(&format!(
                 "No entry mentions {about:?} in this period. 'thane explain' covers a whole week, and \
-                 checks the name."
+                 checks the name. -member reads another agent's history."
             ))?;
             Ok(())
         }

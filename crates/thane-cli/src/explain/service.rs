@@ -2,12 +2,11 @@
 
 use serde::Serialize;
 use thane::CollectExt;
-use thane_api::client::Client;
-use thane_term::format::plural;
-use thane_term::output::{CommandResult, Failure, Output};
+use thane_api::client::{Client, RpcError};
+use thane_term::format::{one_line, plural};
+use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::{CheckEntry, ListChecks, ListServices, ServiceEntry};
 
-use crate::connection::failed;
 use crate::{checks, services};
 
 /// The current state of a service.
@@ -15,6 +14,8 @@ pub(super) struct Service {
     pub(super) name: String,
     pub(super) instances: Vec<ServiceEntry>,
     failing: Vec<CheckEntry>,
+    /// The ID by which the service was requested.
+    instance_id: Option<String>,
     /// The services that an ambiguous instance ID could refer to.
     pub(super) candidates: Vec<String>,
 }
@@ -28,22 +29,19 @@ pub(super) struct Document<'a> {
 
 impl Service {
     /// Reads a service, given its name or the ID of an instance.
-    pub(super) fn read(client: &mut Client, name: &str) -> Result<Self, Failure> {
-        let unread = |error| failed(&format!("explaining '{name}'"), &error);
-        let mut instances = client
-            .call(&ListServices {
-                name: name.to_owned(),
-            })
-            .map_err(unread)?;
+    pub(super) fn read(client: &mut Client, name: &str) -> Result<Self, RpcError> {
+        let mut instances = client.call(&ListServices {
+            name: name.to_owned(),
+        })?;
         let mut service = name.to_owned();
         let mut candidates = Vec::new();
-        if instances.is_empty() {
-            let id = name.strip_prefix("service:").unwrap_or(name);
-            let all = client
-                .call(&ListServices {
-                    name: String::new(),
-                })
-                .map_err(unread)?;
+        let instance_id = instances
+            .is_empty()
+            .then(|| name.strip_prefix("service:").unwrap_or(name));
+        if let Some(id) = instance_id {
+            let all = client.call(&ListServices {
+                name: String::new(),
+            })?;
             let matching = all.iter().filter(|instance| instance.id == id);
             candidates.extend(matching.map(|instance| instance.name.clone()).collect_set());
             if candidates.len() == 1 {
@@ -51,17 +49,16 @@ impl Service {
             }
             instances.extend(all.into_iter().filter(|instance| instance.name == service));
         }
-        let mut failing = client
-            .call(&ListChecks {
-                service: service.clone(),
-                node: String::new(),
-            })
-            .map_err(unread)?;
+        let mut failing = client.call(&ListChecks {
+            service: service.clone(),
+            node: String::new(),
+        })?;
         failing.retain(|check| check.health != "passing");
         Ok(Self {
             name: service,
             instances,
             failing,
+            instance_id: instance_id.map(str::to_owned),
             candidates,
         })
     }
@@ -75,6 +72,14 @@ impl Service {
     }
 
     pub(super) fn print(&self, output: &mut Output) -> CommandResult {
+        let is_requested =
+            |instance: &&ServiceEntry| self.instance_id.as_ref() == Some(&instance.id);
+        for ServiceEntry {
+            id, node, health, ..
+        } in self.instances.iter().filter(is_requested)
+        {
+            output.line(&one_line(&format!("Instance {id} on {node}: {health}.")))?;
+        }
         let passing = self
             .instances
             .iter()

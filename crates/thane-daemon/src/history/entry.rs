@@ -69,6 +69,10 @@ impl Kind {
         self <= Self::CutOff
     }
 
+    pub(super) fn is_about_checks(self) -> bool {
+        (Self::CheckCritical..=Self::Starting).contains(&self)
+    }
+
     pub(super) fn is_about_raft(self) -> bool {
         (Self::Leader..=Self::SessionLost).contains(&self)
     }
@@ -144,9 +148,12 @@ pub(super) struct Entry {
     /// One subject, unless entries were merged. The cause belongs to the first.
     pub(super) subjects: Vec<Subject>,
     pub(super) cause: String,
-    /// The latest cause of a period, if it differs from the first.
+    /// The latest cause of a period that differed from the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) later_cause: Option<String>,
+    /// The IDs of the checks in the first cause.
+    #[serde(skip)]
+    pub(super) checks: Vec<String>,
     /// The address and the tags of a failed member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) addr: Option<SocketAddr>,
@@ -165,12 +172,17 @@ impl Entry {
 
     /// Records the current cause of a period. The first one is kept, because later ones often come
     /// from the repair: a service that is being restarted refuses connections.
-    pub(super) fn update_cause(&mut self, cause: &str, at: u64) {
+    pub(super) fn update_cause(&mut self, cause: &str, checks: Vec<String>, at: u64) {
         let cause = shorten(cause);
-        let is_redundant = self.began_with(&cause) || cause.starts_with(&self.cause);
-        if is_redundant || at.abs_diff(self.until) <= OUTPUT_DELAY {
-            self.set_cause(&cause);
-        } else {
+        let is_repeat = self.began_with(&cause);
+        let is_late_output = at.abs_diff(self.until) <= OUTPUT_DELAY
+            && self.checks.iter().all(|id| checks.contains(id));
+        if self.later_cause.is_none()
+            && (is_repeat || is_late_output || cause.starts_with(&self.cause))
+        {
+            self.cause = cause;
+            self.checks = checks;
+        } else if !is_repeat {
             self.later_cause = Some(cause);
         }
     }
@@ -182,8 +194,8 @@ impl Entry {
     /// The first cause, followed by the latest one.
     pub(super) fn causes(&self) -> String {
         match &self.later_cause {
-            Some(later) => format!("{}; later: {later}", self.cause),
-            None => self.cause.clone(),
+            Some(later) if !self.cause.contains(later) => format!("{}; later: {later}", self.cause),
+            _ => self.cause.clone(),
         }
     }
 
@@ -207,7 +219,7 @@ impl Entry {
             + subjects
                 .chain(tags)
                 .chain(self.later_cause.iter().map(|it| 17 + it.len()))
-                .chain(self.affects.iter().map(String::len))
+                .chain(self.affects.iter().chain(&self.checks).map(String::len))
                 .sum::<usize>()
     }
 

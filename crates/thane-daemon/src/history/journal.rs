@@ -129,6 +129,7 @@ impl Journal {
             subjects: vec![subject.clone()],
             cause: String::new(),
             later_cause: None,
+            checks: Vec::new(),
             addr: None,
             tags: thane::Tags::new(),
             affects: Vec::new(),

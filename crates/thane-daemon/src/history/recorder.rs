@@ -401,6 +401,10 @@ impl Recorder {
         };
         let mut journal = lock(&self.journal);
         self.unsettled.retain(|subject, at| {
+            if !index.missing_members().is_empty() && index.node(&subject.member).is_none() {
+                // The instance has not been removed: its member has not been reached since the restart.
+                *at = now;
+            }
             let is_due = now.abs_diff(*at) > FIRST_RESULT;
             if is_due {
                 journal.review_checks(subject, &index, *at);
@@ -423,6 +427,7 @@ impl Recorder {
             self.unsettled
                 .extend(subjects.map(|subject| (subject, now)));
         }
+        journal.review_causes(&index, seen, now);
         for node in index.nodes().filter(|node| Some(node.changed) > seen) {
             journal.record_checks(&Subject::member(&node.name), &node.checks, now);
             if failing(&node.checks).next().is_some() {

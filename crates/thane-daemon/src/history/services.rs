@@ -55,32 +55,72 @@ fn describe(check: &Check) -> String {
     }
 }
 
+fn failing_as(kind: Kind, checks: &[Check]) -> Vec<&Check> {
+    failing(checks)
+        .filter(|check| kind_of(check) == kind)
+        .collect()
+}
+
+fn describe_all(checks: &[&Check]) -> String {
+    let causes: Vec<_> = checks.iter().copied().map(describe).collect();
+    causes.join("; ")
+}
+
 impl Journal {
     pub(super) fn record_checks(&mut self, subject: &Subject, checks: &[Check], at: u64) {
         for kind in Kind::ILLNESSES {
-            let matching = || failing(checks).filter(|check| kind_of(check) == kind);
-            let causes: Vec<_> = matching().map(describe).collect();
-            if causes.is_empty() {
+            let failing = failing_as(kind, checks);
+            if failing.is_empty() {
                 self.end(&[kind], subject, at, State::Recovered);
-                continue;
+            } else {
+                self.begin(kind, subject, at, &describe_all(&failing));
+                self.update_cause(kind, subject, &failing, at);
             }
-            let cause = causes.join("; ");
-            self.begin(kind, subject, at, &cause);
-            // A check has no output until it has run again after a restart.
-            if kind == Kind::Maintenance || matching().any(|check| !check.output.trim().is_empty())
-            {
-                self.amend(kind, subject, |entry| entry.update_cause(&cause, at));
+        }
+    }
+
+    /// Updates the causes of open periods. The failure of a second check has no event, because the
+    /// instance's health stays the same.
+    pub(super) fn review_causes(&mut self, index: &Index, seen: Option<u64>, at: u64) {
+        for kind in Kind::ILLNESSES {
+            for subject in self.open_subjects(&[kind]) {
+                let instance = index
+                    .node(&subject.member)
+                    .and_then(|node| index.instance(node, &subject.part));
+                if let Some(instance) = instance.filter(|it| Some(it.changed) > seen) {
+                    self.update_cause(
+                        kind,
+                        &subject,
+                        &failing_as(kind, &instance.service.checks),
+                        at,
+                    );
+                }
             }
+        }
+    }
+
+    fn update_cause(&mut self, kind: Kind, subject: &Subject, failing: &[&Check], at: u64) {
+        // A check has no output until it has run again after a restart.
+        if failing
+            .iter()
+            .any(|check| kind == Kind::Maintenance || !check.output.trim().is_empty())
+        {
+            let ids = failing.iter().map(|check| check.id.clone()).collect();
+            self.amend(kind, subject, |entry| {
+                entry.update_cause(&describe_all(failing), ids, at);
+            });
         }
     }
 
     /// Records that a new instance has passed its checks for the first time.
     pub(super) fn record_ready(&mut self, subject: &Subject, at: u64) {
         let period = self.open(Kind::CheckCritical, subject);
-        if period.is_some_and(|it| it.count == 1 && at.abs_diff(it.at) <= STARTUP_MAX) {
+        if period.is_some_and(|it| {
+            it.count == 1 && it.later_cause.is_none() && at.abs_diff(it.at) <= STARTUP_MAX
+        }) {
             self.end(&[Kind::CheckCritical], subject, at, State::Recovered);
             self.amend(Kind::CheckCritical, subject, |entry| {
-                entry.kind = Kind::Starting
+                entry.kind = Kind::Starting;
             });
         }
     }

@@ -17,8 +17,8 @@ use super::journal::{Journal, MINUTE};
 const LINES_WANTED: usize = 17;
 /// Maximum number of names in a sentence.
 const NAMES_MAX: usize = 5;
-/// Milliseconds after its start within which an agent notices the periods that have ended.
-const CATCH_UP: u64 = 20_000;
+/// Milliseconds after a gap within which an agent notices the periods that have begun or ended.
+const CATCH_UP: u64 = 15_000;
 
 /// The entries that a request selects.
 #[derive(Debug, Serialize, Deserialize)]
@@ -89,11 +89,7 @@ impl Excerpt {
                 lines = separate_problems(lines);
             }
         }
-        let gaps: Vec<_> = self
-            .entries
-            .iter()
-            .filter(|it| it.kind == Kind::AgentDown && it.until.saturating_sub(it.at) > CATCH_UP)
-            .collect();
+        let gaps: Vec<_> = self.entries.iter().filter(|it| it.is_gap()).collect();
         History {
             entries: lines.iter().map(|line| describe(line, &gaps)).collect(),
             agent: self.agent,
@@ -115,9 +111,14 @@ impl Entry {
         };
         name.is_empty()
             || instances.iter().any(is_host_of)
-            || matches!(self.kind, Kind::AgentDown | Kind::CutOff)
+            || self.is_gap()
             || self.affects(name)
             || self.narrow(|it| it.is_named(name) || instances.contains(it))
+    }
+
+    /// Whether the agent may have missed changes during this period.
+    fn is_gap(&self) -> bool {
+        matches!(self.kind, Kind::AgentDown | Kind::CutOff)
     }
 
     fn is_minor(&self, agent: &str) -> bool {
@@ -200,7 +201,6 @@ fn separate_problems(lines: Vec<Vec<&Entry>>) -> Vec<Vec<&Entry>> {
     }
 }
 
-/// `gaps` are the periods in which the agent was down.
 fn describe(line: &[&Entry], gaps: &[&Entry]) -> HistoryEntry {
     let mut all = line[0].clone();
     all.cause = all.causes();
@@ -224,7 +224,7 @@ fn describe(line: &[&Entry], gaps: &[&Entry]) -> HistoryEntry {
         );
     }
 
-    let is_check = Kind::ILLNESSES.contains(&all.kind) && !all.cause.is_empty();
+    let is_check = all.kind.is_about_checks() && !all.cause.is_empty();
     if is_check
         && line.iter().any(|it| it.causes() != all.cause)
         && let Some(first) = all.subjects.first()
@@ -283,13 +283,22 @@ fn sentence(
     services: &str,
 ) -> String {
     let last = all.subjects.last().cloned().unwrap_or_default();
+    let subjects = all.subjects.iter().collect_set().len();
+    let pairs = all
+        .subjects
+        .iter()
+        .map(|it| (&it.member, &it.service))
+        .collect_set()
+        .len();
     let who = if last.service.is_empty() {
         members.to_owned()
+    } else if subjects > pairs && all.kind.is_about_checks() {
+        format!("{subjects} instances of {services} on {members}")
     } else {
         format!("{services} on {members}")
     };
     let times = match all.count {
-        count if count as usize > all.subjects.iter().collect_set().len() => {
+        count if count as usize > subjects => {
             format!(" {count} times in {}", length(all))
         }
         _ => String::new(),
@@ -376,7 +385,14 @@ fn sentence(
     } else {
         format!(", affecting {services}")
     };
-    format!("{who}{verb}{times}{outcome}{affected}")
+    let may_be_older =
+        Kind::ILLNESSES.contains(&all.kind) && unseen_since(all.at, all.kind, gaps).is_some();
+    let earlier = if may_be_older {
+        ", possibly during the preceding gap"
+    } else {
+        ""
+    };
+    format!("{who}{verb}{times}{outcome}{earlier}{affected}")
 }
 
 fn registrations(line: &[&Entry]) -> String {
@@ -396,16 +412,32 @@ fn registrations(line: &[&Entry]) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// Like [`length`], but gives a range if the period may have ended while the agent was down.
+/// Returns the earliest time at which a change could have happened that the agent noticed at `seen`,
+/// if a long gap came just before.
+fn unseen_since(seen: u64, kind: Kind, gaps: &[&Entry]) -> Option<u64> {
+    // An agent that is cut off still judges members and Raft by itself.
+    let hides = |gap: &Entry| {
+        gap.count == 1 && (gap.kind == Kind::AgentDown || Kind::ILLNESSES.contains(&kind))
+    };
+    let mut since = seen;
+    let mut missed = 0;
+    for gap in gaps.iter().rev().filter(|gap| hides(gap)) {
+        if gap.at < since && since.abs_diff(gap.until) <= CATCH_UP {
+            missed += gap.until.min(since).saturating_sub(gap.at);
+            since = gap.at;
+        }
+    }
+    (missed > CATCH_UP && !kind.is_about_agent()).then_some(since)
+}
+
+/// Like [`length`], but gives a range if the period may have ended during a gap.
 fn known_length(entry: &Entry, gaps: &[&Entry]) -> String {
-    let hides_end = |gap: &Entry| entry.at <= gap.at && entry.until.abs_diff(gap.until) <= CATCH_UP;
-    match gaps
-        .iter()
-        .find(|gap| entry.kind != Kind::AgentDown && hides_end(gap))
-    {
-        Some(gap) => format!(
-            "{} to {}; the agent that recorded this was down in between",
-            span(Duration::from_millis(gap.at - entry.at)),
+    let shortest =
+        unseen_since(entry.until, entry.kind, gaps).and_then(|end| end.checked_sub(entry.at));
+    match shortest {
+        Some(shortest) => format!(
+            "{} to {}; the history has a gap",
+            span(Duration::from_millis(shortest)),
             length(entry)
         ),
         None => length(entry),

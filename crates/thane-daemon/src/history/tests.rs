@@ -121,12 +121,27 @@ fn an_outage_keeps_its_first_and_its_latest_cause() {
         (MINUTE, "500 in 12ms", "500 in 12ms"),
         (MINUTE, "refused", "500 in 12ms; later: refused"),
         (MINUTE, "503 in 1ms", "500 in 12ms; later: 503 in 1ms"),
+        (MINUTE, "500 in 2ms", "500 in 12ms; later: 503 in 1ms"),
     ] {
         journal.amend(Kind::CheckCritical, &web, |entry| {
-            entry.update_cause(cause, at);
+            entry.update_cause(cause, Vec::new(), at);
         });
         assert_eq!(journal.entries[&1].causes(), expected);
     }
+}
+
+#[test]
+fn an_immediate_restart_does_not_erase_a_crash() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    journal.begin(Kind::CheckCritical, &web, 0, "exited");
+    journal.amend(Kind::CheckCritical, &web, |entry| {
+        entry.update_cause("exited", vec!["process".to_owned()], 0);
+        entry.update_cause("refused", vec!["http".to_owned()], 100);
+    });
+    journal.record_ready(&web, 200);
+    assert_eq!(journal.entries[&1].causes(), "exited; later: refused");
+    assert_eq!(journal.entries[&1].kind, Kind::CheckCritical);
 }
 
 #[test]
@@ -154,7 +169,7 @@ fn a_silent_check_neither_replaces_a_cause_nor_hides_a_new_one() {
 #[test]
 fn a_period_that_may_have_ended_unseen_has_a_range() {
     for (end, expected) in [
-        (9 * HOUR + 6000, "(critical for 1h to 9h;"),
+        (9 * HOUR + 6000, "(critical for 60m to 9h;"),
         (10 * HOUR, "(critical for 10h)"),
     ] {
         let mut journal = Journal::default();
@@ -164,7 +179,12 @@ fn a_period_that_may_have_ended_unseen_has_a_range() {
         journal.begin(Kind::AgentDown, &own, HOUR, "");
         journal.end(&[Kind::AgentDown], &own, 9 * HOUR, State::Recovered);
         journal.end(&Kind::ILLNESSES, &web, end, State::Recovered);
+        journal.begin(Kind::CheckWarning, &web, end, "slow");
         let lines = story(&journal, "web");
+        assert_eq!(
+            lines[2].contains("during the preceding gap"),
+            end < 10 * HOUR
+        );
         assert!(lines[0].contains(expected), "{lines:?}");
         assert_eq!(lines[1], "a was down (saw nothing for 8h)");
     }

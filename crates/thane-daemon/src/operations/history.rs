@@ -33,19 +33,22 @@ impl Operation for ReadHistory {
             .iter()
             .any(|kind| reader.may(*kind, &self.about, Level::Read));
         let services = node.services();
-        if !self.about.is_empty() && cx.agent().registry().is_ok() {
-            // The name may be the ID of an instance that has not been loaded yet. Members and services do not wait,
-            // because an isolated agent may never finish loading.
-            let is_known =
-                node.member(&self.about).await.is_some() || lock(journal).mentions(&self.about);
-            let may_know = may_read_name || reader.may(Kind::Operator, "", Level::Read);
-            if !(is_known && may_know) {
-                services.loaded().await?;
-            }
+        let mut may_be_instance = !self.about.is_empty() && cx.agent().registry().is_ok();
+        if may_be_instance && (may_read_name || reader.may(Kind::Operator, "", Level::Read)) {
+            // The history of a member or a service does not need the catalog.
+            may_be_instance =
+                node.member(&self.about).await.is_none() && !lock(journal).mentions(&self.about);
+        }
+        if may_be_instance {
+            services.loaded().await?;
         }
         let instances = {
             let index = services.catalog().read();
-            lock(journal).instances_named(&self.about, &index, viewer)
+            let found = lock(journal).instances_named(&self.about, &index, viewer);
+            if may_be_instance && found.is_empty() && self.member.is_empty() && may_read_name {
+                index.ensure_complete()?;
+            }
+            found
         };
 
         // An empty history would suggest a quiet night.

@@ -81,7 +81,10 @@ fn explain_and_history_accept_the_id_of_an_instance() {
         &["services", "register", "-name=web", "-id=main"],
         "Registered",
     );
-    a.until_shown(&["explain", "main"], "Service web: 1 of 1");
+    a.until_shown(
+        &["explain", "main"],
+        "Instance main on a: passing.\nService web: 1 of 1",
+    );
     a.until_shown(&["explain", "other"], "No service or instance");
     a.until_shown(&["history", "other"], "No entry mentions");
 
@@ -121,7 +124,7 @@ fn the_history_of_an_instance_includes_the_outages_of_its_host() {
 
 #[test]
 fn the_history_tells_a_slow_start_from_a_failure() {
-    let a = agent("a", None, &["-http-addr=127.0.0.1:0"]);
+    let a = Agent::with_http(170, &["-node=a"]);
     let report = |status: &str| {
         let path = format!("/v1/agent/check/{status}/service:web");
         assert_eq!(a.ask_with("PUT", &path, "", "").status, 200);
@@ -141,6 +144,51 @@ fn the_history_tells_a_slow_start_from_a_failure() {
     a.until_shown(&["history", "web"], "failed a check (still critical)");
     report("pass");
     a.until_shown(&["history", "web"], "failed a check (critical for");
+}
+
+#[test]
+fn the_history_records_a_second_failing_check() {
+    let a = Agent::with_http(177, &[]);
+    let put = |path: &str, body| {
+        assert_eq!(
+            a.ask_with("PUT", &format!("/v1/agent/{path}"), "", body)
+                .status,
+            200
+        );
+    };
+    put(
+        "service/register",
+        r#"{"Name":"web","Checks":[{"TTL":"1h"},{"TTL":"1h","Status":"passing"}]}"#,
+    );
+    a.until_shown(&["history", "web"], "still critical");
+    put("check/fail/service:web:2?note=overheated", "");
+    a.until_shown(&["history", "web"], "overheated");
+}
+
+#[test]
+fn an_agent_that_restarts_alone_records_no_removals() {
+    let folders = Folders::new();
+    let flags = ["-services", &format!("-data-dir={}", folders.of("a"))];
+    let a = agent("a", None, &flags);
+    let mut b = agent("b", Some(&a), &["-services"]);
+    b.until_shown(
+        &["services", "register", "-name=web", "-check-ttl=1h"],
+        "Registered",
+    );
+    a.until_shown(&["history", "web"], "still critical");
+    a.signal("TERM");
+    a.wait();
+    b.kill();
+
+    let a = agent("a", None, &flags);
+    a.until_shown(&["explain", "b"], "has not reached its former members");
+    // Once a new instance has been reviewed, so has the earlier one.
+    a.until_shown(
+        &["services", "register", "-name=db", "-check-ttl=1h"],
+        "Registered",
+    );
+    a.until_shown(&["history", "db"], "still critical");
+    a.until_shown(&["history", "web"], "still critical");
 }
 
 #[test]
