@@ -6,6 +6,7 @@
 
 mod entry;
 mod file;
+mod gaps;
 mod journal;
 mod members;
 mod recorder;

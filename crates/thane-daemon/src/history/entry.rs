@@ -142,6 +142,9 @@ pub(super) struct Entry {
     /// The latest start or end.
     pub(super) until: u64,
     pub(super) count: u32,
+    /// The longest of several folded periods, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) longest: Option<u64>,
     /// The number of earlier entries in the same series of repeats.
     #[serde(skip)]
     pub(super) splits: u8,
@@ -197,6 +200,11 @@ impl Entry {
             Some(later) if !self.cause.contains(later) => format!("{}; later: {later}", self.cause),
             _ => self.cause.clone(),
         }
+    }
+
+    pub(super) fn longest_period(&self) -> u64 {
+        self.longest
+            .unwrap_or_else(|| self.until.saturating_sub(self.at))
     }
 
     pub(super) fn affects(&self, service: &str) -> bool {

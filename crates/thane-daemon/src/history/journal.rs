@@ -93,6 +93,9 @@ impl Journal {
             self.put(Entry {
                 state,
                 until: at.max(entry.until),
+                longest: entry
+                    .longest
+                    .map(|it| it.max(at.saturating_sub(entry.until))),
                 ..entry
             });
         }
@@ -125,6 +128,7 @@ impl Journal {
             at,
             until: at,
             count: 1,
+            longest: None,
             splits: earlier.map_or(0, |it| it.splits),
             subjects: vec![subject.clone()],
             cause: String::new(),
@@ -147,6 +151,7 @@ impl Journal {
                 entry.id = earlier.id;
                 entry.at = earlier.at.min(at);
                 entry.count = earlier.count.saturating_add(1);
+                entry.longest = (state == State::Open).then(|| earlier.longest_period());
             }
             None => {}
         }

@@ -242,6 +242,9 @@ impl Recorder {
             _ => false,
         };
         let service = &instance.service;
+        if kind == Some(Kind::Deregistered) && is_with_member && !service.is_agent_api() {
+            journal.record_departed(&subject, now);
+        }
         if let Some(kind) = kind
             && !is_with_member
             && !service.is_agent_api()

@@ -109,17 +109,33 @@ pub(super) async fn date_crash(node: Node, journal: Arc<Mutex<Journal>>, last_en
         let Ok(theirs) = fetch(&node, &peer.name, &request, DETAILS_TIMEOUT).await else {
             continue;
         };
-        let Some(failure) = theirs.entries.iter().rfind(|it| it.kind == Kind::Failed) else {
+        let Some((at, cause)) = end_of_run(&theirs, last_entry, unix_ms()) else {
             continue;
         };
         lock(&journal).amend(Kind::AgentDown, &own, |entry| {
-            entry.at = on_local_clock(failure.at, theirs.now, unix_ms())
-                .max(entry.at)
-                .min(entry.until);
-            entry.set_cause("it crashed or lost power");
+            entry.at = at.max(entry.at).min(entry.until);
+            entry.set_cause(cause);
         });
         return;
     }
+}
+
+/// Returns when and how the previous run ended, according to a peer's entries about this agent.
+pub(super) fn end_of_run(
+    theirs: &Excerpt,
+    last_entry: u64,
+    now: u64,
+) -> Option<(u64, &'static str)> {
+    theirs.entries.iter().rev().find_map(|entry| {
+        let at = on_local_clock(entry.at, theirs.now, now);
+        match entry.kind {
+            Kind::Failed => Some((at, "it crashed or lost power")),
+            Kind::Restarted | Kind::Left if at > last_entry => {
+                Some((at, "it was stopped, but could not save its last entries"))
+            }
+            _ => None,
+        }
+    })
 }
 
 fn lost_sessions(excerpt: &Excerpt) -> usize {

@@ -11,6 +11,8 @@ use super::journal::{Journal, MINUTE};
 
 /// Maximum number of services that are recorded with a member's outage.
 const AFFECTED_MAX: usize = 32;
+/// Maximum characters of a check's output in a cause, which leaves room for the check's ID.
+const OUTPUT_MAX: usize = 250;
 /// A new instance that stays critical for longer than this has failed.
 const STARTUP_MAX: u64 = MINUTE;
 
@@ -51,7 +53,7 @@ fn describe(check: &Check) -> String {
     match check.output.trim() {
         _ if kind_of(check) == Kind::Maintenance => check.notes.clone(),
         "" => format!("check {} has no output", check.id),
-        output => format!("{output} (check {})", check.id),
+        output => format!("{output:.OUTPUT_MAX$} (check {})", check.id),
     }
 }
 
@@ -156,6 +158,18 @@ impl Journal {
             .chain(self.subjects().cloned())
             .filter(|it| it.has_id(name) && it.is_readable_by(reader))
             .collect_set()
+    }
+
+    /// Adds a service to its member's departure, so that its history shows why the instance is gone.
+    pub(super) fn record_departed(&mut self, instance: &Subject, at: u64) {
+        self.amend(Kind::Left, &Subject::member(&instance.member), |entry| {
+            if at.abs_diff(entry.until) <= MINUTE
+                && entry.affects.len() < AFFECTED_MAX
+                && !entry.affects(&instance.service)
+            {
+                entry.affects.push(instance.service.clone());
+            }
+        });
     }
 
     /// Adds a member's services to its open outage, so that their history includes it.

@@ -11,14 +11,13 @@ use thane_term::format::some_of;
 use thane_wire::rpc::{History, HistoryEntry, ReadHistory};
 
 use super::entry::{Entry, Kind, STOPPED, State, Subject};
+use super::gaps::Gaps;
 use super::journal::{Journal, MINUTE};
 
 /// A longer story groups its routine entries more coarsely.
 const LINES_WANTED: usize = 17;
 /// Maximum number of names in a sentence.
 const NAMES_MAX: usize = 5;
-/// Milliseconds after a gap within which an agent notices the periods that have begun or ended.
-const CATCH_UP: u64 = 15_000;
 
 /// The entries that a request selects.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,12 +74,13 @@ impl Excerpt {
         });
         self.entries.sort_by_key(|entry| entry.at);
 
+        let gaps = Gaps::among(&self.entries);
         let mut lines = Vec::new();
         if request.all {
             lines = self.entries.iter().map(|entry| vec![entry]).collect();
         } else {
             for minutes in [1, 10, 60, 360] {
-                lines = group(&self.entries, minutes * MINUTE);
+                lines = group(&self.entries, &gaps, minutes * MINUTE);
                 if lines.len() <= LINES_WANTED {
                     break;
                 }
@@ -89,7 +89,6 @@ impl Excerpt {
                 lines = separate_problems(lines);
             }
         }
-        let gaps: Vec<_> = self.entries.iter().filter(|it| it.is_gap()).collect();
         History {
             entries: lines.iter().map(|line| describe(line, &gaps)).collect(),
             agent: self.agent,
@@ -114,11 +113,6 @@ impl Entry {
             || self.is_gap()
             || self.affects(name)
             || self.narrow(|it| it.is_named(name) || instances.contains(it))
-    }
-
-    /// Whether the agent may have missed changes during this period.
-    fn is_gap(&self) -> bool {
-        matches!(self.kind, Kind::AgentDown | Kind::CutOff)
     }
 
     fn is_minor(&self, agent: &str) -> bool {
@@ -149,9 +143,10 @@ impl Entry {
 
 /// Groups the entries of one kind that follow each other closely. Routine entries may be up to
 /// `routine_gap` apart.
-fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
+fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>, routine_gap: u64) -> Vec<Vec<&'a Entry>> {
     let mut lines: Vec<Vec<&Entry>> = Vec::new();
     let mut latest = BTreeMap::new();
+    let mut line_of = BTreeMap::new();
     for entry in entries {
         let is_routine = entry.level() == "info";
         let (kind, gap) = match entry.kind {
@@ -172,12 +167,23 @@ fn group(entries: &[Entry], routine_gap: u64) -> Vec<Vec<&Entry>> {
             .next()
             .filter(|_| kind == Kind::Failed);
 
+        let is_detailed = routine_gap == MINUTE && Kind::ILLNESSES.contains(&kind);
+        let doubts = is_detailed.then(|| {
+            (
+                gaps.hide_start_of(entry),
+                gaps.shortest_length(entry).is_some(),
+            )
+        });
+
         let (line, at) = latest
-            .entry((kind, entry.state, is_routine, service, cause))
+            .entry((kind, entry.state, is_routine, service, cause, doubts))
             .or_insert((lines.len(), entry.at));
-        if entry.at - std::mem::replace(at, entry.at) > gap {
+        // The journal folds repeats, so an instance's second entry has a different cause.
+        let has_new_cause = is_detailed && line_of.get(&(kind, &entry.subjects)) == Some(&*line);
+        if entry.at - std::mem::replace(at, entry.at) > gap || has_new_cause {
             *line = lines.len();
         }
+        line_of.insert((kind, &entry.subjects), *line);
         match lines.get_mut(*line) {
             Some(line) => line.push(entry),
             None => lines.push(vec![entry]),
@@ -201,7 +207,7 @@ fn separate_problems(lines: Vec<Vec<&Entry>>) -> Vec<Vec<&Entry>> {
     }
 }
 
-fn describe(line: &[&Entry], gaps: &[&Entry]) -> HistoryEntry {
+fn describe(line: &[&Entry], gaps: &Gaps<'_>) -> HistoryEntry {
     let mut all = line[0].clone();
     all.cause = all.causes();
     for entry in &line[1..] {
@@ -278,7 +284,7 @@ fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> Vec<String> {
 fn sentence(
     all: &Entry,
     line: &[&Entry],
-    gaps: &[&Entry],
+    gaps: &Gaps<'_>,
     members: &str,
     services: &str,
 ) -> String {
@@ -357,13 +363,18 @@ fn sentence(
         Kind::NoLeader => ("No Raft leader with a quorum was reachable", "unavailable"),
     };
 
-    let longest = match line {
-        [only] => known_length(only, gaps),
-        _ => line
-            .iter()
-            .max_by_key(|it| it.until.saturating_sub(it.at))
-            .map(|it| length(it))
-            .unwrap_or_default(),
+    let longest = line
+        .iter()
+        .map(|it| it.longest_period())
+        .max()
+        .unwrap_or_default();
+    let longest = span(Duration::from_millis(longest));
+    let longest = match gaps.shortest_length(all).filter(|_| all.count == 1) {
+        Some(shortest) => format!(
+            "{} to {longest}; the history has a gap",
+            span(Duration::from_millis(shortest))
+        ),
+        None => longest,
     };
     let outcome = match all.state {
         _ if condition.is_empty() => String::new(),
@@ -375,19 +386,17 @@ fn sentence(
         State::Removed if line.iter().any(|it| it.count > 1) => " (then removed)".to_owned(),
         State::Removed => format!(" ({condition} until removed after {longest})"),
         State::Recovered if line.iter().any(|it| it.count > 1) => {
-            format!(" ({condition} for a while each time)")
+            format!(" ({condition} for up to {longest} each time)")
         }
         State::Recovered if line.len() > 1 => format!(" ({condition} for up to {longest})"),
         State::Recovered => format!(" ({condition} for {longest})"),
     };
-    let affected = if all.affects.is_empty() || all.level() == "info" {
+    let affected = if all.affects.is_empty() || (all.level() == "info" && all.kind != Kind::Left) {
         String::new()
     } else {
         format!(", affecting {services}")
     };
-    let may_be_older =
-        Kind::ILLNESSES.contains(&all.kind) && unseen_since(all.at, all.kind, gaps).is_some();
-    let earlier = if may_be_older {
+    let earlier = if gaps.hide_start_of(all) {
         ", possibly during the preceding gap"
     } else {
         ""
@@ -410,38 +419,6 @@ fn registrations(line: &[&Entry]) -> String {
         (count > 0).then(|| format!("{count} {verb}"))
     });
     parts.collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the earliest time at which a change could have happened that the agent noticed at `seen`,
-/// if a long gap came just before.
-fn unseen_since(seen: u64, kind: Kind, gaps: &[&Entry]) -> Option<u64> {
-    // An agent that is cut off still judges members and Raft by itself.
-    let hides = |gap: &Entry| {
-        gap.count == 1 && (gap.kind == Kind::AgentDown || Kind::ILLNESSES.contains(&kind))
-    };
-    let mut since = seen;
-    let mut missed = 0;
-    for gap in gaps.iter().rev().filter(|gap| hides(gap)) {
-        if gap.at < since && since.abs_diff(gap.until) <= CATCH_UP {
-            missed += gap.until.min(since).saturating_sub(gap.at);
-            since = gap.at;
-        }
-    }
-    (missed > CATCH_UP && !kind.is_about_agent()).then_some(since)
-}
-
-/// Like [`length`], but gives a range if the period may have ended during a gap.
-fn known_length(entry: &Entry, gaps: &[&Entry]) -> String {
-    let shortest =
-        unseen_since(entry.until, entry.kind, gaps).and_then(|end| end.checked_sub(entry.at));
-    match shortest {
-        Some(shortest) => format!(
-            "{} to {}; the history has a gap",
-            span(Duration::from_millis(shortest)),
-            length(entry)
-        ),
-        None => length(entry),
-    }
 }
 
 fn length(entry: &Entry) -> String {

@@ -8,6 +8,7 @@ use thane_wire::rpc::ReadHistory;
 use super::entry::{Entry, Kind, State, Subject};
 use super::file::{self, Writer};
 use super::journal::{BYTES_MAX, Journal, MINUTE};
+use super::remote::end_of_run;
 use super::story::Excerpt;
 
 const HOUR: u64 = 60 * MINUTE;
@@ -55,7 +56,7 @@ fn a_flapping_check_and_a_rolling_restart_take_one_line_each() {
     assert_eq!(
         story(&journal, ""),
         [
-            "web on b failed a check 14400 times in 8h (critical for a while each time)",
+            "web on b failed a check 14400 times in 8h (critical for up to 2.0s each time)",
             "b, c, d restarted (down for up to 1.5s)"
         ]
     );
@@ -188,6 +189,79 @@ fn a_period_that_may_have_ended_unseen_has_a_range() {
         assert!(lines[0].contains(expected), "{lines:?}");
         assert_eq!(lines[1], "a was down (saw nothing for 8h)");
     }
+}
+
+#[test]
+fn a_members_outage_is_a_gap_for_its_own_checks_only() {
+    let mut journal = Journal::default();
+    let host = Subject::member("b");
+    for member in ["b", "c"] {
+        let web = instance(member, "web");
+        journal.begin(Kind::CheckCritical, &web, 0, "refused");
+        journal.end(&Kind::ILLNESSES, &web, 9 * HOUR + 2000, State::Recovered);
+    }
+    journal.begin(Kind::Failed, &host, HOUR, "silent");
+    journal.end(&Kind::ABSENCES, &host, 9 * HOUR, State::Recovered);
+    assert_eq!(
+        story(&journal, ""),
+        [
+            "web on b failed a check (critical for 60m to 9h; the history has a gap)",
+            "web on c failed a check (critical for 9h)",
+            "b failed (down for 8h)"
+        ]
+    );
+}
+
+#[test]
+fn each_cause_of_a_check_has_its_own_line_and_length() {
+    let mut journal = Journal::default();
+    let web = instance("b", "web");
+    for (at, until, cause) in [
+        (0, 3, "refused"),
+        (5, 25, "refused"),
+        (30, 31, "refused"),
+        (40, 55, "full"),
+    ] {
+        journal.begin(Kind::CheckCritical, &web, at * 1000, cause);
+        journal.end(&Kind::ILLNESSES, &web, until * 1000, State::Recovered);
+    }
+    assert_eq!(
+        story(&journal, ""),
+        [
+            "web on b failed a check 3 times in 31s (critical for up to 20s each time)",
+            "web on b failed a check (critical for 15s)"
+        ]
+    );
+}
+
+#[test]
+fn a_services_history_shows_that_its_member_left() {
+    let mut journal = Journal::default();
+    journal.note(Kind::Left, &Subject::member("b"), 0, "");
+    journal.record_departed(&instance("b", "web"), 10);
+    journal.record_departed(&instance("b", "mail"), HOUR);
+    assert_eq!(story(&journal, "web"), ["b left, affecting web"]);
+}
+
+#[test]
+fn a_peer_tells_an_unsaved_stop_from_a_crash() {
+    let cause = |kind, at| {
+        let mut journal = Journal::default();
+        journal.begin(kind, &Subject::member("a"), at, "");
+        let theirs = journal.excerpt("b", &ReadHistory::default(), HOUR);
+        end_of_run(&theirs, MINUTE, HOUR).map(|(_, cause)| cause)
+    };
+    assert!(cause(Kind::Failed, 2 * MINUTE).unwrap().contains("crashed"));
+    assert!(
+        cause(Kind::Restarted, 2 * MINUTE)
+            .unwrap()
+            .contains("stopped")
+    );
+    assert_eq!(
+        cause(Kind::Restarted, 0),
+        None,
+        "this stop ended an earlier run"
+    );
 }
 
 #[test]

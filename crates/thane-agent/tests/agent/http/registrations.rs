@@ -123,6 +123,17 @@ fn the_history_of_an_instance_includes_the_outages_of_its_host() {
 }
 
 #[test]
+fn the_history_of_a_service_includes_the_departure_of_its_host() {
+    let a = agent("a", None, &["-services"]);
+    let b = agent("b", Some(&a), &["-services"]);
+    b.until_shown(&["services", "register", "-name=web"], "Registered");
+    a.until_web_is("passing");
+
+    assert!(output_of(&b, &["leave"]).status.success());
+    a.until_shown(&["history", "web"], "b left, affecting web");
+}
+
+#[test]
 fn the_history_tells_a_slow_start_from_a_failure() {
     let a = Agent::with_http(170, &["-node=a"]);
     let report = |status: &str| {
