@@ -107,6 +107,13 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             ));
         }
         (Err(error), _) if is_remembered => {
+            // The agent would suggest a similar name, although this one is no typo.
+            let error = match error {
+                RpcError::Agent(error) if error.kind() == ErrorKind::NotFound => {
+                    "this agent knows it only from its history".to_owned()
+                }
+                error => error.to_string(),
+            };
             return Err(Failure::with_hint(
                 format!("Error explaining '{name}': {error}"),
                 format!("Run 'thane history -since=7d {name}' to see what happened to it."),

@@ -24,6 +24,10 @@ const OF_FILES: [(&str, &str, bool); 6] = [
     ("recording_behind", "recording", false),
 ];
 
+/// The event kinds with which a layer reports that it cannot write to the data directory. The
+/// suffix `_again` marks its recovery.
+const OF_LAYERS: [&str; 4] = ["kv_disk", "operator_disk", "services_disk", "topic_disk"];
+
 /// A script that has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScriptFault {
@@ -41,6 +45,16 @@ pub(crate) struct ScriptFault {
 
 /// Returns the file status that an event of this `kind` reports, if any.
 pub(crate) fn of_file(kind: &str) -> Option<FileStatus> {
+    let recovered = kind.strip_suffix("_again");
+    if let Some(file) = OF_LAYERS
+        .into_iter()
+        .find(|name| *name == recovered.unwrap_or(kind))
+    {
+        return Some(FileStatus {
+            file,
+            works: recovered.is_some(),
+        });
+    }
     let (_, file, works) = OF_FILES.iter().find(|(name, ..)| *name == kind)?;
     Some(FileStatus {
         file,
@@ -69,7 +83,16 @@ impl FileStatus {
 
 /// Returns the files that cannot be written, each with its log message.
 pub(crate) fn files() -> BTreeMap<&'static str, String> {
-    lock(&FILES).clone()
+    let mut files = lock(&FILES).clone();
+    files.retain(|file, _| !OF_LAYERS.contains(file));
+    files
+}
+
+/// Returns the error of a layer that cannot write to the data directory.
+pub(crate) fn data_directory() -> Option<String> {
+    let files = lock(&FILES);
+    let message = OF_LAYERS.iter().find_map(|layer| files.get(layer))?;
+    message.split("; ").next().map(str::to_owned)
 }
 
 /// Records a script's failure, evicting the oldest entry if the table is full.

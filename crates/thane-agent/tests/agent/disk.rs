@@ -32,9 +32,16 @@ struct OnFullDisk(Agent);
 #[cfg(target_os = "linux")]
 impl OnFullDisk {
     fn start(flags: &[&str]) -> Self {
+        Self::with_limit("0", flags)
+    }
+
+    fn with_limit(blocks: &str, flags: &[&str]) -> Self {
         let agent = Agent::command(flags);
         let mut command = Command::new("sh");
-        command.args(["-c", "trap '' XFSZ; ulimit -S -f 0; exec \"$0\" \"$@\""]);
+        command.args([
+            "-c",
+            &format!("trap '' XFSZ; ulimit -S -f {blocks}; exec \"$0\" \"$@\""),
+        ]);
         command.arg(agent.get_program()).args(agent.get_args());
         let agent = Agent::run(command);
         agent.wait_for("==> Log data will now stream in as it occurs:");
@@ -42,11 +49,19 @@ impl OnFullDisk {
     }
 
     fn release(&self) {
+        self.limit("unlimited");
+    }
+
+    fn limit(&self, bytes: &str) {
         let status = Command::new("prlimit")
-            .args(["--fsize=unlimited:", "--pid", &self.0.id().to_string()])
+            .args([
+                &format!("--fsize={bytes}:"),
+                "--pid",
+                &self.0.id().to_string(),
+            ])
             .status()
             .unwrap();
-        assert!(status.success(), "the limit cannot be raised");
+        assert!(status.success(), "the limit cannot be changed");
     }
 }
 
@@ -140,6 +155,28 @@ fn a_full_disk_logs_one_line_per_file_and_loses_no_saved_data() {
         (1, 1),
         "each problem is logged once:\n{printed}"
     );
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn doctor_and_the_history_follow_a_disk_that_fails_and_recovers() {
+    let directory = tempdir().unwrap();
+    let disk = OnFullDisk::with_limit(
+        "unlimited",
+        &["-node=a", &format!("-data-dir={}", directory.file("data"))],
+    );
+    let agent = &disk.0;
+    disk.limit("0");
+    agent.until_shown(&["kv", "put", "-store", "color", "blue"], "too large");
+    agent.until_shown(
+        &["history"],
+        "a could not write to its disk (still failing)",
+    );
+    agent.until_shown(&["doctor"], "Free space in -data-dir");
+
+    disk.release();
+    agent.until_shown(&["doctor", "-format=json"], "the disk works again");
+    agent.until_shown(&["history"], "(failing for");
 }
 
 /// If a path is unusable, startup fails with the path and the reason, and nothing is left running.

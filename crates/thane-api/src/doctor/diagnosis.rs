@@ -44,7 +44,8 @@ wire_form! {
         sealed: Option<KeyUse>,
         /// The log message for each file that cannot be written.
         files_failed: Texts,
-        /// How long the latest write to the data directory took, or has taken so far.
+        /// `write_ms`: how long the latest write to the data directory took, or has taken so far.
+        /// `failing`: 1 while writes fail. Earlier releases do not report that.
         disk: Numbers,
         handler_failed: Vec<HandlerFailure>,
         kv: Option<StoreNumbers>,

@@ -7,6 +7,7 @@ use thane_wire::rpc::{Member, MemberStatus, OrderVoter, VoterState};
 
 use super::finding::Finding;
 use super::view::View;
+use crate::documents::order::free_space;
 use crate::quorum::{NEW_DISK, Outlook, is_unreached_leader};
 use thane::topics::authority::{LOST_LOG, REVERTED_DISK};
 
@@ -223,7 +224,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
              rate.",
         ));
     }
-    if (1..FREE_MIN).contains(free) {
+    if free_space(voter).is_some_and(|free| free < FREE_MIN) {
         findings.push(warning(
             "order-disk-full",
             format!(
@@ -385,6 +386,14 @@ mod tests {
                     ..good[2].clone()
                 },
                 "order-behind",
+            ),
+            (
+                OrderVoter {
+                    used: 1 << 20,
+                    free: 0,
+                    ..good[2].clone()
+                },
+                "order-disk-full",
             ),
             (
                 OrderVoter {

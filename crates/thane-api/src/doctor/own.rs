@@ -327,15 +327,23 @@ fn other_logs(view: &View) -> impl Iterator<Item = Finding> {
         let (what, remedy) = reason.split_once(". ").unwrap_or((reason, ""));
         Finding::error("other-log", peer, what, format!("{remedy}."))
     });
-    refused.chain(view.diagnosis.replaced_files.iter().map(|path| {
-let remedy = if path.ends_with("backup") {
-format!("To return the cluster to these keys, run 'thane backup restore -only=consistent {path}'. Otherwise, delete the file.")
-} else {
-"Until the member votes again ('thane voters add'), you can return to the old log: \
-             stop its agent, and run 'thane voters recover -force'. Delete the directory once \
-             you are sure.".to_owned() };
-Finding::note("log-set-aside", view.name(), format!("has data from its previous Raft log in {path}"), remedy)
-}))
+    let replaced = view.diagnosis.replaced_files.iter();
+    refused.chain(replaced.map(|path| replaced_file(view, path)))
+}
+
+fn replaced_file(view: &View, path: &str) -> Finding {
+    let remedy = if path.ends_with("backup") {
+        format!(
+            "To return the cluster to these keys, run 'thane backup restore -only=consistent \
+             {path}'. Otherwise, delete the file."
+        )
+    } else {
+        "Until the member votes again ('thane voters add'), you can return to the old log: stop \
+         its agent, and run 'thane voters recover -force'. Delete the directory once you are sure."
+            .to_owned()
+    };
+    let what = format!("has data from its previous Raft log in {path}");
+    Finding::note("log-set-aside", view.name(), what, remedy)
 }
 
 /// Reports members that have failed without notice, and returned.
@@ -663,8 +671,19 @@ fn counted(view: &View, watched: &Watched) -> Option<Finding> {
         Some(rest) if count == 1 => format!("1 time {rest}"),
         _ => format!("{count} {}", watched.what),
     };
+    let is_repaired = matches!(watched.kind, "kv-disk" | "topic-disk")
+        && view.diagnosis.disk.get("failing") == Some(&0);
     let (severity, mut what) = match (recent, total) {
         (_, 0) => return None,
+        _ if is_repaired => {
+            let what = format!("{}, but the disk works again", counted(total));
+            return Some(Finding::note(
+                watched.kind,
+                view.name(),
+                what,
+                "Run 'thane history' for the time and the cause.",
+            ));
+        }
         (0, total) => {
             let uptime = span(view.uptime());
             (

@@ -48,11 +48,13 @@ pub(super) fn checks(view: &View) -> impl Iterator<Item = Finding> {
         .dns_truncations
         .filter(|count| *count >= TRUNCATIONS_MIN);
     let truncated = truncations.map(|count| {
- let what = format!("{count} DNS responses were truncated, and no client has retried over TCP");
- let remedy = "Some clients, such as HAProxy and Alpine before 3.18, discard such responses. Set \
-                      dns_omit_truncation, or raise HAProxy's accepted_payload_size.";
- Finding::warning("dns-truncated", view.name(), what, remedy)
-});
+        let what =
+            format!("{count} DNS responses were truncated, and no client has retried over TCP");
+        let remedy = "Some clients, such as HAProxy and Alpine before 3.18, discard such \
+                      responses. Set dns_omit_truncation, or raise HAProxy's \
+                      accepted_payload_size.";
+        Finding::warning("dns-truncated", view.name(), what, remedy)
+    });
     failing.chain(lost).chain(truncated)
 }
 

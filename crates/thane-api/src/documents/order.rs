@@ -105,6 +105,11 @@ impl<'a> VoterEntry<'a> {
     }
 }
 
+/// Returns the free bytes on a voter's disk, or `None` if it has not reported on its disk.
+pub fn free_space(voter: &OrderVoter) -> Option<u64> {
+    (voter.used > 0 || voter.free > 0).then_some(voter.free)
+}
+
 /// Returns the usual Raft term for a voter's state.
 pub fn role(voter: &OrderVoter) -> &str {
     match VoterState::from_name(&voter.state) {

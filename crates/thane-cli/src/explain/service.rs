@@ -7,6 +7,7 @@ use thane_term::format::{one_line, plural};
 use thane_term::output::{CommandResult, Output};
 use thane_wire::rpc::{CheckEntry, ListChecks, ListServices, ServiceEntry};
 
+use crate::connection::warn_if_stale;
 use crate::{checks, services};
 
 /// The current state of a service.
@@ -48,6 +49,9 @@ impl Service {
                 service = candidates.remove(0);
             }
             instances.extend(all.into_iter().filter(|instance| instance.name == service));
+        }
+        if !instances.is_empty() {
+            warn_if_stale(client);
         }
         let mut failing = client.call(&ListChecks {
             service: service.clone(),

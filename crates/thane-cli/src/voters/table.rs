@@ -60,7 +60,7 @@ fn row(name: String, voter: &OrderVoter) -> [String; 6] {
             format!("{:.1}/{:.1} ms", millis(voter.sync), millis(voter.slowest)),
         ),
         known(
-            voter.free > 0,
+            order::free_space(voter).is_some(),
             format!("{:.1} GiB", voter.free as f64 / f64::from(1 << 30)),
         ),
     ]

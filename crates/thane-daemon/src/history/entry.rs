@@ -23,6 +23,7 @@ pub(super) enum Kind {
     Started,
     AgentDown,
     Stalled,
+    DiskFailed,
     CutOff,
     // Members.
     Joined,

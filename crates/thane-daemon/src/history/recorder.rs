@@ -21,6 +21,7 @@ use super::file::{self, Writer};
 use super::journal::Journal;
 use super::remote;
 use super::services::failing;
+use crate::faults;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The number of ticks between two reviews of the state that has no events, and between two writes
@@ -138,8 +139,13 @@ impl Recorder {
             );
             self.undated_crash = Some(last_entry);
         }
-        for subject in journal.open_subjects(&[Kind::AgentDown, Kind::CutOff]) {
-            journal.end(&[Kind::CutOff], &subject, last_entry, State::Recovered);
+        for subject in journal.open_subjects(&[Kind::AgentDown, Kind::CutOff, Kind::DiskFailed]) {
+            journal.end(
+                &[Kind::CutOff, Kind::DiskFailed],
+                &subject,
+                last_entry,
+                State::Recovered,
+            );
             journal.end(&[Kind::AgentDown], &subject, now, State::Recovered);
         }
         journal.note(
@@ -311,6 +317,7 @@ impl Recorder {
         }
         self.review_checks(now);
         self.review_freshness(now);
+        self.review_disk(now);
         if let Some(last_entry) = self
             .undated_crash
             .take_if(|_| self.first_peer.is_some_and(|at| at < now))
@@ -436,6 +443,21 @@ impl Recorder {
             if failing(&node.checks).next().is_some() {
                 journal.record_affected(&node.name, &index);
             }
+        }
+    }
+
+    fn review_disk(&self, now: u64) {
+        let fault = faults::data_directory();
+        let mut journal = lock(&self.journal);
+        match fault {
+            Some(cause) => journal.begin(Kind::DiskFailed, &self.own, now, &cause),
+            None if self.writer.is_some() && !journal.is_persistent => journal.begin(
+                Kind::DiskFailed,
+                &self.own,
+                now,
+                "the history cannot be saved",
+            ),
+            None => _ = journal.end(&[Kind::DiskFailed], &self.own, now, State::Recovered),
         }
     }
 

@@ -18,6 +18,8 @@ use super::story::Excerpt;
 /// How long a request that only adds details waits for each peer.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 const PEERS_MAX: usize = 3;
+/// Milliseconds by which a peer's time may be off after conversion to the local clock.
+const CLOCK_ERROR: u64 = 1000;
 
 pub(crate) async fn fetch(
     node: &Node,
@@ -129,7 +131,9 @@ pub(super) fn end_of_run(
     theirs.entries.iter().rev().find_map(|entry| {
         let at = on_local_clock(entry.at, theirs.now, now);
         match entry.kind {
-            Kind::Failed => Some((at, "it crashed or lost power")),
+            // The entry began before the run ended, so it cannot date the end.
+            _ if at.saturating_add(CLOCK_ERROR) < last_entry => None,
+            Kind::Failed => Some((at, "it crashed or lost power at about this time")),
             Kind::Restarted | Kind::Left if at > last_entry => {
                 Some((at, "it was stopped, but could not save its last entries"))
             }

@@ -128,7 +128,11 @@ impl Entry {
 
     fn level(&self) -> &'static str {
         match self.kind {
-            Kind::Failed | Kind::CheckCritical | Kind::NoLeader | Kind::CutOff => "error",
+            Kind::Failed
+            | Kind::CheckCritical
+            | Kind::NoLeader
+            | Kind::CutOff
+            | Kind::DiskFailed => "error",
             Kind::Restarted if self.state == State::Open && self.addr.is_some() => "error",
             Kind::Unreachable
             | Kind::Suspected
@@ -304,10 +308,9 @@ fn sentence(
         format!("{services} on {members}")
     };
     let times = match all.count {
-        count if count as usize > subjects => {
-            format!(" {count} times in {}", length(all))
-        }
-        _ => String::new(),
+        count if count as usize <= subjects => String::new(),
+        count if all.at == all.until => format!(" {count} times"),
+        count => format!(" {count} times in {}", length(all)),
     };
 
     let (verb, condition) = match all.kind {
@@ -346,6 +349,7 @@ fn sentence(
         Kind::Started => (" started", ""),
         Kind::AgentDown => (" was down", "saw nothing"),
         Kind::Stalled => (" stalled", ""),
+        Kind::DiskFailed => (" could not write to its disk", "failing"),
         Kind::CutOff => (" lost contact with most voters or members", "cut off"),
         Kind::Joined => (" joined", ""),
         Kind::Left => (" left", ""),

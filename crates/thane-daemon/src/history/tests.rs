@@ -257,11 +257,9 @@ fn a_peer_tells_an_unsaved_stop_from_a_crash() {
             .unwrap()
             .contains("stopped")
     );
-    assert_eq!(
-        cause(Kind::Restarted, 0),
-        None,
-        "this stop ended an earlier run"
-    );
+    for kind in [Kind::Restarted, Kind::Failed] {
+        assert_eq!(cause(kind, 0), None, "this ended an earlier run");
+    }
 }
 
 #[test]

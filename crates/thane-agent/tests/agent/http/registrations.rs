@@ -30,7 +30,7 @@ impl Agent {
         (stream, owner)
     }
 
-    fn until_shown(&self, words: &[&str], text: &str) {
+    pub(crate) fn until_shown(&self, words: &[&str], text: &str) {
         wait_for(text, || {
             let output = output_of(self, words);
             let shown = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -196,6 +196,10 @@ impl Diagnostics {
             "write_ms".to_owned(),
             node.disk_write_time().as_millis() as u64,
         );
+        diagnosis.disk.insert(
+            "failing".to_owned(),
+            faults::data_directory().is_some().into(),
+        );
         diagnosis.order.missing = node.missing_authority().await;
         add_members(node, &mut diagnosis).await;
         self.add_keys(node, &mut diagnosis, ask).await;
