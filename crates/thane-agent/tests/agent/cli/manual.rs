@@ -66,14 +66,6 @@ curl() {
 }
 "#;
 
-/// A cluster from `thane init` with one voter, and the administrator's shell.
-const INIT: &str = r#"
-thane init -voters=a -seeds="$HOST" prod
-. prod/env
-thane agent -config-file=prod/a.toml -data-dir=data -bind="$HOST" -http-addr="$HOST:8500" -dns-addr="$HOST:8600" > a.log &
-thane ready -wait=1m
-"#;
-
 /// A shell with its agents and its directory, all of which are cleaned up on drop.
 struct Session {
     host: String,
@@ -229,9 +221,14 @@ fn security_steps(headings: &[&str]) -> Vec<String> {
     sections.flat_map(|text| blocks(text, "sh")).collect()
 }
 
-/// Runs examples on a cluster from `thane init`, and returns their output.
+/// Runs examples on the application tutorial's local agent, and returns their output.
 fn on_a_secured_cluster(session: &mut Session, examples: &[String]) -> String {
-    session.run(&format!("{SHELL}{INIT}{}", examples.concat()));
+    let start = blocks(&page("docs/tutorials/application.md"), "sh").remove(0);
+    let start = session.here(&start).replace("local", "prod").replace(
+        "> a.log",
+        "-http-addr=$HOST:8500 -dns-addr=$HOST:8600 > a.log",
+    );
+    session.run(&format!("{SHELL}{start}{}", examples.concat()));
     session.log()
 }
 
