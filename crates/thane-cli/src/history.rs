@@ -102,7 +102,7 @@ pub(super) fn print(history: &History, since_ms: u64, output: &mut Output) -> Co
         ),
         (
             !history.is_persistent,
-            " (not saved to disk, so a restart clears it)",
+            " (not saved to disk, so a restart loses new entries)",
         ),
         (
             history.is_filtered,

@@ -28,6 +28,9 @@ const OF_FILES: [(&str, &str, bool); 6] = [
 /// suffix `_again` marks its recovery.
 const OF_LAYERS: [&str; 4] = ["kv_disk", "operator_disk", "services_disk", "topic_disk"];
 
+/// The event kind with which the voter reports each failed attempt to run. Its recovery has no event.
+const OF_VOTER: &str = "order_voter_failed";
+
 /// A script that has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ScriptFault {
@@ -48,6 +51,7 @@ pub(crate) fn of_file(kind: &str) -> Option<FileStatus> {
     let recovered = kind.strip_suffix("_again");
     if let Some(file) = OF_LAYERS
         .into_iter()
+        .chain([OF_VOTER])
         .find(|name| *name == recovered.unwrap_or(kind))
     {
         return Some(FileStatus {
@@ -84,7 +88,7 @@ impl FileStatus {
 /// Returns the files that cannot be written, each with its log message.
 pub(crate) fn files() -> BTreeMap<&'static str, String> {
     let mut files = lock(&FILES).clone();
-    files.retain(|file, _| !OF_LAYERS.contains(file));
+    files.retain(|file, _| OF_FILES.iter().any(|(_, name, _)| name == file));
     files
 }
 
@@ -92,6 +96,12 @@ pub(crate) fn files() -> BTreeMap<&'static str, String> {
 pub(crate) fn data_directory() -> Option<String> {
     let files = lock(&FILES);
     let message = OF_LAYERS.iter().find_map(|layer| files.get(layer))?;
+    message.split("; ").next().map(str::to_owned)
+}
+
+/// Returns the voter's error, if it has failed since the last call.
+pub(crate) fn take_voter_failure() -> Option<String> {
+    let message = lock(&FILES).remove(OF_VOTER)?;
     message.split("; ").next().map(str::to_owned)
 }
 

@@ -9,6 +9,8 @@ use tempfile::tempdir;
 use thane_test_support::TempDirExt as _;
 use thane_wire::rpc::Request;
 
+#[cfg(target_os = "linux")]
+use crate::support::commands::output_of;
 use crate::support::{Agent, DEADLINE};
 
 const KEYS: [&str; 2] = ["MDEyMzQ1Njc4OWFiY2RlZg==", "ZmVkY2JhOTg3NjU0MzIxMA=="];
@@ -177,6 +179,23 @@ fn doctor_and_the_history_follow_a_disk_that_fails_and_recovers() {
     disk.release();
     agent.until_shown(&["doctor", "-format=json"], "the disk works again");
     agent.until_shown(&["history"], "(failing for");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_history_shows_when_and_why_a_voter_stopped() {
+    let directory = tempdir().unwrap();
+    let data = format!("-data-dir={}", directory.file("data"));
+    let disk = OnFullDisk::with_limit("unlimited", &["-node=a", "-voters=a", &data]);
+    let agent = &disk.0;
+    agent.until_shown(&["voters"], "a      leader");
+    disk.limit("0");
+    std::thread::scope(|scope| {
+        scope.spawn(|| output_of(agent, &["kv", "put", "-consistent", "color", "blue"]));
+        agent.until_shown(&["history"], "a stopped voting (still inactive): ");
+        disk.release();
+    });
+    agent.until_shown(&["history"], "a stopped voting (inactive for");
 }
 
 /// If a path is unusable, startup fails with the path and the reason, and nothing is left running.

@@ -24,6 +24,7 @@ pub(super) enum Kind {
     AgentDown,
     Stalled,
     DiskFailed,
+    VoterStopped,
     CutOff,
     // Members.
     Joined,
@@ -65,6 +66,9 @@ impl Kind {
     ];
     pub(super) const ILLNESSES: [Self; 3] =
         [Self::CheckCritical, Self::CheckWarning, Self::Maintenance];
+
+    /// This agent's own problems, which end with its process.
+    pub(super) const FAULTS: [Self; 3] = [Self::CutOff, Self::DiskFailed, Self::VoterStopped];
 
     pub(super) fn is_about_agent(self) -> bool {
         self <= Self::CutOff

@@ -139,13 +139,10 @@ impl Recorder {
             );
             self.undated_crash = Some(last_entry);
         }
-        for subject in journal.open_subjects(&[Kind::AgentDown, Kind::CutOff, Kind::DiskFailed]) {
-            journal.end(
-                &[Kind::CutOff, Kind::DiskFailed],
-                &subject,
-                last_entry,
-                State::Recovered,
-            );
+        for subject in journal.open_subjects(&Kind::FAULTS) {
+            journal.end(&Kind::FAULTS, &subject, last_entry, State::Recovered);
+        }
+        for subject in journal.open_subjects(&[Kind::AgentDown]) {
             journal.end(&[Kind::AgentDown], &subject, now, State::Recovered);
         }
         journal.note(
@@ -318,6 +315,7 @@ impl Recorder {
         self.review_checks(now);
         self.review_freshness(now);
         self.review_disk(now);
+        self.review_own_voter(now).await;
         if let Some(last_entry) = self
             .undated_crash
             .take_if(|_| self.first_peer.is_some_and(|at| at < now))
@@ -459,6 +457,26 @@ impl Recorder {
             ),
             None => _ = journal.end(&[Kind::DiskFailed], &self.own, now, State::Recovered),
         }
+    }
+
+    async fn review_own_voter(&self, now: u64) {
+        if let Some(cause) = faults::take_voter_failure() {
+            return lock(&self.journal).begin(Kind::VoterStopped, &self.own, now, &cause);
+        }
+        if lock(&self.journal)
+            .open(Kind::VoterStopped, &self.own)
+            .is_none()
+        {
+            return;
+        }
+
+        let node = &self.node;
+        let state = match node.voter_status(node.name(), 0, TICK / 4).await {
+            Some(status) if status.problem.is_none() => State::Recovered,
+            None if node.groups_as_voter().await == 0 => State::Removed,
+            _ => return,
+        };
+        lock(&self.journal).end(&[Kind::VoterStopped], &self.own, now, state);
     }
 
     async fn review_voters(&self, now: u64) {

@@ -132,7 +132,8 @@ impl Entry {
             | Kind::CheckCritical
             | Kind::NoLeader
             | Kind::CutOff
-            | Kind::DiskFailed => "error",
+            | Kind::DiskFailed
+            | Kind::VoterStopped => "error",
             Kind::Restarted if self.state == State::Open && self.addr.is_some() => "error",
             Kind::Unreachable
             | Kind::Suspected
@@ -349,6 +350,7 @@ fn sentence(
         Kind::Started => (" started", ""),
         Kind::AgentDown => (" was down", "saw nothing"),
         Kind::Stalled => (" stalled", ""),
+        Kind::VoterStopped => (" stopped voting", "inactive"),
         Kind::DiskFailed => (" could not write to its disk", "failing"),
         Kind::CutOff => (" lost contact with most voters or members", "cut off"),
         Kind::Joined => (" joined", ""),
