@@ -110,13 +110,21 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
             // The agent would suggest a similar name, although this one is no typo.
             let error = match error {
                 RpcError::Agent(error) if error.kind() == ErrorKind::NotFound => {
-                    "this agent knows it only from its history".to_owned()
+                    "it is no longer a member or an instance".to_owned()
                 }
                 error => error.to_string(),
             };
+            let hint = match past.filter(|_| format == Format::Text) {
+                Some(past) => {
+                    print_latest(past, output)?;
+                    "The history above shows what happened to it.".to_owned()
+                }
+                None => format!("Run 'thane history -since=7d {name}' to see what happened to it."),
+            };
+            // Scripts rely on the exit status to find out that a member is gone.
             return Err(Failure::with_hint(
-                format!("Error explaining '{name}': {error}"),
-                format!("Run 'thane history -since=7d {name}' to see what happened to it."),
+                format!("No current state for '{name}': {error}"),
+                hint,
             ));
         }
         (Err(RpcError::Agent(error)), _) if error.kind() == ErrorKind::Denied => {
@@ -136,12 +144,16 @@ pub fn run(parsed: &Parsed, output: &mut Output) -> CommandResult {
         }
         (Err(error), _) => return Err(failed(&format!("explaining '{name}'"), &error)),
     }
-    let Some(mut past) = past.filter(|it| !it.entries.is_empty()) else {
+    let Some(past) = past.filter(|it| !it.entries.is_empty()) else {
         return Ok(());
     };
+    output.line("")?;
+    print_latest(past, output)
+}
+
+fn print_latest(mut past: History, output: &mut Output) -> CommandResult {
     let earlier = past.entries.len().saturating_sub(HISTORY_MAX);
     let last_omitted = past.entries.drain(..earlier).next_back();
-    output.line("")?;
     history::print(
         &past,
         last_omitted.map_or(HISTORY_MS, |it| past.now.saturating_sub(it.at)),

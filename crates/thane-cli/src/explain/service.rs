@@ -50,9 +50,7 @@ impl Service {
             }
             instances.extend(all.into_iter().filter(|instance| instance.name == service));
         }
-        if !instances.is_empty() {
-            warn_if_stale(client);
-        }
+        warn_if_stale(client);
         let mut failing = client.call(&ListChecks {
             service: service.clone(),
             node: String::new(),

@@ -140,6 +140,7 @@ fn an_agent_that_reaches_no_seed_serves_its_catalog_as_stale() {
         "0"
     );
     assert!(alone.has_catalog_state("stale"));
+    alone.until_shown(&["explain", "web"], "may be stale");
     alone.until_shown(&["services", "register", "-name=web"], "Registered");
     alone.until_shown(&["explain", "web"], "may be stale");
 }

@@ -97,7 +97,11 @@ fn explain_and_history_accept_the_id_of_an_instance() {
     for member in [&a, &b] {
         member.until_shown(&["services", "deregister", "main"], "Deregistered");
     }
-    a.until_shown(&["explain", "main"], "thane history -since=7d main");
+    a.until_shown(&["explain", "main"], "no longer a member or an instance");
+    a.until_shown(
+        &["explain", "-format=json", "main"],
+        "thane history -since=7d main",
+    );
     a.until_shown(
         &["history", "-since=7d", "-all", "main"],
         "web on a deregistered",
@@ -131,6 +135,11 @@ fn the_history_of_a_service_includes_the_departure_of_its_host() {
 
     assert!(output_of(&b, &["leave"]).status.success());
     a.until_shown(&["history", "web"], "b left, affecting web");
+
+    a.until_shown(&["force-leave", "-prune", "b"], "");
+    a.until_shown(&["explain", "b"], "no longer a member");
+    a.until_shown(&["explain", "b"], "b left, affecting web");
+    assert_eq!(output_of(&a, &["explain", "b"]).status.code(), Some(1));
 }
 
 #[test]
