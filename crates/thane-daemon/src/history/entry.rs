@@ -174,14 +174,14 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn set_cause(&mut self, cause: &str) {
-        self.cause = shorten(cause);
+        self.cause = shorten(cause, CAUSE_MAX);
         self.later_cause = None;
     }
 
     /// Records the current cause of a period. The first one is kept, because later ones often come
     /// from the repair: a service that is being restarted refuses connections.
     pub(super) fn update_cause(&mut self, cause: &str, checks: Vec<String>, at: u64) {
-        let cause = shorten(cause);
+        let cause = shorten(cause, CAUSE_MAX);
         let is_repeat = self.began_with(&cause);
         let is_late_output = at.abs_diff(self.until) <= OUTPUT_DELAY
             && self.checks.iter().all(|id| checks.contains(id));
@@ -298,8 +298,13 @@ pub(super) fn instance_id(name: &str) -> &str {
     name.strip_prefix("service:").unwrap_or(name)
 }
 
-fn shorten(cause: &str) -> String {
-    cause.trim().chars().take(CAUSE_MAX).collect()
+/// Limits a text to this many characters, and marks the cut.
+pub(super) fn shorten(text: &str, chars_max: usize) -> String {
+    let text = text.trim();
+    if text.chars().nth(chars_max).is_none() {
+        return text.to_owned();
+    }
+    format!("{text:.0$}...", chars_max - "...".len())
 }
 
 /// Drops the details that differ between repeats: witnesses, and numbers such as source ports and

@@ -6,7 +6,7 @@ use thane::CollectExt;
 use thane::access::Principal;
 use thane::services::{Check, Health, Index, Instance, MEMBER_CHECK};
 
-use super::entry::{Kind, State, Subject, instance_id};
+use super::entry::{Kind, State, Subject, instance_id, shorten};
 use super::journal::{Journal, MINUTE};
 
 /// Maximum number of services that are recorded with a member's outage.
@@ -53,7 +53,7 @@ fn describe(check: &Check) -> String {
     match check.output.trim() {
         _ if kind_of(check) == Kind::Maintenance => check.notes.clone(),
         "" => format!("check {} has no output", check.id),
-        output => format!("{output:.OUTPUT_MAX$} (check {})", check.id),
+        output => format!("{} (check {})", shorten(output, OUTPUT_MAX), check.id),
     }
 }
 

@@ -5,7 +5,7 @@ use thane::services::{Check, Health};
 use thane::sync::lock;
 use thane_wire::rpc::ReadHistory;
 
-use super::entry::{Entry, Kind, State, Subject};
+use super::entry::{Entry, Kind, State, Subject, shorten};
 use super::file::{self, Writer};
 use super::journal::{BYTES_MAX, Journal, MINUTE};
 use super::remote::end_of_run;
@@ -320,6 +320,12 @@ fn a_mass_failure_and_days_of_churn_do_not_push_out_the_night() {
         70_001
     );
     assert!(story(&journal, "").len() < 20);
+}
+
+#[test]
+fn a_text_is_marked_only_if_it_was_cut() {
+    assert_eq!(shorten(" überfüllt\n", 9), "überfüllt");
+    assert_eq!(shorten("überfüllt", 8), "überf...");
 }
 
 #[test]
