@@ -13,9 +13,11 @@ const SCRIPTS_MAX: usize = 32;
 static FILES: Mutex<BTreeMap<&'static str, String>> = Mutex::new(BTreeMap::new());
 static SCRIPTS: Mutex<BTreeMap<Arc<str>, ScriptFault>> = Mutex::new(BTreeMap::new());
 
-/// The library's events about files: the event kind, the file, and whether the file is writable.
+/// The log's events about files: the event kind, the file, and whether the file is writable.
 /// The file names are keys in the response to `diagnose`, so their spelling must not change.
-const OF_FILES: [(&str, &str, bool); 6] = [
+const OF_FILES: [(&str, &str, bool); 8] = [
+    ("history_error", "history", false),
+    ("history_recovered", "history", true),
     ("keyring_file_error", "key ring", false),
     ("keyring_file_recovered", "key ring", true),
     ("snapshot_error", "snapshot", false),

@@ -483,19 +483,9 @@ impl Disk {
             .unwrap_or_default()
     }
 
-    /// The size of the files, and the free space, in bytes.
+    /// Returns the [`space`] of this disk's directory.
     pub(crate) fn space(&self) -> (u64, u64) {
-        let Some(folder) = &self.folder else {
-            return (0, 0);
-        };
-        let size = |path| std::fs::metadata(path).map_or(0, |it| it.len());
-        let used = size(folder.join(FILE)) + size(folder.join(FILE).with_extension("journal"));
-        #[cfg(unix)]
-        let free =
-            rustix::fs::statvfs(&**folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
-        #[cfg(not(unix))]
-        let free = 0;
-        (used, free)
+        self.folder.as_ref().map_or((0, 0), |folder| space(folder))
     }
 
     /// The median and maximum write latency in the last minute, including the write that is still
@@ -518,6 +508,17 @@ impl Disk {
             times.last().copied().unwrap_or_default(),
         )
     }
+}
+
+/// The size of the voter's files in a directory, and the free space there, in bytes.
+pub(crate) fn space(folder: &Path) -> (u64, u64) {
+    let size = |path| std::fs::metadata(path).map_or(0, |it| it.len());
+    let used = size(folder.join(FILE)) + size(folder.join(FILE).with_extension("journal"));
+    #[cfg(unix)]
+    let free = rustix::fs::statvfs(folder).map_or(0, |stats| stats.f_bavail * stats.f_frsize);
+    #[cfg(not(unix))]
+    let free = 0;
+    (used, free)
 }
 
 /// Rejects all writes after a failed one. Those are often queued already, and would leave a hole in

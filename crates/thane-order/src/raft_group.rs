@@ -288,12 +288,11 @@ impl<M: Member> RaftGroup<M> {
             () = async { while server.changed().await.is_ok() {} } => {}
             () = async { _ = given_up.wait_for(Option::is_some).await } => {}
         }
-        let fatal = self
-            .metrics()
-            .running_state
-            .err()
-            .map(|fatal| fatal.to_string());
+        // Openraft puts the name of the Rust type before the text of a storage error.
+        let type_name = format!("{}: ", std::any::type_name::<std::io::Error>());
+        let fatal = self.metrics().running_state.err();
         fatal
+            .map(|fatal| fatal.to_string().replace(&type_name, ""))
             .or_else(|| given_up.borrow().clone())
             .unwrap_or_else(|| "Raft has stopped".to_owned())
     }

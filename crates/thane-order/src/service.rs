@@ -17,7 +17,7 @@ use thane_wire::wire;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write};
+use crate::disk::{Content, Disk, FILE, File, OpenToken, Store as _, Write, space};
 use crate::disk_error::DiskError;
 use crate::last_contact::LastContact;
 use crate::member::{IncomingCall, Member, known_card};
@@ -150,7 +150,7 @@ pub(crate) async fn run<M: Member>(
                 Ok(Some(disk)) => disk,
                 Ok(None) => return,
                 Err(error) => {
-                    explain_and_wait(&member, setup.groups, &error.to_string()).await;
+                    explain_and_wait(&member, folder, setup.groups, &error.to_string()).await;
                     continue;
                 }
             },
@@ -166,7 +166,7 @@ pub(crate) async fn run<M: Member>(
             Ok(false) => problem,
             Err(error) => error.to_string(),
         };
-        explain_and_wait(&member, groups, &problem).await;
+        explain_and_wait(&member, folder, groups, &problem).await;
     }
 }
 
@@ -517,10 +517,13 @@ async fn bootstrap<M: Member>(
 }
 
 /// Waits before the next attempt, reporting the problem in status responses in the meantime.
-async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
+async fn explain_and_wait<M: Member>(member: &M, folder: &Path, groups: u32, problem: &str) {
     tracing::error!(target: "thane::order", kind = "order_voter_failed", "this voter is not taking part in ordering messages: {problem}; retrying in \
          {RETRY_DELAY:?}");
     let until = Instant::now() + RETRY_DELAY;
+    let folder = folder.to_owned();
+    let disk = member.offload(move || space(&folder)).await;
+
     let mut answering = JoinSet::new();
     for group in 0..groups.max(1) {
         let mut questions = member.serve(thane::topics::authority::service(group));
@@ -531,6 +534,7 @@ async fn explain_and_wait<M: Member>(member: &M, groups: u32, problem: &str) {
             {
                 let status = VoterStatus {
                     problem: problem.clone(),
+                    disk,
                     ..VoterStatus::default()
                 };
                 let reply = match Question::decode(&body) {

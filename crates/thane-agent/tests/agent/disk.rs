@@ -175,10 +175,13 @@ fn doctor_and_the_history_follow_a_disk_that_fails_and_recovers() {
         "a could not write to its disk (still failing)",
     );
     agent.until_shown(&["doctor"], "Free space in -data-dir");
+    agent.until_shown(&["doctor"], "history.jsonl");
 
     disk.release();
     agent.until_shown(&["doctor", "-format=json"], "the disk works again");
     agent.until_shown(&["history"], "(failing for");
+    let findings = output_of(agent, &["doctor"]).stdout;
+    assert!(!String::from_utf8_lossy(&findings).contains("history.jsonl"));
 }
 
 #[cfg(target_os = "linux")]
@@ -193,9 +196,12 @@ fn the_history_shows_when_and_why_a_voter_stopped() {
     std::thread::scope(|scope| {
         scope.spawn(|| output_of(agent, &["kv", "put", "-consistent", "color", "blue"]));
         agent.until_shown(&["history"], "a stopped voting (still inactive): ");
+        agent.until_shown(&["voters"], "GiB");
         disk.release();
     });
     agent.until_shown(&["history"], "a stopped voting (inactive for");
+    let history = String::from_utf8(output_of(agent, &["history", "-all"]).stdout).unwrap();
+    assert!(!history.contains("std::"), "{history}");
 }
 
 /// If a path is unusable, startup fails with the path and the reason, and nothing is left running.

@@ -316,6 +316,7 @@ fn unwritable_files_and_failing_handlers_are_reported_with_the_reason() {
     for (file, severity) in [
         ("key ring", Severity::Error),
         ("snapshot", Severity::Error),
+        ("history", Severity::Warning),
         ("recording", Severity::Warning),
     ] {
         let log = "the file /x cannot be written: no space left on device; the node goes on";

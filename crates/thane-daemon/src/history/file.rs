@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use thane::sync::lock;
 use thane_config::document::folder::contents;
 use tokio::sync::oneshot;
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::entry::Entry;
 use super::journal::{BYTES_MAX, Journal};
@@ -69,17 +69,13 @@ impl Writer {
     pub(super) fn start(path: PathBuf, journal: Arc<Mutex<Journal>>) -> io::Result<Self> {
         let (requests, pending) = mpsc::sync_channel(1);
         let (running, finished) = oneshot::channel();
-        std::thread::Builder::new().name("thane-history".into()).spawn(move || {
+        let thread = std::thread::Builder::new().name("thane-history".into());
+        thread.spawn(move || {
             let _running = running;
             let mut appended = 0;
             for () in pending {
                 let result = save(&path, &journal, &mut appended);
-                let mut journal = lock(&journal);
-                let was_persistent = std::mem::replace(&mut journal.is_persistent, result.is_ok());
-                journal.unsaved.take_if(|_| result.is_err());
-                if let Err(error) = result && was_persistent {
-                    warn!(target: "agent", "cannot write {}: {error}; the history stays in memory until a write succeeds", path.display());
-                }
+                report(&path, &journal, result);
             }
         })?;
         Ok(Self { requests, finished })
@@ -94,6 +90,29 @@ impl Writer {
         self.save_soon();
         drop(self.requests);
         _ = self.finished.await;
+    }
+}
+
+/// Records the result of a write, and logs when the file stops or starts working.
+fn report(path: &Path, journal: &Mutex<Journal>, result: io::Result<()>) {
+    let mut journal = lock(journal);
+    let was_persistent = std::mem::replace(&mut journal.is_persistent, result.is_ok());
+    journal.unsaved.take_if(|_| result.is_err());
+    drop(journal);
+
+    let path = path.display();
+    match result {
+        Err(error) if was_persistent => warn!(
+            target: "agent",
+            kind = "history_error",
+            "cannot write {path}: {error}; the history stays in memory until a write succeeds"
+        ),
+        Ok(()) if !was_persistent => info!(
+            target: "agent",
+            kind = "history_recovered",
+            "{path} can be written again"
+        ),
+        _ => {}
     }
 }
 
