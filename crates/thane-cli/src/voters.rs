@@ -90,7 +90,7 @@ fn status(parsed: &Parsed, output: &mut Output) -> CommandResult {
     status_in(
         &Layout {
             print: table::print,
-            outage: "Locks, consistent keys and ordered topics are unavailable.",
+            outage: "Locks, consistent keys and ordered topics are unavailable on this agent.",
         },
         parsed,
         output,

@@ -200,7 +200,7 @@ fn a_lost_quorum_is_reported_with_a_fix() {
         "{all}"
     );
     assert!(
-        all.contains("Restart b, c with the same -data-dir"),
+        all.contains("restart b, c with the same -data-dir"),
         "{all}"
     );
     let (is_well, all) = try_command(&a, &["doctor"]);

@@ -231,7 +231,7 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
                 "has only {} MiB free on the disk that holds its -data-dir",
                 free >> 20
             ),
-            "Free disk space. A voter with a full disk stops participating.",
+            "Keep at least 1 GiB free. A voter with a full disk stops participating.",
         ));
     }
     findings

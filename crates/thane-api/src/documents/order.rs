@@ -238,10 +238,12 @@ impl Outlook {
             .filter(|it| it.problem.is_empty())
             .map(|it| it.member.as_str())
             .collect();
+        // These voters may have a quorum of their own, which a restart would end.
+        let gone = gone.join(", ");
         format!(
-            "Restart {} with the same -data-dir. If the data is permanently lost, one voter can \
-             continue alone: see 'thane voters recover -h'.",
-            gone.join(", ")
+            "First run 'thane voters' on {gone}. If that shows a leader, check this host's \
+             network. Otherwise, restart {gone} with the same -data-dir. If the data is \
+             permanently lost, one voter can continue alone: see 'thane voters recover -h'."
         )
     }
 }
@@ -280,10 +282,8 @@ mod tests {
             missing(None, "disk full").sentence(),
             "b is not participating: disk full"
         );
-        assert!(
-            outlook
-                .remedy(&[missing(None, "")])
-                .starts_with("Restart b with the same -data-dir")
-        );
+        let remedy = outlook.remedy(&[missing(None, "")]);
+        assert!(remedy.starts_with("First run 'thane voters' on b."));
+        assert!(remedy.contains("restart b with the same -data-dir"));
     }
 }

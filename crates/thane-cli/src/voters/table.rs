@@ -76,8 +76,8 @@ fn summary(outlook: &Outlook) -> String {
             ..
         } if there < needed => {
             format!(
-                "There is no quorum: {there} of {voters} voters are available, and {needed} are \
-                 required."
+                "This agent sees no quorum: {there} of {voters} voters are available, and {needed} \
+                 are required."
             )
         }
         Outlook { works: false, .. } => "There is no leader.".to_owned(),
@@ -138,7 +138,7 @@ mod tests {
         assert!(text.contains("\nc      unreachable  -      -  "), "{text}");
         assert!(
             text.ends_with(
-                "There is no quorum: 1 of 3 voters are available, and 2 are required.\n"
+                "This agent sees no quorum: 1 of 3 voters are available, and 2 are required.\n"
             ),
             "{text}"
         );
