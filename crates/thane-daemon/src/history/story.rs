@@ -172,6 +172,9 @@ fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>, routine_gap: u64) -> Vec<Vec
             .next()
             .filter(|_| kind == Kind::Failed);
 
+        // A shared line would blame both members for the services of one.
+        let takes_services = kind == Kind::Left && !entry.affects.is_empty();
+
         let is_detailed = routine_gap == MINUTE && Kind::ILLNESSES.contains(&kind);
         let doubts = is_detailed.then(|| {
             (
@@ -180,8 +183,9 @@ fn group<'a>(entries: &'a [Entry], gaps: &Gaps<'_>, routine_gap: u64) -> Vec<Vec
             )
         });
 
+        let details = (service, cause, takes_services, doubts);
         let (line, at) = latest
-            .entry((kind, entry.state, is_routine, service, cause, doubts))
+            .entry((kind, entry.state, is_routine, details))
             .or_insert((lines.len(), entry.at));
         // The journal folds repeats, so an instance's second entry has a different cause.
         let has_new_cause = is_detailed && line_of.get(&(kind, &entry.subjects)) == Some(&*line);
@@ -233,6 +237,10 @@ fn describe(line: &[&Entry], gaps: &Gaps<'_>) -> HistoryEntry {
             if differs { "most recently with " } else { "" },
             latest.cause
         );
+    }
+
+    if all.kind == Kind::Deregistered && line.iter().any(|it| it.cause != all.cause) {
+        all.cause.clear();
     }
 
     let is_check = all.kind.is_about_checks() && !all.cause.is_empty();

@@ -3,7 +3,7 @@ use std::sync::{Arc, Mutex};
 use thane::access::Principal;
 use thane::services::{Check, Health};
 use thane::sync::lock;
-use thane_wire::rpc::ReadHistory;
+use thane_wire::rpc::{HistoryEntry, ReadHistory};
 
 use super::entry::{Entry, Kind, State, Subject, shorten};
 use super::file::{self, Writer};
@@ -14,19 +14,18 @@ use super::story::Excerpt;
 const HOUR: u64 = 60 * MINUTE;
 
 fn story(journal: &Journal, about: &str) -> Vec<String> {
+    let lines = tell(journal, about);
+    lines.into_iter().map(|line| line.text).collect()
+}
+
+fn tell(journal: &Journal, about: &str) -> Vec<HistoryEntry> {
     let request = ReadHistory {
         since_ms: u64::MAX,
         about: about.to_owned(),
         ..ReadHistory::default()
     };
-    let history = journal
-        .excerpt("a", &request, 0)
-        .tell(&request, &Principal::internal());
-    history
-        .entries
-        .into_iter()
-        .map(|entry| entry.text)
-        .collect()
+    let excerpt = journal.excerpt("a", &request, 0);
+    excerpt.tell(&request, &Principal::internal()).entries
 }
 
 fn instance(member: &str, service: &str) -> Subject {
@@ -320,6 +319,32 @@ fn a_mass_failure_and_days_of_churn_do_not_push_out_the_night() {
         70_001
     );
     assert!(story(&journal, "").len() < 20);
+}
+
+#[test]
+fn a_shared_line_has_no_details_that_hold_for_only_one_subject() {
+    let mut journal = Journal::default();
+    for (member, port) in [("b", "port 1"), ("d", "port 2")] {
+        journal.note(Kind::Deregistered, &instance(member, "web"), 1, port);
+    }
+    for member in ["b", "c"] {
+        journal.note(Kind::Left, &Subject::member(member), 2, "");
+    }
+    journal.amend(Kind::Left, &Subject::member("c"), |entry| {
+        entry.affects = ["web".to_owned()].into();
+    });
+
+    let lines = tell(&journal, "");
+    let texts: Vec<_> = lines.iter().map(|line| &*line.text).collect();
+    assert_eq!(
+        texts,
+        [
+            "web on b, d deregistered",
+            "b left",
+            "c left, affecting web"
+        ]
+    );
+    assert_eq!(lines[0].cause, "");
 }
 
 #[test]
