@@ -288,11 +288,9 @@ impl<M: Member> RaftGroup<M> {
             () = async { while server.changed().await.is_ok() {} } => {}
             () = async { _ = given_up.wait_for(Option::is_some).await } => {}
         }
-        // Openraft puts the name of the Rust type before the text of a storage error.
-        let type_name = format!("{}: ", std::any::type_name::<std::io::Error>());
         let fatal = self.metrics().running_state.err();
         fatal
-            .map(|fatal| fatal.to_string().replace(&type_name, ""))
+            .map(|fatal| readable_error(fatal.to_string()))
             .or_else(|| given_up.borrow().clone())
             .unwrap_or_else(|| "Raft has stopped".to_owned())
     }
@@ -538,6 +536,15 @@ impl<M: Member> RaftGroup<M> {
         }
         state.extend_from_slice(part);
         Ok((state.len() as u64 >= size).then(|| std::mem::take(state).freeze()))
+    }
+}
+
+/// Removes the debug output and the type name that openraft puts before a storage error. They can
+/// take hundreds of characters, and hide the cause.
+fn readable_error(fatal: String) -> String {
+    match fatal.split_once(std::any::type_name::<std::io::Error>()) {
+        Some((_, cause)) => format!("its storage has failed{cause}"),
+        None => fatal,
     }
 }
 

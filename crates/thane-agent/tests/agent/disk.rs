@@ -200,8 +200,10 @@ fn the_history_shows_when_and_why_a_voter_stopped() {
         disk.release();
     });
     agent.until_shown(&["history"], "a stopped voting (inactive for");
-    let history = String::from_utf8(output_of(agent, &["history", "-all"]).stdout).unwrap();
-    assert!(!history.contains("std::"), "{history}");
+
+    let other = crate::support::agent("b", Some(agent), &["-voters=a"]);
+    other.until_shown(&["history"], "messages: its storage has failed: ");
+    other.until_shown(&["explain", "a"], "a stopped voting");
 }
 
 /// If a path is unusable, startup fails with the path and the reason, and nothing is left running.

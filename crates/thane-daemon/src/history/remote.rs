@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use thane::calls::{CallError, HISTORY_SERVICE};
 use thane::sync::lock;
 use thane::{Error, Node, Status};
@@ -11,7 +12,7 @@ use thane_term::local_time::unix_ms;
 use thane_wire::rpc::ReadHistory;
 use thane_wire::wire;
 
-use super::entry::{Kind, Subject};
+use super::entry::{Entry, Kind, Subject};
 use super::journal::Journal;
 use super::story::Excerpt;
 
@@ -57,17 +58,38 @@ pub(crate) async fn serve(node: Node, journal: Arc<Mutex<Journal>>) {
     }
 }
 
+/// Adds the entries that only the voters have.
+pub(crate) async fn add_from_voters(node: &Node, request: &ReadHistory, excerpt: &mut Excerpt) {
+    let card = node.authority().await.ok().flatten();
+    let voters = card.map(|card| card.voters).unwrap_or_default();
+    let others = voters
+        .iter()
+        .filter(|voter| **voter != excerpt.agent)
+        .filter(|voter| request.about.is_empty() || request.about == **voter);
+    let now = excerpt.now;
+    let stops = join_all(others.map(|voter| fetch_stops(node, voter, request, now)));
+    let (stops, ()) = tokio::join!(stops, add_raft(node, &voters, request, excerpt));
+    excerpt.entries.extend(stops.into_iter().flatten());
+}
+
+/// Returns the periods in which a voter could not vote. Its agent kept running, so no other member
+/// has recorded them.
+async fn fetch_stops(node: &Node, voter: &str, request: &ReadHistory, now: u64) -> Vec<Entry> {
+    let request = ReadHistory {
+        about: voter.to_owned(),
+        ..request.clone()
+    };
+    let Ok(mut theirs) = fetch(node, voter, &request, DETAILS_TIMEOUT).await else {
+        return Vec::new();
+    };
+    theirs.entries.retain(|it| it.kind == Kind::VoterStopped);
+    theirs.into_entries_at(now).collect()
+}
+
 /// Takes the entries about Raft from a voter, unless the excerpt is a voter's. Other members see the
 /// leader only while they use consistent keys.
-pub(crate) async fn add_raft(node: &Node, request: &ReadHistory, excerpt: &mut Excerpt) {
-    let voters = node
-        .authority()
-        .await
-        .ok()
-        .flatten()
-        .map(|card| card.voters)
-        .unwrap_or_default();
-    if voters.contains(&excerpt.agent) {
+async fn add_raft(node: &Node, voters: &[String], request: &ReadHistory, excerpt: &mut Excerpt) {
+    if !request.about.is_empty() || voters.contains(&excerpt.agent) {
         return;
     }
     for voter in voters.iter().take(PEERS_MAX) {
@@ -79,15 +101,10 @@ pub(crate) async fn add_raft(node: &Node, request: &ReadHistory, excerpt: &mut E
         let is_replaced =
             |kind: Kind| kind.is_about_raft() && !(has_sessions && kind == Kind::SessionLost);
         excerpt.entries.retain(|entry| !is_replaced(entry.kind));
-        for mut entry in theirs
+        let entries = theirs.into_entries_at(excerpt.now);
+        excerpt
             .entries
-            .into_iter()
-            .filter(|entry| is_replaced(entry.kind))
-        {
-            entry.at = on_local_clock(entry.at, theirs.now, excerpt.now);
-            entry.until = on_local_clock(entry.until, theirs.now, excerpt.now);
-            excerpt.entries.push(entry);
-        }
+            .extend(entries.filter(|entry| is_replaced(entry.kind)));
         return;
     }
 }
@@ -148,6 +165,17 @@ fn lost_sessions(excerpt: &Excerpt) -> usize {
         .iter()
         .filter(|it| it.kind == Kind::SessionLost)
         .count()
+}
+
+impl Excerpt {
+    /// Returns the entries, with their times converted to a clock that shows `now`.
+    fn into_entries_at(self, now: u64) -> impl Iterator<Item = Entry> {
+        self.entries.into_iter().map(move |entry| Entry {
+            at: on_local_clock(entry.at, self.now, now),
+            until: on_local_clock(entry.until, self.now, now),
+            ..entry
+        })
+    }
 }
 
 fn on_local_clock(at: u64, their_now: u64, now: u64) -> u64 {

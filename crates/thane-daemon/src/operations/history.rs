@@ -72,9 +72,7 @@ impl Operation for ReadHistory {
             let fetched = remote::fetch(node, &self.member, &selection, TIMEOUT).await;
             fetched.map_err(|error| doctor::call_failed(error, &self.member, "history"))?
         };
-        if self.about.is_empty() {
-            remote::add_raft(node, &self, &mut excerpt).await;
-        }
+        remote::add_from_voters(node, &self, &mut excerpt).await;
         excerpt.instances.extend(instances);
         Ok(excerpt.tell(&self, viewer))
     }
