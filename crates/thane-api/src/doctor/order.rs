@@ -175,14 +175,16 @@ fn one(name: &str, voter: &OrderVoter, outlook: &Outlook, is_alive: bool) -> Vec
             "order-voter",
             "is a voter, but cannot be reached".to_owned(),
             if is_alive {
-                "It is still listed as alive. Unless its agent has just stopped, check the \
-                 firewalls and routes between this host and the voter, in both directions."
+                "It is still listed as alive, so it may be loading its log. If this lasts, look \
+                 for a failed disk in 'thane history'. Then check the firewalls and the speed of \
+                 the link between this host and the voter, in both directions."
             } else if outlook.works {
                 // Only a majority can change the voters.
-                "Restart its agent. If the host is permanently gone, add another voter with 'thane \
-                 voters add', and then remove this one with 'thane voters remove'."
+                "Restart its agent, or repair its network. If the host is permanently gone, add \
+                 another voter with 'thane voters add', and then remove this one with 'thane \
+                 voters remove'."
             } else {
-                "Restart its agent."
+                "Restart its agent, or repair its network."
             },
         )),
         Some(VoterState::Rests) => findings.push(warning(

@@ -50,10 +50,12 @@ pub(crate) fn call_failed(error: CallError, member: &str, command: &str) -> Erro
     match error {
         CallError::NoService(_) => Error::disabled(format!(
             "{member} runs an earlier release, or requires a token although its gossip is \
-             unencrypted; run 'thane {command}' on its host"
+             unencrypted; upgrade it, or run 'thane {command}' on its host if its release has that \
+             command"
         )),
         CallError::NotSent(_) => Error::not_found(format!(
-            "{member:?} is not a live Thane member of this cell; check the name with 'thane members'"
+            "{member:?} is not a live Thane member of this cell; check its name and status with \
+             'thane members'"
         )),
         error => error.into(),
     }
