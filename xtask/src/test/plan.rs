@@ -14,6 +14,13 @@ const DETERMINISTIC: [&str; 4] = [
     "thane-order/lib",
 ];
 
+/// Prefixes of the tests in those binaries that start real nodes, and would time out at the low
+/// priority of the simulations.
+const WITH_REAL_NODES: [&str; 2] = [
+    "thane-order/lib::roles::",
+    "thane-order/lib::state_machine::",
+];
+
 /// Prefixes of the other test binaries in which a stalled machine cannot explain a failure.
 const NEVER_RETRIED: [&str; 4] = ["fuzz/", "lab/", "thane-storage/", "xtask/"];
 
@@ -88,7 +95,7 @@ impl Test<'_> {
     pub(super) fn lane(&self) -> Lane {
         if self.binary.name() == CLIENTS {
             Lane::Clients
-        } else if self.is_in(&DETERMINISTIC) {
+        } else if self.is_deterministic() {
             Lane::Deterministic
         } else {
             Lane::RealTime
@@ -97,12 +104,16 @@ impl Test<'_> {
 
     /// Whether a machine that stalls for a few seconds can make the test fail.
     pub(super) fn depends_on_timing(&self) -> bool {
-        !self.is_in(&DETERMINISTIC) && !self.is_in(&NEVER_RETRIED)
+        !self.is_deterministic() && !self.is_in(&NEVER_RETRIED)
+    }
+
+    fn is_deterministic(&self) -> bool {
+        self.is_in(&DETERMINISTIC) && !self.is_in(&WITH_REAL_NODES)
     }
 
     fn is_in(&self, prefixes: &[&str]) -> bool {
-        let binary = self.binary.name();
-        prefixes.iter().any(|prefix| binary.starts_with(prefix))
+        let name = self.full_name();
+        prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 }
 
@@ -180,6 +191,16 @@ mod tests {
             assert_eq!(test.lane(), lane, "{name}");
             assert_eq!(test.depends_on_timing(), is_retried, "{name}");
         }
+    }
+
+    #[test]
+    fn unit_tests_with_real_nodes_run_in_real_time() {
+        let test = Test {
+            binary: &binary("thane-order/lib"),
+            name: "roles::tests::plain",
+        };
+        assert_eq!(test.lane(), Lane::RealTime);
+        assert!(test.depends_on_timing());
     }
 
     #[test]
