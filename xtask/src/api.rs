@@ -16,8 +16,8 @@ use std::{
 };
 
 /// The last release. It has passed this check itself, so it stands for the earlier ones too.
-const RELEASED_VERSION: &str = "0.1.2";
-const RELEASED_COMMIT: &str = "47fbdafd";
+const RELEASED_VERSION: &str = "0.1.3";
+const RELEASED_COMMIT: &str = "aa5fb771";
 
 /// The crates with a stable interface.
 const LIBRARIES: [&str; 11] = [

@@ -36,8 +36,13 @@ fn the_data_of_0_1_2_is_intact() {
 }
 
 #[test]
-fn the_data_of_0_1_3_is_intact() {
+fn the_data_of_a_prerelease_of_0_1_3_is_intact() {
     check(6);
+}
+
+#[test]
+fn the_data_of_0_1_3_is_intact() {
+    check(7);
 }
 
 #[test]
