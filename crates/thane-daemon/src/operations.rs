@@ -105,10 +105,7 @@ impl Backend {
 
     /// Waits until the agent begins to shut down.
     pub(crate) async fn stopping(&self) {
-        tokio::select! {
-            _reason = self.agent.node.stopped() => {}
-            () = self.agent.shutdown_requested() => {}
-        }
+        self.agent.stopping().await;
     }
 
     /// Samples the counters for `doctor` and frees unused caches, until it is dropped.

@@ -314,6 +314,14 @@ impl Agent {
             .await;
     }
 
+    /// Waits until a shutdown is requested, or the node has stopped, as it does after a signal.
+    pub(crate) async fn stopping(&self) {
+        tokio::select! {
+            _reason = self.node.stopped() => {}
+            () = self.shutdown_requested() => {}
+        }
+    }
+
     /// Requests a configuration reload, and waits for the result.
     ///
     /// # Errors

@@ -100,11 +100,8 @@ impl Drop for Lifeline {
         };
         let mut current = self.principal.clone();
         let has_access = current.refresh().is_ok() && current.has_same_rules(&self.principal);
-        if has_access
-            && tokio::task::unconstrained(self.agent.shutdown_requested())
-                .now_or_never()
-                .is_none()
-        {
+        let stopping = tokio::task::unconstrained(self.agent.stopping());
+        if has_access && stopping.now_or_never().is_none() {
             tokio::spawn(attachment.closed());
         }
     }

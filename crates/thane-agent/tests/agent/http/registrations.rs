@@ -73,6 +73,19 @@ fn the_newest_living_process_owns_an_id() {
 }
 
 #[test]
+fn a_stopping_agent_does_not_report_its_clients_as_dead() {
+    for signal in ["TERM", "INT"] {
+        let a = Agent::with_http(169, &[]);
+        let _stream = a.attach("live");
+        a.until_web_is("passing  live");
+        a.signal(signal);
+        let (_, log) = a.wait();
+        assert!(log.contains("shutdown complete"), "{log}");
+        assert!(!log.contains("without deregistering"), "{log}");
+    }
+}
+
+#[test]
 fn explain_and_history_accept_the_id_of_an_instance() {
     let flags = ["-http-addr=127.0.0.1:0"];
     let a = agent("a", None, &flags);
