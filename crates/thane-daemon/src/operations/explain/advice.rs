@@ -149,9 +149,9 @@ fn by_probe(failure: &ProbeFailure, name: &str, addr: &str) -> Vec<String> {
     let mut advice = vec![match failure.tcp {
         TcpProbe::Refused => refused(addr),
         TcpProbe::NoAnswer => format!(
-            "No response from {addr} over UDP or TCP: the host is down or cut off, or the agent is \
-             hung (stopped or swapped out). Ping the host. If it responds, check the state of the \
-             agent's process (T: stopped; D: waiting for disk)."
+            "No response from {addr} over UDP or TCP: the host is down or cut off, its link is \
+             saturated, or the agent is hung (stopped or swapped out). Ping the host. If it responds \
+             promptly, check the state of the agent's process (T: stopped; D: waiting for disk)."
         ),
         TcpProbe::NotTried => {
             format!(
