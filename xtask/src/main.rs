@@ -246,7 +246,7 @@ Usage: cargo xtask TASK [OPTIONS]
   calibrate
            Measures a cluster of real agents, simulates the same cluster, and reports the difference.
              --agents N          number of agents (50)
-             --kills N           number of members to kill, five at a time (150)
+             --kills N           number of members to kill, and to freeze, five at a time (150)
              --events N          number of user events to send (40)
              --within PERCENT    maximum difference allowed (15)
              --seed N            seed for the choice of members (random)

@@ -2,9 +2,9 @@
 //! this machine.
 //!
 //! A real cluster on loopback and a simulated cluster with the same size and settings run the same
-//! scenario: user events are sent, and a few members at a time are killed and restarted. The task
-//! compares the mean times until the first and the last member detect a failure, and until half and
-//! all of the members have an event.
+//! scenario: user events are sent, and a few members at a time are killed or frozen, and then
+//! restarted. The task compares the mean times until the first and the last member detect a
+//! failure, and until half and all of the members have an event.
 
 mod real;
 mod simulated;
@@ -20,8 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const REST: Duration = Duration::from_secs(2);
 /// Time for gossip about the joins to die down.
 const SETTLE: Duration = Duration::from_secs(10);
-/// The number of members killed simultaneously. Detection time is random, so a good mean needs many
-/// samples.
+/// The number of members that fail simultaneously. Detection time is random, so a good mean needs
+/// many samples.
 const KILLED_AT_ONCE: usize = 5;
 /// Seconds by which gossip has finished. For one event in a few hundred, gossip misses a member,
 /// which gets the event from a state exchange up to a minute later. Such outliers would dominate
@@ -35,17 +35,37 @@ const SIMULATED_FOR_EACH: usize = 10;
 #[derive(Clone, Copy, Debug)]
 struct Course {
     agents: usize,
-    /// The number of rounds of kills.
+    /// The number of rounds of each fault.
     rounds: usize,
     events: usize,
     seed: u64,
 }
 
+/// How a member fails.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// Its connections close, so detection takes milliseconds, most of them CPU time.
+    Kill,
+    /// It stops responding, so detection depends on the protocol's timers.
+    Freeze,
+}
+
+impl Fault {
+    const ALL: [Self; 2] = [Self::Kill, Self::Freeze];
+}
+
+/// Seconds until the first and the last member detected each failure.
+#[derive(Debug, Default)]
+struct Detections {
+    first: Vec<f64>,
+    last: Vec<f64>,
+}
+
 /// Times in seconds, one per failure or event.
 #[derive(Debug, Default)]
 struct Measured {
-    first_knows: Vec<f64>,
-    all_know: Vec<f64>,
+    kills: Detections,
+    freezes: Detections,
     event_at_half: Vec<f64>,
     event_at_all: Vec<f64>,
     /// The number of events that some member received only through a state exchange.
@@ -64,11 +84,13 @@ impl Measured {
     }
 
     /// Records the first and the last detection of a failure, given each member's delay.
-    fn death(&mut self, spans: &[f64]) {
-        self.first_knows
-            .extend(spans.iter().copied().min_by(f64::total_cmp));
-        self.all_know
-            .extend(spans.iter().copied().max_by(f64::total_cmp));
+    fn death(&mut self, fault: Fault, spans: &[f64]) {
+        let Detections { first, last } = match fault {
+            Fault::Kill => &mut self.kills,
+            Fault::Freeze => &mut self.freezes,
+        };
+        first.extend(spans.iter().copied().min_by(f64::total_cmp));
+        last.extend(spans.iter().copied().max_by(f64::total_cmp));
     }
 }
 
@@ -111,7 +133,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     };
     println!("==> {agents} simulated members, running {SIMULATED_FOR_EACH} times as long");
     let simulated = simulated::measure(longer)?;
-    Ok(report(&real, &simulated, within))
+    Ok(report(&real, &simulated, agents, within))
 }
 
 /// Picks the next victims, and a random delay that can fall anywhere in the other members' probe
@@ -127,11 +149,12 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     (victims, rng.span(REST, REST + Duration::from_secs(1)))
 }
 
-/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need
-/// no CPU time.
-const PROCESSING_SECONDS: f64 = 0.01;
+/// The delay that each real agent may add. They take turns on a few cores, whereas simulated
+/// members need no CPU time.
+const PROCESSING_SECONDS_PER_AGENT: f64 = 0.001;
 
-fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
+fn report(real: &Measured, simulated: &Measured, agents: usize, within: f64) -> Outcome {
+    let processing = PROCESSING_SECONDS_PER_AGENT * agents as f64;
     println!("==> mean times in seconds, with a margin of two standard errors");
     println!(
         "    {:40}{:>18}{:>18}{:>12}",
@@ -139,11 +162,25 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     );
     let rows = [
         (
-            "the first member detects a crash",
-            &real.first_knows,
-            &simulated.first_knows,
+            "the first member detects a kill",
+            &real.kills.first,
+            &simulated.kills.first,
         ),
-        ("all members detect it", &real.all_know, &simulated.all_know),
+        (
+            "all members detect it",
+            &real.kills.last,
+            &simulated.kills.last,
+        ),
+        (
+            "the first member detects a freeze",
+            &real.freezes.first,
+            &simulated.freezes.first,
+        ),
+        (
+            "all members detect it",
+            &real.freezes.last,
+            &simulated.freezes.last,
+        ),
         (
             "an event reaches half of the members",
             &real.event_at_half,
@@ -158,7 +195,7 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     let mut held = true;
     for (what, real, simulated) in rows {
         let apart = (mean(simulated) / mean(real) - 1.0) * 100.0;
-        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= PROCESSING_SECONDS;
+        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= processing;
         println!(
             "    {what:40}{:>18}{:>18}{apart:>+10.1} %",
             summary(real),
@@ -179,10 +216,10 @@ fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
         missed(simulated)
     );
     println!(
-        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures and \
-         {} events",
+        "==> {} (the tolerance is {within} % or {processing:.3} s), based on {} failures of \
+         each kind and {} events",
         if held { "held" } else { "DID NOT HOLD" },
-        real.all_know.len(),
+        real.kills.last.len(),
         real.event_at_half.len()
     );
     Outcome::held_if(held)
@@ -211,14 +248,19 @@ mod tests {
         let mut measured = Measured::default();
         measured.spread(vec![0.3, 0.0, 0.1, 0.2]);
         measured.spread(vec![0.0, 0.1, 31.0]);
-        measured.death(&[1.5, 1.2, 1.4]);
+        measured.death(Fault::Kill, &[0.02, 0.01]);
+        measured.death(Fault::Freeze, &[1.5, 1.2, 1.4]);
         assert_eq!(
             (measured.event_at_half, measured.event_at_all),
             (vec![0.2, 0.1], vec![0.3])
         );
         assert_eq!(measured.missed_by_gossip, 1);
         assert_eq!(
-            (measured.first_knows, measured.all_know),
+            (measured.kills.first, measured.kills.last),
+            (vec![0.01], vec![0.02])
+        );
+        assert_eq!(
+            (measured.freezes.first, measured.freezes.last),
             (vec![1.2], vec![1.5])
         );
         assert_eq!(summary(&[1.0, 3.0]), "2.000 ± 1.414");

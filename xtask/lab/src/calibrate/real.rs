@@ -1,6 +1,6 @@
 //! Runs the scenario with real agents on loopback.
 
-use super::{Course, Measured, PATIENCE, REST, SETTLE, next_victims};
+use super::{Course, Fault, Measured, PATIENCE, REST, SETTLE, next_victims};
 use crate::herd::{Herd, News, Place, What, failed, joined};
 use anyhow::{Context as _, Result};
 use std::{collections::BTreeMap, path::Path, thread, time::Instant};
@@ -17,9 +17,14 @@ pub(super) fn measure(program: &Path, course: Course, logs: Option<&Path>) -> Re
     }
     println!("    {} events were delivered", course.events);
     for round in 1..=course.rounds {
-        kill(&mut herd, &mut rng, &mut measured)?;
+        for fault in Fault::ALL {
+            fail(&mut herd, fault, &mut rng, &mut measured)?;
+        }
         if round % 10 == 0 || round == course.rounds {
-            println!("    {} failures were detected", measured.all_know.len());
+            println!(
+                "    {round} of {} rounds of failures are done",
+                course.rounds
+            );
         }
     }
     Ok(measured)
@@ -45,13 +50,16 @@ fn send(herd: &mut Herd, sender: usize, number: usize, measured: &mut Measured) 
     Ok(())
 }
 
-fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()> {
+fn fail(herd: &mut Herd, fault: Fault, rng: &mut SimRng, measured: &mut Measured) -> Result<()> {
     let (victims, rest) = next_victims(rng, herd.len());
     thread::sleep(rest);
     herd.take_news();
     let since = Instant::now();
     for victim in &victims {
-        herd.kill(*victim);
+        match fault {
+            Fault::Kill => herd.kill(*victim),
+            Fault::Freeze => herd.signal(*victim, "STOP")?,
+        }
     }
     let others = herd.len() - victims.len();
     for victim in &victims {
@@ -74,7 +82,9 @@ fn kill(herd: &mut Herd, rng: &mut SimRng, measured: &mut Measured) -> Result<()
         let spans: Vec<f64> = spans
             .map(|(_, at)| at.duration_since(since).as_secs_f64())
             .collect();
-        measured.death(&spans);
+        measured.death(fault, &spans);
+        // A frozen process still holds its ports.
+        herd.kill(*victim);
     }
     for victim in &victims {
         herd.revive(*victim)?;

@@ -1,6 +1,6 @@
 //! Runs the scenario with simulated members.
 
-use super::{Course, Measured, PATIENCE, REST, SETTLE, next_victims};
+use super::{Course, Fault, Measured, PATIENCE, REST, SETTLE, next_victims};
 use crate::herd::{What, failed, joined, name};
 use anyhow::{Result, ensure};
 use std::{collections::BTreeMap, time::Duration};
@@ -72,14 +72,17 @@ pub(super) fn measure(course: Course) -> Result<Measured> {
         world.observer_mut().0.clear();
     }
     for _ in 0..course.rounds {
-        kill(&mut world, &hosts, &mut rng, &mut measured)?;
+        for fault in Fault::ALL {
+            fail(&mut world, &hosts, fault, &mut rng, &mut measured)?;
+        }
     }
     Ok(measured)
 }
 
-fn kill(
+fn fail(
     world: &mut World<Diary>,
     hosts: &[HostId],
+    fault: Fault,
     rng: &mut SimRng,
     measured: &mut Measured,
 ) -> Result<()> {
@@ -88,11 +91,17 @@ fn kill(
     world.observer_mut().0.clear();
     let since = world.now();
     for victim in &victims {
-        world.crash(hosts[*victim], Crash::Process);
+        match fault {
+            Fault::Kill => world.crash(hosts[*victim], Crash::Process),
+            Fault::Freeze => world.pause(hosts[*victim], PATIENCE),
+        }
     }
     for victim in &victims {
         wait(world, &failed(*victim), hosts.len() - victims.len())?;
-        measured.death(&world.observer().spans(&failed(*victim), since));
+        measured.death(fault, &world.observer().spans(&failed(*victim), since));
+    }
+    for victim in &victims {
+        world.crash(hosts[*victim], Crash::Process);
     }
     world.observer_mut().0.clear();
     let survivor = (0..hosts.len())
