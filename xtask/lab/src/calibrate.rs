@@ -133,7 +133,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     };
     println!("==> {agents} simulated members, running {SIMULATED_FOR_EACH} times as long");
     let simulated = simulated::measure(longer)?;
-    Ok(report(&real, &simulated, agents, within))
+    Ok(report(&real, &simulated, within))
 }
 
 /// Picks the next victims, and a random delay that can fall anywhere in the other members' probe
@@ -149,12 +149,11 @@ fn next_victims(rng: &mut SimRng, agents: usize) -> (Vec<usize>, Duration) {
     (victims, rng.span(REST, REST + Duration::from_secs(1)))
 }
 
-/// The delay that each real agent may add. They take turns on a few cores, whereas simulated
-/// members need no CPU time.
-const PROCESSING_SECONDS_PER_AGENT: f64 = 0.001;
+/// Smaller differences are tolerated: real agents share a few cores, whereas simulated members need
+/// no CPU time.
+const PROCESSING_SECONDS: f64 = 0.01;
 
-fn report(real: &Measured, simulated: &Measured, agents: usize, within: f64) -> Outcome {
-    let processing = PROCESSING_SECONDS_PER_AGENT * agents as f64;
+fn report(real: &Measured, simulated: &Measured, within: f64) -> Outcome {
     println!("==> mean times in seconds, with a margin of two standard errors");
     println!(
         "    {:40}{:>18}{:>18}{:>12}",
@@ -195,7 +194,7 @@ fn report(real: &Measured, simulated: &Measured, agents: usize, within: f64) -> 
     let mut held = true;
     for (what, real, simulated) in rows {
         let apart = (mean(simulated) / mean(real) - 1.0) * 100.0;
-        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= processing;
+        held &= apart.abs() <= within || (mean(simulated) - mean(real)).abs() <= PROCESSING_SECONDS;
         println!(
             "    {what:40}{:>18}{:>18}{apart:>+10.1} %",
             summary(real),
@@ -216,8 +215,8 @@ fn report(real: &Measured, simulated: &Measured, agents: usize, within: f64) -> 
         missed(simulated)
     );
     println!(
-        "==> {} (the tolerance is {within} % or {processing:.3} s), based on {} failures of \
-         each kind and {} events",
+        "==> {} (the tolerance is {within} % or {PROCESSING_SECONDS} s), based on {} failures \
+         of each kind and {} events",
         if held { "held" } else { "DID NOT HOLD" },
         real.kills.last.len(),
         real.event_at_half.len()
