@@ -1,6 +1,8 @@
 //! `thane lock -min-interval`: the holder compares the time at which it got the lock with the time
-//! that the last run has stored. The leader assigns both, so the hosts' clocks do not matter.
+//! that the last run has stored. The leader assigns both, so the hosts' clocks count only if there is
+//! evidence that the leader's was wrong.
 
+use std::fs;
 use std::io::{self, IsTerminal as _};
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -9,11 +11,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thane::consistent::lock_key;
 use thane_api::client::{Client, RpcError};
+use thane_api::documents::locks::LEASE_MIN;
 use thane_term::format::span;
 use thane_term::goflags::Parsed;
 use thane_term::local_time::unix_ms;
 use thane_term::output::Failure;
-use thane_wire::rpc::{ConsistentEdit, ListSessions, ReadConsistentKeys, WriteConsistentKeys};
+use thane_wire::rpc::{
+    ChangeSession, ConsistentEdit, ListSessions, ReadConsistentKeys, SessionChange,
+    WriteConsistentKeys,
+};
 
 use super::claim::RETRY;
 use super::{Event, Lock, WITHDRAW_MAX, lease_time, report, signals};
@@ -54,6 +60,28 @@ impl Lock<'_> {
 }
 
 const VERSION: u32 = 1;
+/// The log's time counts milliseconds, so it has advanced after this pause unless it stands still.
+const TICK: Duration = Duration::from_millis(5);
+
+/// A reading of a host's monotonic clock, which no one can set.
+#[derive(Clone, Serialize, Deserialize)]
+struct Uptime {
+    boot_id: String,
+    ms: u64,
+}
+
+impl Uptime {
+    /// Returns `None` on a system without Linux's `/proc`.
+    fn now() -> Option<Self> {
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let uptime = fs::read_to_string("/proc/uptime").ok()?;
+        let seconds: f64 = uptime.split(' ').next()?.parse().ok()?;
+        Some(Self {
+            boot_id: boot_id.trim().to_owned(),
+            ms: (seconds * 1000.0) as u64,
+        })
+    }
+}
 
 /// The stored start of a run.
 #[derive(Default, Serialize, Deserialize)]
@@ -64,8 +92,12 @@ struct Start {
     host_ms: u64,
     /// The log's time at the latest attempt, even if it was skipped.
     attempt_ms: u64,
+    /// Whether the log's time stood still at the start, so that `log_ms` lies in the future.
     is_frozen: bool,
     session: String,
+    /// Earlier releases neither write nor read this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    uptime: Option<Uptime>,
 }
 
 impl Start {
@@ -86,12 +118,37 @@ impl Start {
     fn follow(&mut self, earlier: &Self) -> Duration {
         self.is_frozen = self.log_ms == earlier.attempt_ms;
         // A start far in the future comes from a wrong clock, and must not block the job until then.
-        Duration::from_millis(if self.is_frozen || earlier.is_frozen {
+        let elapsed_ms = if self.is_frozen || earlier.is_frozen {
             self.host_ms.abs_diff(earlier.host_ms)
         } else {
             self.log_ms.abs_diff(earlier.log_ms)
-        })
+        };
+        Duration::from_millis(elapsed_ms.max(self.measured_since(earlier).unwrap_or_default()))
     }
+
+    /// The milliseconds since an earlier start on the same host, which do not depend on whether the
+    /// leader's clock was right then. Clones of a virtual machine share a boot ID, so the wall clock
+    /// has to agree.
+    fn measured_since(&self, earlier: &Self) -> Option<u64> {
+        let (now, then) = self.uptime.as_ref().zip(earlier.uptime.as_ref())?;
+        let monotonic_ms = now.ms.checked_sub(then.ms)?;
+        let wall_ms = self.host_ms.checked_sub(earlier.host_ms)?;
+        (now.boot_id == then.boot_id).then_some(monotonic_ms.min(wall_ms))
+    }
+}
+
+/// Whether the log's time is still `log_ms`. A new session shows the current time.
+fn stands_still(client: &mut Client, log_ms: u64) -> Result<bool, RpcError> {
+    thread::sleep(TICK);
+    let id = client.call(&ChangeSession {
+        name: "thane lock -min-interval".to_owned(),
+        lease_ms: LEASE_MIN.as_millis() as u64,
+        ..ChangeSession::new(SessionChange::Open, "")
+    })?;
+    let sessions = client.call(&ListSessions)?;
+    // If this fails, the session expires.
+    _ = client.call(&ChangeSession::new(SessionChange::End, &id));
+    Ok(sessions.iter().any(|it| it.id == id && it.time == log_ms))
 }
 
 struct Run {
@@ -144,6 +201,7 @@ impl Run {
             host_ms: unix_ms(),
             is_frozen: false,
             session: self.session.clone(),
+            uptime: Uptime::now(),
         };
         if let Some(earlier) = Start::decode(&self.key, &last.value).map_err(RpcError::Agent)? {
             if earlier.session == self.session {
@@ -163,6 +221,10 @@ impl Run {
                     ..earlier
                 };
             }
+        }
+
+        if start.session == self.session && !start.is_frozen {
+            start.is_frozen = stands_still(client, now)?;
         }
 
         let edit = ConsistentEdit {
@@ -201,6 +263,30 @@ mod tests {
             ..Start::default()
         };
         assert_eq!(start.follow(&earlier), Duration::from_secs(5));
+    }
+
+    #[test]
+    fn the_same_host_notices_that_the_leaders_clock_was_ahead() {
+        const WITH_UPTIME: &str = r#"{"attempt_ms":108,"host_ms":100,"is_frozen":false,"log_ms":108,"session":"s","uptime":{"boot_id":"b","ms":5},"version":1}"#;
+        let earlier = Start::decode("k", WITH_UPTIME.as_bytes()).unwrap().unwrap();
+        for (case, boot_id, uptime_ms, host_ms, expected) in [
+            ("the same host", "b", 29, 124, 24),
+            ("another host", "c", 29, 124, 16),
+            ("a wall clock that was set forward", "b", 21, 999, 16),
+            ("a clone that has run for longer", "b", 999, 116, 16),
+        ] {
+            let uptime = Uptime {
+                boot_id: boot_id.to_owned(),
+                ms: uptime_ms,
+            };
+            let mut start = Start {
+                log_ms: 124,
+                host_ms,
+                uptime: Some(uptime),
+                ..Start::default()
+            };
+            assert_eq!(start.follow(&earlier).as_millis(), expected, "{case}");
+        }
     }
 
     #[test]
