@@ -39,6 +39,7 @@ use axum::http::request::Parts;
 use axum::middleware::map_response;
 use thane::Error;
 use thane::access::{Kind, Level, Principal};
+use thane_http::admission::Class;
 use thane_http::{Declaration, DeclaredRoute};
 use thane_wire::rpc::Command;
 use tokio::sync::Semaphore;
@@ -73,14 +74,22 @@ const PERMISSIONS: &[DeclaredRoute] = &[
     ),
 ];
 
-/// The routes of public commands, followed by [`PERMISSIONS`].
+/// The routes of public commands and those with a class, followed by [`PERMISSIONS`].
 pub(crate) static DECLARATIONS: LazyLock<Vec<DeclaredRoute>> = LazyLock::new(|| {
     let mut declarations = Vec::new();
     for route in declared().groups.iter().flat_map(|group| &group.routes) {
-        if Command::from_name(&route.commands).is_public() {
-            let path = &*format!("{PREFIX}{}", route.path).leak();
-            declarations.push((route.method, path, Declaration::Public));
-        }
+        let declaration = if Command::from_name(&route.commands).is_public() {
+            Declaration::Public
+        } else if route.class == Class::Other {
+            continue;
+        } else {
+            Declaration::Writes(route.class)
+        };
+        let pattern = match route.path.split_once('{') {
+            Some((fixed, _)) => format!("{PREFIX}{fixed}*"),
+            None => format!("{PREFIX}{}", route.path),
+        };
+        declarations.push((route.method, &*pattern.leak(), declaration));
     }
     declarations.extend(PERMISSIONS);
     declarations
@@ -106,7 +115,9 @@ impl FromRequestParts<Context> for Caller {
         let principal = parts.extensions.get::<Principal>().cloned();
         let principal = principal
             .ok_or_else(|| Error::internal("This route is not behind the server's guard."))?;
-        Ok(Self::new(&context.backend, principal))
+        let mut caller = Self::new(&context.backend, principal);
+        caller.set_ticket(parts.extensions.remove());
+        Ok(caller)
     }
 }
 

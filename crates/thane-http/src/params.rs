@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thane::access::Principal;
+use thane::topics::Ticket;
 
 use super::{Api, ApiError};
 
@@ -187,6 +188,18 @@ fn normalize(value: Value, maps: &[&str]) -> Value {
             .map(field)
             .collect(),
         scalar => scalar,
+    }
+}
+
+/// A request's place among the writes to the voters, if its route has declared such a write.
+#[derive(Debug, Clone)]
+pub(crate) struct Place(pub(crate) Option<Ticket>);
+
+impl<S: Sync> FromRequestParts<S> for Place {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+        Ok(Self(parts.extensions.remove()))
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::Value;
 use thane::services::Service;
 use thane_services::Registry;
 
+use crate::admission::Admission;
 use crate::{Api, BoxFuture, Control, KeysFrom, Settings, Site};
 
 /// A host application that does nothing.
@@ -107,6 +108,11 @@ impl Agent {
     pub(crate) fn serving(api: Api, routes: Router) -> Self {
         let site = api.guard(routes);
         Self { api, site }
+    }
+
+    pub(crate) fn admitted_by(self, admission: Admission) -> Self {
+        let site = self.site.admitted_by(admission);
+        Self { site, ..self }
     }
 
     pub(crate) async fn register(&self, service: Service) {

@@ -39,11 +39,13 @@ mod lease;
 mod lock;
 mod permissions;
 mod queue;
+mod renewal;
 mod replica;
 mod restore;
 mod scopes;
 mod unchanged;
 mod view;
+mod writes;
 
 use std::time::Duration;
 
@@ -64,6 +66,8 @@ pub use self::follower::Lane;
 pub use self::kv::ConsistentKv;
 pub use self::lock::{Lock, LockOptions, lock_key};
 pub use self::queue::{LockStatus, Waiter, has_waiters, is_queue_entry, locks, waiters};
+#[doc(hidden)]
+pub use self::renewal::SessionState;
 #[doc(hidden)]
 pub use self::replica::Replica;
 #[doc(hidden)]

@@ -65,6 +65,8 @@ struct Store {
     view: View,
     /// The progress of persisting writes.
     persisted: watch::Receiver<OnDisk>,
+    /// Held by [`Kv::write_and_report`] from its read until its write is in memory.
+    reporting: tokio::sync::Mutex<()>,
 }
 
 /// Takes the views of the node's own store, the shared store and the system store.
@@ -77,6 +79,7 @@ pub(crate) fn register(registry: &mut Registry, [own, shared, system]: [View; 3]
     .map(|(layer, view)| Store {
         persisted: registry.replica(layer, view.clone(), View::close),
         view,
+        reporting: tokio::sync::Mutex::default(),
     });
     registry.state(Stores(stores));
 }
@@ -395,19 +398,48 @@ impl Kv {
             // The store stays writable even if loading takes too long.
             _ = self.loaded().await;
         }
-        let (number, sums) = if edits.iter().any(|edit| self.deletes_huge_counter(edit)) {
+        let (number, sums) = self.apply(edits).await?;
+        self.persisted(number).await?;
+        Ok(sums)
+    }
+
+    /// Applies an edit, and returns whether its key existed just before. Of several concurrent calls
+    /// that delete a key, only one returns true. The store must have loaded.
+    #[doc(hidden)]
+    pub async fn write_and_report(&self, edit: Edit) -> Result<bool, WriteError> {
+        let reporting = self.store().reporting.lock().await;
+        let (existed, number) = loop {
+            let exists = self.get(&edit.key).is_some();
+            // A key that appears meanwhile must not be deleted without any caller learning of it.
+            let expects = edit.expects.or((!exists).then_some(0));
+            let conditional = Edit {
+                expects,
+                ..edit.clone()
+            };
+            match self.apply(vec![conditional]).await {
+                Err(WriteError::Differs { .. }) if edit.expects.is_none() => {}
+                result => break (exists, result?.0),
+            }
+        };
+        drop(reporting);
+
+        self.persisted(number).await?;
+        Ok(existed)
+    }
+
+    /// Like [`Kv::write_to_memory`], but deletes a huge counter in steps.
+    async fn apply(&self, edits: Vec<Edit>) -> Result<(u64, Vec<i64>), WriteError> {
+        if edits.iter().any(|edit| self.deletes_huge_counter(edit)) {
             // Only the last step removes what the others have added, so it must outlive the caller.
             let steps = self
                 .node
                 .inner
                 .runtime
                 .spawn(self.clone().write_in_steps(edits));
-            steps.await.map_err(|_stopped| CommandError::Stopped)??
+            steps.await.map_err(|_stopped| CommandError::Stopped)?
         } else {
-            self.write_to_memory(edits).await?
-        };
-        self.persisted(number).await?;
-        Ok(sums)
+            self.write_to_memory(edits).await
+        }
     }
 
     fn deletes_huge_counter(&self, edit: &Edit) -> bool {

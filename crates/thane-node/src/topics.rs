@@ -38,8 +38,6 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use self::orderer::held::HeldWrite;
 use bytes::Bytes;
 #[doc(hidden)]
 #[deprecated(note = "renamed to Delivery")]
@@ -74,7 +72,7 @@ use tokio::time::sleep;
 use self::notifications::{Notifications, Notifier};
 use self::orderer::Orderer;
 #[doc(hidden)]
-pub use self::orderer::{batching, proposer};
+pub use self::orderer::{batching, line::IfOvertaken, proposer, queue::Ticket};
 use crate::driver::{Registry, Response};
 use crate::kv::{WriteError, wait_for_disk};
 use crate::loading::{self, LOADING_WAIT_MAX};
@@ -382,6 +380,7 @@ impl Node {
         Topic {
             node: self.clone(),
             name: name.into(),
+            ticket: None,
         }
     }
 
@@ -473,6 +472,8 @@ fn unexpected(answer: &impl std::fmt::Debug) -> CommandError {
 pub struct Topic {
     node: Node,
     name: Arc<str>,
+    /// See [`Topic::with_ticket`].
+    ticket: Option<Ticket>,
 }
 
 impl Topic {
@@ -536,6 +537,10 @@ impl Topic {
             && let Some(outcome) = self.order(key.clone(), payloads.clone()).await
         {
             return self.commit_unless_ordered(outcome?).await;
+        }
+        if let Some(ticket) = &self.ticket {
+            // A topic without a total order can be busy for long, and must not delay the voters.
+            ticket.give_up();
         }
         let payloads = Arc::new(payloads);
         if let Some((published, commit)) = self.send_combined(Arc::clone(&payloads)).await? {

@@ -13,6 +13,7 @@ mod first_use;
 mod followers;
 mod membership;
 mod proposals;
+mod renewals;
 mod requests;
 mod restores;
 mod reverted;

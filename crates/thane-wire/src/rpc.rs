@@ -97,6 +97,8 @@ pub use response::{
     KeyReply, Member, MemberList, MemberStatus, Response, ResponseBody, ResponseHeader, Stats,
 };
 pub use services::*;
+#[doc(hidden)]
+pub use thane::Declares;
 pub use thane::{Forwarding, RpcCommand, Service, ThaneRequest, TimeoutClass};
 pub use topics::*;
 pub use typed_errors::{LoginOffer, encode_typed_error, encode_typed_handshake, mark_stale};

@@ -60,7 +60,7 @@ pub(super) fn chosen(parsed: &Parsed) -> Result<Option<KeySpace>, Failure> {
 }
 
 /// When another cell receives an unknown command, it rejects it without a specific error code.
-pub(super) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
+pub(crate) fn is_unsupported(parsed: &Parsed, error: &RpcError) -> bool {
     let is_invalid = matches!(error, RpcError::Agent(error) if error.kind() == ErrorKind::Invalid);
     error.code() == Some(ErrorCode::UnsupportedCommand) || is_invalid && cell(parsed).is_some()
 }

@@ -35,7 +35,8 @@ pub(super) enum Request {
         session: String,
         wait: Duration,
     },
-    /// Checks that the session still holds the lock.
+    /// Checks in the agent's replica that the session still holds the lock. Unless that replica is
+    /// behind, this notices a loss sooner than the next renewal.
     Verify(String),
     End(String),
 }
@@ -52,6 +53,11 @@ pub(super) enum Reply {
     Done,
     Session(String),
     Lock(LockTaken),
+    /// The session was renewed. At this revision, it held the lock with this fencing token, if at all.
+    Renewed {
+        revision: u64,
+        fence: Option<u64>,
+    },
     NotHeld,
 }
 
@@ -254,6 +260,16 @@ impl Claim {
                 self.has_begun = true;
                 self.doubtful_since = None;
             }
+            (Reply::Renewed { revision, fence }, Some(session)) => {
+                session.renewed = sent;
+                session.renew_at = renew_at;
+                // A renewal from before the acquisition proves nothing.
+                let is_lost = |own| revision >= own && fence != Some(own);
+                if session.fence.is_some_and(is_lost) {
+                    self.lock_lost(now);
+                }
+            }
+            // An agent of an earlier release does not report the locks.
             (Reply::Done, Some(session)) if matches!(request, Request::Renew(_)) => {
                 session.renewed = sent;
                 session.renew_at = renew_at;
@@ -272,8 +288,7 @@ impl Claim {
                     .renew_at
                     .and(Some(session.renewed + self.lease / RENEWALS));
             }
-            (Reply::NotHeld, _) if self.is_holding => self.is_revoked = true,
-            (Reply::NotHeld, Some(session)) => (session.fence, self.step_at) = (None, Some(now)),
+            (Reply::NotHeld, _) => self.lock_lost(now),
             _ => self.step_at = Some(now + VERIFY),
         }
     }
@@ -292,6 +307,16 @@ impl Claim {
                 .max(part)
         } else {
             part
+        }
+    }
+
+    /// Handles the deletion of the lock. A claim whose job has not started waits for it again.
+    fn lock_lost(&mut self, now: Instant) {
+        if self.is_holding {
+            self.is_revoked = true;
+        } else if let Some(session) = &mut self.session {
+            session.fence = None;
+            self.step_at = Some(now);
         }
     }
 

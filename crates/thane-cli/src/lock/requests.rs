@@ -1,6 +1,7 @@
 //! Sends the requests of a [`Claim`](super::Claim) to the agent, each on its own thread. The agent
 //! may restart at any time.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -10,11 +11,12 @@ use thane::sync::lock;
 use thane_api::client::{Client, ConnectError, RpcError};
 use thane_api::documents::locks::WAIT_MAX;
 use thane_term::goflags::Parsed;
-use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, SessionChange, TakeLock};
+use thane_wire::rpc::{ChangeSession, ReadConsistentKeys, RenewSession, SessionChange, TakeLock};
 
 use super::claim::{Reply, Request, Response};
 use super::{Event, lease_time};
 use crate::connection::{RPC_ADDR, try_connect, unconnected};
+use crate::kv::space::is_unsupported;
 
 pub(super) struct Requests {
     shared: Arc<Shared>,
@@ -27,6 +29,8 @@ struct Shared {
     /// Describes this process. The description is stored with the lock.
     holder: String,
     idle: Mutex<Vec<Client>>,
+    /// Whether the agent runs a release whose renewals do not report the session's locks.
+    is_agent_old: AtomicBool,
     events: Sender<Event>,
 }
 
@@ -37,6 +41,7 @@ impl Requests {
             name: name.to_owned(),
             holder,
             idle: Mutex::default(),
+            is_agent_old: AtomicBool::new(false),
             events,
         };
         Self {
@@ -52,7 +57,12 @@ impl Requests {
         let unsent = request.clone();
         let sent = lease_time();
         let started = thread::Builder::new().spawn(move || {
-            let open = lock(&shared.idle).pop().filter(Client::is_open);
+            let idle = lock(&shared.idle).pop();
+            if idle.as_ref().is_some_and(|client| !client.is_open()) {
+                // The agent has restarted, perhaps with a newer release.
+                shared.is_agent_old.store(false, Ordering::Relaxed);
+            }
+            let open = idle.filter(Client::is_open);
             let address = &shared.parsed[RPC_ADDR];
             let result = match open.map_or_else(|| try_connect(&shared.parsed), Ok) {
                 Ok(client) => shared.execute(client, &request),
@@ -60,8 +70,7 @@ impl Requests {
                 Err(error) if is_first => {
                     return shared.report(Event::Unreachable(unconnected(address, &error)));
                 }
-                Err(ConnectError::Refused(error)) => Err(RpcError::Agent(error)),
-                Err(_) => Err(RpcError::Io("cannot connect to the agent".to_owned())),
+                Err(error) => Err(connection_error(error)),
             };
             shared.report(Event::Response(Response {
                 request,
@@ -100,9 +109,7 @@ impl Shared {
                     })
                     .map(Reply::Session)
             }
-            Request::Renew(id) => client
-                .call(&ChangeSession::new(SessionChange::Renew, id))
-                .map(|_id| Reply::Done),
+            Request::Renew(id) => self.renew(&mut client, id),
             Request::End(id) => client
                 .call(&ChangeSession::new(SessionChange::End, id))
                 .map(|_id| Reply::Done),
@@ -128,6 +135,25 @@ impl Shared {
         result
     }
 
+    fn renew(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
+        if !self.is_agent_old.load(Ordering::Relaxed) {
+            match client.call(&RenewSession::new(session)) {
+                Err(error) if is_unsupported(&self.parsed, &error) => {}
+                renewed => {
+                    return renewed.map(|renewed| Reply::Renewed {
+                        revision: renewed.revision,
+                        fence: renewed.locks.get(&*lock_key(&self.name)).copied(),
+                    });
+                }
+            }
+            self.is_agent_old.store(true, Ordering::Relaxed);
+            // An agent closes the connection after a command that it does not know.
+            *client = try_connect(&self.parsed).map_err(connection_error)?;
+        }
+        let renewed = client.call(&ChangeSession::new(SessionChange::Renew, session));
+        renewed.map(|_id| Reply::Done)
+    }
+
     /// Checks the agent's replica, which costs the voters nothing. The replica may be behind, so a
     /// loss is confirmed with the voters.
     fn verify(&self, client: &mut Client, session: &str) -> Result<Reply, RpcError> {
@@ -144,5 +170,12 @@ impl Shared {
             }
         }
         Ok(Reply::NotHeld)
+    }
+}
+
+fn connection_error(error: ConnectError) -> RpcError {
+    match error {
+        ConnectError::Refused(error) => RpcError::Agent(error),
+        _ => RpcError::Io("cannot connect to the agent".to_owned()),
     }
 }

@@ -7,6 +7,7 @@ use axum::response::IntoResponse as _;
 use futures_util::{StreamExt as _, stream};
 use thane::Error;
 use thane_api::documents::backup::RestoreDocument;
+use thane_http::admission::Class;
 use thane_http::openapi::schema::{any, boolean, integer, string};
 use thane_wire::rpc::{RestoreBackup, RestoreReport};
 
@@ -38,6 +39,7 @@ pub(super) fn routes(api: &mut Routes) {
         // Client generators know only this type for binary responses.
         .returns_as(BYTES, any());
     api.put("/backup", "Restore a backup", restore)
+        .class(Class::Restore)
         .rpc("backup-upload backup-restore")
         .details("The response omits the counts for sections that were not restored.")
         .query(

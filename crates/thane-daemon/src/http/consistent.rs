@@ -7,6 +7,7 @@ use thane::Error;
 use thane_api::documents::consistent::{ConsistentEditDocument, ConsistentKeyDocument, WrittenKey};
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{KeyDocument, StoreStatus};
+use thane_http::admission::Class;
 use thane_http::openapi::schema::{
     Schema, any, base64, boolean, integer, list, named, object, string,
 };
@@ -49,6 +50,7 @@ pub(super) fn routes(api: &mut Routes) {
         "Apply up to 64 edits as one transaction",
         transact,
     )
+    .class(Class::Voters)
     .rpc("consistent-write")
     .takes(list(named("ConsistentEdit")))
     .required_body()
@@ -60,6 +62,7 @@ pub(super) fn routes(api: &mut Routes) {
         "Write or delete keys together with their Consul flags",
         replace,
     )
+    .class(Class::Voters)
     .rpc("replace-keys")
     .details("Either all keys change, or none does. The request also works on the store.")
     .takes(input::<ReplaceDocument>())
@@ -80,6 +83,7 @@ pub(super) fn routes(api: &mut Routes) {
         .with(can_watch)
         .errors("not-found");
     api.put(key, "Write a key", write)
+        .class(Class::Voters)
         .rpc("consistent-write")
         .details(
             "A JSON body is a `KeyInput`. To store JSON itself, use `Content-Type: text/plain`.",
@@ -90,6 +94,7 @@ pub(super) fn routes(api: &mut Routes) {
         .returns(named("WrittenKey"))
         .errors("conflict too-large in-doubt");
     api.delete(key, "Delete a key", remove)
+        .class(Class::Voters)
         .rpc("consistent-write")
         .details("Deleting a key that does not exist succeeds, even with `cas`. The header `X-Thane-Deleted` is then `false`.")
         .query(

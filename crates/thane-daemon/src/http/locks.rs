@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
 use axum::response::sse::Event;
 use serde_json::json;
 use thane::consistent::limits::LEASE_MS_MAX;
@@ -14,6 +16,7 @@ use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{
     AcquiredLock, LEASE_DEFAULT, LEASE_MIN, LockDocument, OpenedSession, SessionDocument, WAIT_MAX,
 };
+use thane_http::admission::Class;
 use thane_http::openapi::Document;
 use thane_http::openapi::schema::{boolean, duration, list, named, object, string};
 use thane_wire::rpc::{LockTaken, TakeLock};
@@ -34,6 +37,10 @@ use crate::operations::locks::{
     EndSession, HoldLock, OpenSession, ReadLocks, ReadSessions, ReleaseLock, RenewHolder, lock_held,
 };
 
+/// The header of a renewal whose locks were checked against the leader's state. Without it, a client
+/// has to read its lock separately.
+const LOCKS_CHECKED: &str = "x-thane-locks-checked";
+
 pub(super) fn routes(api: &mut Routes) {
     api.group(
         "thane-locks",
@@ -46,6 +53,7 @@ pub(super) fn routes(api: &mut Routes) {
         .with(reads)
         .returns(list(named("LockSession")));
     api.post("/sessions", "Open a session", open_session)
+        .class(Class::Session)
         .rpc("change-session")
         .query("name", string(), "A label for operators.")
         .query(
@@ -60,7 +68,11 @@ pub(super) fn routes(api: &mut Routes) {
         .returns(named("LockSession"))
         .errors("not-found");
     api.put(session, "Renew a session's lease", renew_session)
-        .rpc("change-session")
+        .rpc("change-session renew-session")
+        .details(
+            "The leader checks the locks, however far this agent's replica is behind. The header \
+             `X-Thane-Locks-Checked` distinguishes this from earlier releases.",
+        )
         .query(
             "lock",
             list(string()),
@@ -74,6 +86,7 @@ pub(super) fn routes(api: &mut Routes) {
         "End a session, and delete the keys that it holds",
         end_session,
     )
+    .class(Class::Session)
     .rpc("change-session")
     .no_content()
     .errors("not-found in-doubt");
@@ -93,6 +106,7 @@ pub(super) fn routes(api: &mut Routes) {
         .with(can_watch)
         .errors("not-found");
     api.put(lock, "Acquire a lock", acquire)
+        .class(Class::Session)
         .rpc("take-lock")
         .details(
             "The body is stored with the lock, to describe the holder. The holder may repeat the \
@@ -130,6 +144,7 @@ pub(super) fn routes(api: &mut Routes) {
         )
         .errors("not-found conflict in-doubt");
     api.delete(lock, "Release a lock", release)
+        .class(Class::Session)
         .required_query("session", string(), "The session that holds the lock.")
         .no_content()
         .errors("conflict in-doubt");
@@ -213,7 +228,7 @@ async fn renew_session(mut caller: Caller, Path(id): Path<String>, request: Requ
             locks: request.all("lock"),
         })
         .await?;
-    done()
+    Ok((StatusCode::NO_CONTENT, [(LOCKS_CHECKED, "true")]).into_response())
 }
 
 async fn end_session(mut caller: Caller, Path(id): Path<String>) -> Reply {
@@ -306,6 +321,8 @@ async fn acquire(
 
 /// Responds only once the lock is acquired, so that the status 200 means that the client holds it.
 async fn hold(context: &Context, mut caller: Caller, name: &str, request: &Request) -> Reply {
+    // The lock gets a new session, so no later write can depend on this request.
+    caller.give_up_place();
     let lease = lease(request)?;
     let wait = request.duration("wait")?.unwrap_or_default();
     let options = LockOptions::default()
@@ -337,18 +354,17 @@ async fn release(
     request: Request,
 ) -> Reply {
     let session = session_id(holder(&request)?)?;
+    // The client no longer relies on the lock, even if it has lost it or gives up on this request.
+    let was_acquired = context.backend.acquired.remove(session, &name);
     let released = caller
         .call(ReleaseLock {
             name: &name,
             session,
         })
         .await;
-    // A client that releases a lock that it has lost no longer relies on it either.
-    if !released
-        .as_ref()
-        .is_err_and(|error| error.kind() == ErrorKind::Denied)
-    {
-        context.backend.acquired.remove(session, &name);
+    let is_denied = |error: &Error| error.kind() == ErrorKind::Denied;
+    if was_acquired && released.as_ref().is_err_and(is_denied) {
+        context.backend.acquired.add(session, &name);
     }
     released?;
     done()

@@ -9,6 +9,7 @@ use axum::extract::{Request, State};
 use axum::handler::Handler;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, delete, get, post, put};
+use thane_http::admission::Class;
 use thane_http::openapi::schema::{Schema, any, named};
 use thane_http::openapi::{Document, Operation};
 
@@ -45,6 +46,7 @@ pub(super) struct Route {
     pub(super) summary: &'static str,
     /// The names of the RPC commands that do the same, separated by spaces.
     pub(super) commands: String,
+    pub(super) class: Class,
     pub(super) accepted: Accepted,
     handler: MethodRouter<Context>,
     start: for<'a> fn(&'a mut Document, &str, &str) -> &'a mut Operation,
@@ -78,6 +80,7 @@ macro_rules! methods {
                 path: path.to_owned(),
                 summary,
                 commands: String::new(),
+                class: Class::Other,
                 accepted: Accepted::default(),
                 handler: $method(handler),
                 start: Document::$method,
@@ -239,6 +242,12 @@ impl Route {
     /// Names the RPC commands that do the same. A test requires a route for every command.
     pub(super) fn rpc(&mut self, commands: &str) -> &mut Self {
         commands.clone_into(&mut self.commands);
+        self
+    }
+
+    /// Declares how the route's writes are admitted.
+    pub(super) const fn class(&mut self, class: Class) -> &mut Self {
+        self.class = class;
         self
     }
 

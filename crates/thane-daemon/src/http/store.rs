@@ -7,10 +7,10 @@ use axum::extract::{Path, State};
 use axum::response::sse::Event;
 use futures_util::stream::unfold;
 use serde_json::{Map, Value};
-use thane::access::{Kind, Level};
 use thane::{Error, milliseconds};
 use thane_api::documents::replace::ReplaceDocument;
 use thane_api::documents::store::{EditDocument, KeyDocument, StoreStatus, shown};
+use thane_http::admission::Class;
 use thane_http::openapi::schema::{
     Schema, any, base64, boolean, duration, integer, list, map, named, object, string, timestamp,
 };
@@ -30,6 +30,7 @@ use super::stream::Source;
 use super::watch::{self, Markers};
 use crate::events::kv::Store;
 use crate::operations::Caller;
+use crate::operations::store::Remove;
 
 /// How long a stream waits for a change before it polls again.
 const WAIT: Duration = Duration::from_secs(30);
@@ -67,6 +68,7 @@ fn store_routes(api: &mut Routes, store: Store) {
         .returns(list(named("Key")))
         .with(can_watch);
     api.post(&all, "Apply several edits atomically", edit_all)
+        .class(Class::Store)
         .rpc(&writes)
         .takes(list(named("KeyEdit")))
         .required_body()
@@ -94,6 +96,7 @@ fn store_routes(api: &mut Routes, store: Store) {
         "Write a value, set a field of a map, or add an element to a set",
         write,
     )
+    .class(Class::Store)
     .rpc(&writes)
     .details(
         "A JSON body is a `KeyInput`, or a `PayloadInput` with `field`. To store JSON \
@@ -106,6 +109,7 @@ fn store_routes(api: &mut Routes, store: Store) {
     .no_content()
     .with(write_errors);
     api.post(&key, "Add to a counter", count)
+        .class(Class::Store)
         .rpc(&writes)
         .query(
             "by",
@@ -119,6 +123,7 @@ fn store_routes(api: &mut Routes, store: Store) {
         "Delete a key, a field of a map, or an element of a set",
         remove,
     )
+    .class(Class::Store)
     .rpc(&writes)
     .with(target)
     .no_content()
@@ -369,22 +374,8 @@ async fn remove(
             EditAction::Remove,
         ],
     )?;
-    let read = ReadKeys {
-        prefix: edit.key.clone(),
-        is_whole: true,
-        ..ReadKeys::default()
-    };
-    // The write reports any error.
-    let may_read = caller.principal()?.may(Kind::Key, &edit.key, Level::Read);
-    let existed = may_read
-        && caller
-            .call_on(context.store, read)
-            .await
-            .is_ok_and(|found| !found.is_empty());
-    caller
-        .call_on(context.store, WriteKeys { edits: vec![edit] })
-        .await?;
-    Ok(deleted(existed))
+    let is_deleted = caller.call_on(context.store, Remove(edit)).await?;
+    Ok(deleted(is_deleted))
 }
 
 /// Applies several edits atomically.

@@ -14,10 +14,11 @@ use axum::http::request::Parts;
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use thane::access::{Level, Principal};
+use thane::topics::Ticket;
 use thane::topics::batches::{Batch, Batches};
 use thane::{CommandError, Error, ErrorKind};
 use thane_http::Upgraded;
-use thane_http::admission::{Intake, Lane};
+use thane_http::admission::{Class, Intake};
 use thane_http::openapi::schema::string;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
@@ -194,12 +195,12 @@ impl Stream {
         let mut published = 0;
         let client = self.principal.describe();
         loop {
-            let lane = Lane::Topic(self.topic.clone());
-            let mut intake = self
-                .context
-                .backend
-                .admission()
-                .begin(lane, client.clone(), None);
+            let mut intake = self.context.backend.admission().begin(
+                Class::Topic,
+                &self.topic,
+                client.clone(),
+                None,
+            );
             intake.wait_up_to(BUSY_MAX);
             let (size, batch) = loop {
                 let size = input.len();
@@ -216,7 +217,7 @@ impl Stream {
 
             let _publishing = self.publishing.lock().await;
             let _in_flight = self.context.backend.drain().admit()?;
-            self.publish(&mut caller, &batch).await?;
+            self.publish(&mut caller, &batch, intake.ticket()).await?;
             drop(intake);
             let count = batch.len() as u64;
             published += count;
@@ -265,7 +266,12 @@ impl Stream {
         Ok(())
     }
 
-    async fn publish(&self, caller: &mut Caller, payloads: &[Bytes]) -> Result<(), Error> {
+    async fn publish(
+        &self,
+        caller: &mut Caller,
+        payloads: &[Bytes],
+        ticket: Option<&Ticket>,
+    ) -> Result<(), Error> {
         let start = Instant::now();
         loop {
             let publish = PublishBatch {
@@ -273,11 +279,14 @@ impl Stream {
                 key: self.key.clone(),
                 payloads,
             };
+            caller.set_ticket(ticket.cloned());
             match caller.call(publish).await {
                 Err(error)
                     if error.kind() == ErrorKind::Overloaded && start.elapsed() < BUSY_MAX =>
                 {
                     sleep(BUSY_PAUSE).await;
+                    // At the end of the line, it would wait for writes that need its space.
+                    ticket.inspect(|ticket| ticket.revive());
                 }
                 result => return result,
             }

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thane::{Error, ErrorCode};
 use thane_api::documents::topics::{MessageDocument, PublishedDocument, TopicEntry};
+use thane_http::admission::Class;
 use thane_http::openapi::schema::{
     boolean, duration, integer, list, map, named, object, one_of, string,
 };
@@ -112,6 +113,7 @@ pub(super) fn routes(api: &mut Routes) {
         "Publish one or more messages",
         publish,
     )
+    .class(Class::Topic)
     .rpc("publish")
     .details("If the request has topic settings, the topic is created first.")
     .query(

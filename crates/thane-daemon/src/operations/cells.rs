@@ -211,7 +211,10 @@ impl Operation for InCells<ForwardedRequest> {
 
 impl Backend {
     /// Receives the [`ForwardedRequest`]s of other cells, until the result is dropped.
-    pub(crate) fn serve_cells<F>(self: &Arc<Self>, execute: fn(Caller, Bytes) -> F) -> Serving
+    pub(crate) fn serve_cells<F>(
+        self: &Arc<Self>,
+        execute: impl Fn(Caller, Bytes) -> F + Send + Sync + 'static,
+    ) -> Serving
     where
         F: Future<Output = Result<Bytes, Error>> + Send + 'static,
     {

@@ -11,6 +11,7 @@ use thane::consistent::limits::STEPS_MAX;
 use thane::consistent::{Check, ConsistentError, Pair, SessionId, Step, Why, lock_key};
 use thane::{Error, ErrorKind, Node};
 use thane_api::key_space::check_size;
+use thane_http::admission::Class;
 use thane_wire::rpc::{
     ConsistentEdit, ConsistentKey, DELETE_TREE, ReadConsistentKeys, WriteConsistentKeys,
 };
@@ -107,6 +108,7 @@ impl Operation for ListConsistentKeys<'_> {
 impl Operation for WriteConsistentKeys {
     type Output = Vec<ConsistentKey>;
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Voters;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         self.edits
@@ -121,7 +123,7 @@ impl Operation for WriteConsistentKeys {
 
     async fn run(self, cx: Context<'_>) -> Result<Self::Output, Error> {
         let steps = checked_steps(self.edits, &cx).await?;
-        let written = cx.node().consistent_kv().await?.transact(steps).await;
+        let written = cx.consistent_kv().await?.transact(steps).await;
         Ok(written.map_err(failed_edit)?.iter().map(key).collect())
     }
 }
@@ -144,6 +146,7 @@ pub(crate) struct DeleteConsistentKey {
 impl Operation for DeleteConsistentKey {
     type Output = bool;
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Voters;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Key, &*self.key)]
@@ -152,7 +155,7 @@ impl Operation for DeleteConsistentKey {
     async fn run(self, cx: Context<'_>) -> Result<bool, Error> {
         let Self { key, expects } = self;
         let steps = vec![Step::Get(Arc::clone(&key)), Step::Delete { key, expects }];
-        match cx.node().consistent_kv().await?.transact(steps).await {
+        match cx.consistent_kv().await?.transact(steps).await {
             Ok(_) => Ok(true),
             Err(error) if error.refusal() == Some(Why::Missing) => Ok(false),
             Err(error) => Err(doubtful_if_stopped(error)),
@@ -174,7 +177,7 @@ impl Pipelined for WriteConsistentKeys {
 
     async fn start(self, cx: Context<'_>) -> Result<Started<Self::Output>, Error> {
         let steps = checked_steps(self.edits, &cx).await?;
-        let kv = cx.node().consistent_kv().await?;
+        let kv = cx.consistent_kv().await?;
         let keys =
             |pairs: Result<Vec<Pair>, _>| Ok(pairs.map_err(failed_edit)?.iter().map(key).collect());
         Ok(match kv.enqueue(&steps) {
@@ -206,8 +209,8 @@ async fn checked_steps(edits: Vec<ConsistentEdit>, cx: &Context<'_>) -> Result<V
     Ok(steps)
 }
 
-pub(super) async fn transact(node: &Node, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
-    node.consistent_kv()
+pub(super) async fn transact(cx: &Context<'_>, steps: Vec<Step>) -> Result<Vec<Pair>, Error> {
+    cx.consistent_kv()
         .await?
         .transact(steps)
         .await

@@ -12,6 +12,7 @@ use thane::consistent::{Pair, Step};
 use thane::kv::{Entry, Kv, KvEvent, Value, Watch};
 use thane::{CommandError, Error, Freshness};
 use thane_api::key_space::check_size;
+use thane_http::admission::Class;
 use thane_http::{FLAGS_PREFIX, stored_flags};
 use thane_wire::rpc::{
     ExportKeys, ExportPage, ExportedKey, ImportConsistentKeys, ImportedKey, ReadKeySpaces,
@@ -275,6 +276,7 @@ impl Caller {
 impl Operation for ImportConsistentKeys {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Voters;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         self.keys
@@ -297,7 +299,7 @@ impl Operation for ImportConsistentKeys {
                 })
             })
             .collect::<Result<_, Error>>()?;
-        consistent::transact(cx.node(), steps).await.map(drop)
+        consistent::transact(&cx, steps).await.map(drop)
     }
 }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::access::{Kind, Level, Need, Origin, Principal};
+use thane::consistent::ConsistentKv;
+use thane::topics::{Ticket, Topic};
 use thane::{CommandError, Error, ErrorCode, Freshness, Node};
+use thane_http::admission::Class;
 use thane_wire::rpc::{LoginOffer, error_text};
 
 use super::watches::Watches;
@@ -27,6 +30,10 @@ pub(crate) trait Operation: Send + Sized {
 
     /// Whether the operation diagnoses or reloads this agent, so that the host token may use it.
     const IS_FOR_HOST: bool = false;
+
+    /// How the RPC server admits the operation. An operation that writes to the voters must declare
+    /// that, or its write has no [place](Context::consistent_kv) until it is submitted.
+    const CLASS: Class = Class::Other;
 
     /// The only permission that the operation needs, if that does not depend on the request.
     /// Otherwise, implement [`Operation::needs`]. [`Kind::Agent`] is checked for this member's
@@ -116,6 +123,8 @@ pub(crate) struct Caller {
     /// The view of the last operation that passed the checks.
     last_view: View,
     challenge: Option<Box<[u8; 32]>>,
+    /// The place of the current request among the writes to the voters.
+    ticket: Option<Ticket>,
 }
 
 #[derive(Debug)]
@@ -134,6 +143,7 @@ impl Caller {
             watches: Watches::default(),
             last_view: View::Cluster,
             challenge: None,
+            ticket: None,
         }
     }
 
@@ -146,6 +156,24 @@ impl Caller {
             watches: Watches::default(),
             last_view: View::Cluster,
             challenge: None,
+            ticket: None,
+        }
+    }
+
+    /// Sets the place in which the current request writes to the voters. Later writes wait until it
+    /// is used or replaced.
+    pub(crate) fn set_ticket(&mut self, ticket: Option<Ticket>) {
+        self.ticket = ticket;
+    }
+
+    pub(crate) const fn has_place(&self) -> bool {
+        self.ticket.is_some()
+    }
+
+    /// Lets later writes pass, because the current request does not write to the voters soon.
+    pub(crate) fn give_up_place(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            ticket.give_up();
         }
     }
 
@@ -177,6 +205,7 @@ impl Caller {
             backend: &self.backend,
             principal: &principal,
             watches: &mut self.watches,
+            ticket: self.ticket.take_if(|_| O::CLASS != Class::Other),
         };
         match lasting_needs {
             None => operation.run(cx).await,
@@ -310,6 +339,7 @@ pub(crate) struct Context<'a> {
     /// The caller, whose rules filter the result.
     pub(super) principal: &'a Principal,
     pub(super) watches: &'a mut Watches,
+    ticket: Option<Ticket>,
 }
 
 impl<'a> Context<'a> {
@@ -319,6 +349,24 @@ impl<'a> Context<'a> {
 
     pub(super) fn node(&self) -> &'a Node {
         &self.backend.agent.node
+    }
+
+    /// Returns a handle whose first write takes the place that the request got when it arrived.
+    pub(super) async fn consistent_kv(&self) -> Result<ConsistentKv, Error> {
+        let kv = self.node().consistent_kv().await?;
+        Ok(kv.with_ticket(self.ticket.clone()))
+    }
+
+    /// Like [`Context::consistent_kv`], for a topic.
+    pub(super) fn topic(&self, name: &str) -> Topic {
+        self.node().topic(name).with_ticket(self.ticket.clone())
+    }
+
+    /// Like [`Caller::give_up_place`].
+    pub(super) fn give_up_place(&self) {
+        if let Some(ticket) = &self.ticket {
+            ticket.give_up();
+        }
     }
 }
 

@@ -8,14 +8,16 @@ use std::time::Duration;
 use thane::access::{Kind, Level, Need, Principal};
 use thane::consistent::limits::{LEASE_MS_MAX, NAME_BYTES_MAX};
 use thane::consistent::{
-    Check, ConsistentError, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session, SessionId,
-    Step, Why, is_queue_entry, lock_key, waiters,
+    Check, ConsistentError, ConsistentKv, ConsistentStore, Lock, LockOptions, OnEnd, Pair, Session,
+    SessionId, Step, Why, is_queue_entry, lock_key, waiters,
 };
 use thane::{Error, ErrorCode, ErrorKind};
 use thane_api::documents::locks::{LockDocument, WAIT_MAX};
 use thane_api::key_space::check_size;
+use thane_http::admission::Class;
 use thane_wire::rpc::{
-    ChangeSession, ListSessions, LockEntry, LockTaken, SessionChange, SessionEntry, TakeLock,
+    ChangeSession, ListSessions, LockEntry, LockTaken, RenewSession, RenewedSession, SessionChange,
+    SessionEntry, TakeLock,
 };
 
 pub(crate) use self::acquired::{AcquiredLocks, RenewHolder};
@@ -32,6 +34,7 @@ pub(crate) struct OpenSession {
 impl Operation for OpenSession {
     type Output = SessionId;
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Session;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Session, agent.node.name().to_owned())]
@@ -47,7 +50,7 @@ impl Operation for OpenSession {
             on_end: OnEnd::Delete,
             ..Session::default()
         };
-        cx.node().consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
+        cx.consistent_kv().await?.open_session(session).await.map_err(|error| match error.refusal() {
             Some(Why::Invalid) => Error::invalid(format!(
                 "invalid session: the name must be at most {NAME_BYTES_MAX} bytes with no control \
                  characters, and the lease at most {LEASE_MS_MAX} ms"
@@ -57,12 +60,20 @@ impl Operation for OpenSession {
     }
 }
 
-/// Restarts the lease of a session.
-#[derive(Debug)]
-pub(crate) struct RenewSession(pub(crate) SessionId);
+/// Checks that the caller may renew a session, and returns the keys. The permission depends on the
+/// session.
+async fn authorize_renewal(cx: &Context<'_>, session: SessionId) -> Result<ConsistentKv, Error> {
+    let kv = cx.node().consistent_kv().await?;
+    if cx.principal.is_checked() {
+        cx.principal
+            .require(Need::renew_session(&kv, session, cx.node().name()).await?)?;
+    }
+    Ok(kv)
+}
 
+/// Restarts the lease of a session, and lists its locks.
 impl Operation for RenewSession {
-    type Output = ();
+    type Output = RenewedSession;
     const VIEW: View = View::ConsistentKeys;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -70,13 +81,19 @@ impl Operation for RenewSession {
         Vec::new()
     }
 
-    async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let kv = cx.node().consistent_kv().await?;
-        if cx.principal.is_checked() {
-            cx.principal
-                .require(Need::renew_session(&kv, self.0, cx.node().name()).await?)?;
-        }
-        Ok(kv.renew_session(self.0).await?)
+    async fn run(self, cx: Context<'_>) -> Result<RenewedSession, Error> {
+        let session = session_id(&self.id)?;
+        let kv = authorize_renewal(&cx, session).await?;
+        let state = kv.renew_holder(session).await?;
+
+        let locks = state.holdings.locks.into_iter();
+        let visible = locks.filter(|(key, _)| cx.principal.sees(Kind::Key, key));
+        let mut renewed = RenewedSession::default();
+        renewed.revision = state.revision;
+        renewed.locks = visible
+            .map(|(key, fence)| (key.to_string(), fence))
+            .collect();
+        Ok(renewed)
     }
 }
 
@@ -87,6 +104,7 @@ pub(crate) struct EndSession(pub(crate) SessionId);
 impl Operation for EndSession {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Session;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         // The permissions depend on the session, so `run` checks them.
@@ -94,7 +112,7 @@ impl Operation for EndSession {
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let kv = cx.node().consistent_kv().await?;
+        let kv = cx.consistent_kv().await?;
         if cx.principal.is_checked() {
             cx.principal
                 .require_all(&Need::end_session(&kv, self.0, cx.node().name()).await?)?;
@@ -103,10 +121,11 @@ impl Operation for EndSession {
     }
 }
 
-/// A single RPC command covers all three of the operations above.
+/// A single RPC command opens, renews and ends sessions.
 impl Operation for ChangeSession {
     type Output = String;
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Session;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         if self.change == SessionChange::Open {
@@ -128,7 +147,13 @@ impl Operation for ChangeSession {
                 .run(cx)
                 .await
                 .map(|id| id.to_string()),
-            Some(SessionChange::Renew) => RenewSession(session_id(&id)?).run(cx).await.map(|()| id),
+            Some(SessionChange::Renew) => {
+                cx.give_up_place();
+                let session = session_id(&id)?;
+                let kv = authorize_renewal(&cx, session).await?;
+                kv.renew_session(session).await?;
+                Ok(id)
+            }
             Some(SessionChange::End) => EndSession(session_id(&id)?).run(cx).await.map(|()| id),
             None => Err(Error::invalid(format!(
                 "unknown session change {change:?}: expected open, renew or end"
@@ -227,6 +252,7 @@ fn sessions(store: &ConsistentStore, principal: &Principal) -> Vec<SessionEntry>
 impl Operation for TakeLock {
     type Output = LockTaken;
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Session;
     const WAITS: bool = true;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
@@ -243,7 +269,7 @@ impl Operation for TakeLock {
         let session = session_id(&session)?;
         let key = lock_key(&name);
         check_size(&key, &value)?;
-        let kv = cx.node().consistent_kv().await?;
+        let kv = cx.consistent_kv().await?;
         cx.principal
             .require_session(&kv, session, cx.node().name())
             .await??;
@@ -324,6 +350,7 @@ pub(crate) struct ReleaseLock<'a> {
 impl Operation for ReleaseLock<'_> {
     type Output = ();
     const VIEW: View = View::ConsistentKeys;
+    const CLASS: Class = Class::Session;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Key, lock_key(self.name).to_string())]
@@ -340,7 +367,7 @@ impl Operation for ReleaseLock<'_> {
             },
             Step::Delete { key, expects: None },
         ];
-        match transact(cx.node(), steps).await {
+        match transact(&cx, steps).await {
             Ok(_) => Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(Error::conflict(Why::NotHeld.to_string()))

@@ -9,6 +9,7 @@ use thane::services::external::{ExternalCheck, ExternalNode, Part, Registration}
 use thane::services::prepared::Definition;
 use thane::services::{Check, Index, Service};
 use thane::{Error, Freshness, Node, SortExt};
+use thane_http::admission::Class;
 use thane_services::RegistryError;
 use thane_wire::rpc::{MigratedEntry, ReadMigrated, WriteMigrated};
 use thane_wire::wire::{self, Unbounded, wire};
@@ -271,6 +272,7 @@ fn page(rest: impl Iterator<Item = (String, Vec<u8>)>) -> Vec<MigratedEntry> {
 impl Operation for WriteMigrated {
     type Output = ();
     const VIEW: View = View::Catalog;
+    const CLASS: Class = Class::Store;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         needs(Level::Write)

@@ -4,6 +4,7 @@ use std::pin::Pin;
 
 use thane::Error;
 use thane::access::Need;
+use thane_http::admission::Class;
 
 use super::{Agent, Context, Operation, View};
 
@@ -56,6 +57,7 @@ pub(crate) struct Start<O>(pub(crate) O);
 impl<O: Pipelined> Operation for Start<O> {
     type Output = Started<O::Output>;
     const VIEW: View = O::VIEW;
+    const CLASS: Class = O::CLASS;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         self.0.needs(agent)

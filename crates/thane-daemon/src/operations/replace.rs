@@ -1,11 +1,12 @@
 //! Compare-and-set on keys together with their Consul flags, in either key space.
 
+use thane::Error;
 use thane::access::{Kind, Need};
 use thane::consistent::Step;
 use thane::consistent::limits::STEPS_MAX;
 use thane::kv::{Action, Edit, Kv};
-use thane::{Error, Node};
 use thane_api::key_space::KeySpace;
+use thane_http::admission::Class;
 use thane_http::flags_entry;
 use thane_wire::rpc::{ReplaceKeys, ReplacedKey};
 
@@ -16,6 +17,7 @@ impl Operation for ReplaceKeys {
     type Output = ();
     /// The view depends on the request, so `run` asks the gate for it.
     const VIEW: View = View::Cluster;
+    const CLASS: Class = Class::Voters;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         self.keys
@@ -36,6 +38,7 @@ impl Operation for ReplaceKeys {
         }
         match space {
             KeySpace::Store => {
+                cx.give_up_place();
                 cx.backend
                     .require(View::Store(Store::Own), Consistency::Local)
                     .await?;
@@ -45,7 +48,7 @@ impl Operation for ReplaceKeys {
                 cx.backend
                     .require(View::ConsistentKeys, Consistency::Local)
                     .await?;
-                replace_consistent(cx.node(), self.keys).await
+                replace_consistent(&cx, self.keys).await
             }
         }
     }
@@ -83,7 +86,7 @@ async fn replace_in_store(kv: &Kv, keys: Vec<ReplacedKey>) -> Result<(), Error> 
     kv.write(edits).await.map(drop).map_err(doubtful_if_stopped)
 }
 
-async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), Error> {
+async fn replace_consistent(cx: &Context<'_>, keys: Vec<ReplacedKey>) -> Result<(), Error> {
     if keys.len() > STEPS_MAX {
         let count = keys.len();
         return Err(Error::invalid(format!(
@@ -107,7 +110,7 @@ async fn replace_consistent(node: &Node, keys: Vec<ReplacedKey>) -> Result<(), E
             expects: Some(expects),
         },
     };
-    consistent::transact(node, keys.into_iter().map(step).collect())
+    consistent::transact(cx, keys.into_iter().map(step).collect())
         .await
         .map(drop)
 }

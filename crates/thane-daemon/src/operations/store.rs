@@ -9,6 +9,7 @@ use thane::cells::DIRECTORY_PREFIX;
 use thane::kv::{Action, Edit, Kv, Status};
 use thane_api::doctor::WireForm;
 use thane_api::doctor::diagnosis::StoreNumbers;
+use thane_http::admission::Class;
 use thane_wire::rpc::{
     DELETE_TREE, EditAction, KeyEdit, KeyEntry, KeyUpdates, KeysStatus, ReadKeys, Shared,
     WatchKeys, WriteKeys, Written,
@@ -36,6 +37,9 @@ pub(crate) trait StoreOperation: Send + Sized {
 
     /// Like [`Operation::WAITS`].
     const WAITS: bool = false;
+
+    /// Like [`Operation::CLASS`].
+    const CLASS: Class = Class::Other;
 
     /// Like [`Operation::needs`].
     fn needs(&self, _store: Store, _agent: &Agent) -> Vec<Need<'_>> {
@@ -66,6 +70,7 @@ impl<O: StoreOperation> Operation for O {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Own);
     const WAITS: bool = <O as StoreOperation>::WAITS;
+    const CLASS: Class = <O as StoreOperation>::CLASS;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         StoreOperation::needs(self, Store::Own, agent)
@@ -80,6 +85,7 @@ impl<O: StoreOperation> Operation for Shared<O> {
     type Output = O::Output;
     const VIEW: View = view::<O>(Store::Shared);
     const WAITS: bool = <O as StoreOperation>::WAITS;
+    const CLASS: Class = <O as StoreOperation>::CLASS;
 
     fn needs(&self, agent: &Agent) -> Vec<Need<'_>> {
         StoreOperation::needs(&self.0, Store::Shared, agent)
@@ -186,21 +192,11 @@ fn first_that_fit(entries: Vec<KeyEntry>) -> Vec<KeyEntry> {
 
 impl StoreOperation for WriteKeys {
     type Output = Written;
+    const CLASS: Class = Class::Store;
 
     fn needs(&self, store: Store, _agent: &Agent) -> Vec<Need<'_>> {
-        let is_in_directory =
-            |key: &str| store == Store::Shared && key.starts_with(DIRECTORY_PREFIX);
-        let kind = |key: &str| {
-            if is_in_directory(key) {
-                Kind::Operator
-            } else {
-                Kind::Key
-            }
-        };
-        self.edits
-            .iter()
-            .map(|edit| need_to_write(kind(&edit.key), &edit.key, &edit.action))
-            .collect()
+        let edits = self.edits.iter();
+        edits.map(|edit| need_to_edit(store, edit)).collect()
     }
 
     fn check_shared(&self) -> Result<(), Error> {
@@ -236,6 +232,37 @@ impl StoreOperation for WriteKeys {
             sums: kv.write(edits).await.map_err(doubtful_if_stopped)?,
         })
     }
+}
+
+/// Deletes a key, or a part of it. Returns whether the key existed, which is true for only one of an
+/// agent's concurrent deletions. A caller that may not read the key always gets false.
+#[derive(Debug)]
+pub(crate) struct Remove(pub(crate) KeyEdit);
+
+impl StoreOperation for Remove {
+    type Output = bool;
+    const CLASS: Class = Class::Store;
+
+    fn needs(&self, store: Store, _agent: &Agent) -> Vec<Need<'_>> {
+        vec![need_to_edit(store, &self.0)]
+    }
+
+    async fn apply(self, kv: Kv, cx: Context<'_>) -> Result<bool, Error> {
+        let may_read = cx.principal.may(Kind::Key, &self.0.key, Level::Read);
+        let existed = kv.write_and_report(edit(self.0)?).await;
+        Ok(existed.map_err(doubtful_if_stopped)? && may_read)
+    }
+}
+
+/// The permission for an edit. The directory of cells belongs to the operator.
+fn need_to_edit(store: Store, edit: &KeyEdit) -> Need<'_> {
+    let is_in_directory = store == Store::Shared && edit.key.starts_with(DIRECTORY_PREFIX);
+    let kind = if is_in_directory {
+        Kind::Operator
+    } else {
+        Kind::Key
+    };
+    need_to_write(kind, &edit.key, &edit.action)
 }
 
 /// Deletes the keys with a prefix and their flags, in as many writes as it takes.

@@ -10,6 +10,7 @@ use futures_util::TryFutureExt as _;
 use thane::access::{Kind, Need};
 use thane::topics::{Delivery, Moved, PortableCursor, SequencedBy, StartAt, Summary, authority};
 use thane::{Error, ErrorCode};
+use thane_http::admission::Class;
 use thane_wire::rpc::{
     CreateTopic, DeleteTopic, ListTopics, Message, Publish, Published, ReadTopic, Topic, TopicPart,
 };
@@ -92,6 +93,7 @@ impl Operation for ListTopics {
 impl Operation for Publish {
     type Output = Published;
     const VIEW: View = View::Topics;
+    const CLASS: Class = Class::Topic;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Topic, &self.topic)]
@@ -117,7 +119,7 @@ impl Pipelined for Publish {
     }
 
     async fn start(self, cx: Context<'_>) -> Result<Started<Published>, Error> {
-        let topic = cx.node().topic(&self.topic);
+        let topic = cx.topic(&self.topic);
         let key = (!self.key.is_empty()).then(|| Bytes::from(self.key));
         let messages: Vec<_> = self.messages.into_iter().map(Bytes::from).collect();
         if let Some(queued) = topic.enqueue(key.clone(), &messages) {

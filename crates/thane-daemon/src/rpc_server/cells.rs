@@ -8,6 +8,7 @@ use bytes::Bytes;
 use thane::access::Attempt;
 use thane::cells::{Answers, CallError, Serving};
 use thane::{Error, ErrorKind, MemberFilter};
+use thane_http::admission::Admission;
 use thane_wire::limits::RPC_BODY_BYTES_MAX;
 use thane_wire::rpc::{
     self, AskCells, CellAnswer, CellAnswers, Command, Forwarding, Request, RequestDecoder,
@@ -15,7 +16,8 @@ use thane_wire::rpc::{
 };
 use tokio::time::timeout;
 
-use super::dispatch::Dispatcher;
+use super::dispatch::{Dispatcher, class_of};
+use super::pipeline::topic_of;
 use super::queries;
 use crate::events::event::rpc_member;
 use crate::operations::agent::ReadStats;
@@ -195,14 +197,20 @@ fn forwarding(request: &Request) -> Result<Forwarding, Error> {
 
 /// Executes the requests of other cells, until the result is dropped.
 pub(super) fn serve(backend: &Arc<Backend>) -> Serving {
-    backend.serve_cells(|caller, request| async move {
-        execute(caller, &request).await.map(Bytes::from)
+    let admission = backend.admission().clone();
+    backend.serve_cells(move |caller, request| {
+        let admission = admission.clone();
+        async move { execute(caller, &admission, &request).await.map(Bytes::from) }
     })
 }
 
 /// Executes a forwarded request. An `Err` goes to the calling agent, whereas the command's own
 /// error is encoded as a response for that agent's client.
-async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
+async fn execute(
+    mut caller: Caller,
+    admission: &Admission,
+    request: &[u8],
+) -> Result<Vec<u8>, Error> {
     let mut decoder = RequestDecoder::new();
     decoder.push(request);
     let request = decoder.next_request().ok().flatten();
@@ -211,6 +219,8 @@ async fn execute(mut caller: Caller, request: &[u8]) -> Result<Vec<u8>, Error> {
         return Err(Error::unavailable(Attempt::FALLBACK_REFUSED));
     }
     forwarding(&request)?;
+    let topic = topic_of(&request).unwrap_or_default();
+    caller.set_ticket(admission.ticket(class_of(&request.command()), topic));
     let response = match ThaneRequest::try_from(request) {
         Ok(request) => request.serve_any(0, &mut Dispatcher::new(caller)).await,
         Err(Request::Query(query)) => whole_query(&mut caller, query).await,

@@ -164,6 +164,20 @@ async fn finish_writes(session: &mut Session, writer: &Writer<'_>) {
     writer.flush();
 }
 
+/// Waits until the client has taken the responses. Its writes continue meanwhile, because the
+/// agent's later writes may be waiting for them.
+async fn deliver_responses(session: &mut Session, writer: &Writer<'_>) {
+    writer.flush();
+    let mut written = std::pin::pin!(session.responses_written());
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut written => return,
+            () = finish_writes(session, writer), if session.has_writes() => {}
+        }
+    }
+}
+
 enum Step {
     Handled,
     NeedsBytes,
@@ -188,8 +202,7 @@ async fn next_step(
                 Step::Closes
             }
             _ => {
-                writer.flush();
-                session.responses_written().await;
+                deliver_responses(session, writer).await;
                 Step::NeedsBytes
             }
         });
@@ -206,9 +219,12 @@ async fn next_step(
     if let Some(intake) = &mut intake {
         intake.complete(bytes);
     }
+    let ticket = session.ticket(&request, intake.as_deref_mut());
+    let mut has_waited = false;
     while session.is_held_back(&request) {
         writer.flush();
-        session.finish_writes().await;
+        session.finish_writes_before(ticket.as_ref()).await;
+        has_waited = true;
     }
     if matches!(request, Request::Handshake { .. }) {
         session.use_typed_errors(decoder.wants_typed_errors());
@@ -217,13 +233,14 @@ async fn next_step(
     // until its lease expires.
     let waits_for_lock = request.command().name() == TakeLock::NAME;
     let next = {
-        let handled = session.handle(seq, request, intake);
+        let handled = session.handle(seq, request, intake, ticket);
         tokio::pin!(handled);
         tokio::select! {
             biased;
             next = &mut handled => next,
             () = std::future::ready(()) => {
                 writer.flush();
+                has_waited = true;
                 tokio::select! {
                     next = handled => next,
                     () = hang_up(socket), if waits_for_lock => Next::Close,
@@ -234,9 +251,16 @@ async fn next_step(
     if next == Next::Close {
         return Ok(Step::Closes);
     }
-    if session.is_filling() {
+    if has_waited {
+        // The client may have given up meanwhile, and sent newer writes on another connection. Its
+        // unread requests must not follow those. A closed socket answers a response with a reset.
         writer.flush();
-        session.responses_written().await;
+        if socket.is_reset() {
+            return Ok(Step::Closes);
+        }
+    }
+    if session.is_filling() {
+        deliver_responses(session, writer).await;
     }
     Ok(Step::Handled)
 }

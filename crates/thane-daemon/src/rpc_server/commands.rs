@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thane::access::{Client, Interface, Origin, Principal};
 use thane::steps::measure;
+use thane::topics::{IfOvertaken, Ticket};
 use thane::{Error, ErrorCode, MemberFilter};
-use thane_http::admission::{Intake, Lane};
+use thane_http::admission::{Class, Intake};
 use thane_wire::rpc::{
     self, Command, Diagnose, KeyReply, Request, Response, ResponseBody, ResponseHeader,
     RpcCommand as _, ThaneRequest, VERSION, encode_typed_error, error_text, mark_stale,
@@ -17,10 +18,10 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 
 use super::Shared;
-use super::dispatch::Dispatcher;
+use super::dispatch::{Dispatcher, class_of};
 use super::monitor::MonitorSink;
 use super::outbox::{Outbox, Source};
-use super::pipeline::Pipeline;
+use super::pipeline::{Pipeline, topic_of};
 use super::queries::{self, QUERIES_MAX};
 use super::streams::EventStream;
 use crate::events::filter::EventFilter;
@@ -136,8 +137,9 @@ impl Session {
     }
 
     /// Waits until all responses have been written, which applies backpressure to the client.
-    pub(super) fn responses_written(&self) -> impl Future<Output = ()> {
-        self.outbox.responses_written()
+    pub(super) fn responses_written(&self) -> impl Future<Output = ()> + use<> {
+        let outbox = Arc::clone(&self.outbox);
+        async move { outbox.responses_written().await }
     }
 
     /// Stops the connection's streams and monitor.
@@ -153,28 +155,48 @@ impl Session {
 
     /// Starts the admission of a large request. Restores have limits of their own.
     pub(super) fn begin_intake(&mut self, command: &Command) -> Option<Box<Intake>> {
-        let lane = match command.name() {
-            "backup-upload" => return None,
-            "consistent-write" | "consistent-import" | "replace-keys" | "migration-write" => {
-                Lane::Voters
-            }
-            "kv-write" | "shared-write" => Lane::Store,
-            // The topic follows the messages, but most connections publish to only one.
-            "publish" => Lane::Topic(
-                self.pipeline
-                    .topic()
-                    .map_or_else(|| self.client().to_string(), str::to_owned),
-            ),
-            _ => Lane::Other,
-        };
+        let class = Some(class_of(command)).filter(|class| *class != Class::Restore)?;
+        // The topic follows the messages, but most connections publish to only one.
+        let topic = self.pipeline.topic();
+        let topic = topic.map_or_else(|| self.client().to_string(), str::to_owned);
         let client = self
             .dispatcher
             .caller
             .principal()
             .map_or_else(|_| self.client().ip().to_string(), |it| it.describe());
-        Some(Box::new(
-            self.shared.backend.admission().begin(lane, client, None),
-        ))
+        let admission = self.shared.backend.admission();
+        let mut intake = Box::new(admission.begin(class, &topic, client, None));
+        intake.ticket();
+        Some(intake)
+    }
+
+    /// Returns the place of a complete request among the writes to the voters, if it is such a write.
+    pub(super) fn ticket(&self, request: &Request, intake: Option<&mut Intake>) -> Option<Ticket> {
+        let admission = self.shared.backend.admission();
+        let topic = topic_of(request).unwrap_or_default();
+        let class = admission.resolve(class_of(&request.command()), topic);
+        match intake.and_then(Intake::ticket) {
+            Some(ticket) if class.is_ordered() => Some(ticket.clone()),
+            // The intake has guessed the wrong topic.
+            Some(ticket) => {
+                ticket.give_up();
+                None
+            }
+            None => admission.ticket(class, topic),
+        }
+    }
+
+    /// Waits for the oldest write, on behalf of a request that is [held back](Self::is_held_back).
+    /// That request keeps its place, unless the write may wait for something other than the voters.
+    pub(super) async fn finish_writes_before(&mut self, ticket: Option<&Ticket>) {
+        let aside = ticket.filter(|_| !self.pipeline.is_ordered());
+        if let Some(ticket) = aside {
+            ticket.step_aside(IfOvertaken::Send);
+        }
+        self.finish_writes().await;
+        if let Some(ticket) = aside {
+            ticket.return_to_place();
+        }
     }
 
     /// Responds to a request that was not admitted.
@@ -215,6 +237,7 @@ impl Session {
         seq: u64,
         request: Request,
         intake: Option<Box<Intake>>,
+        ticket: Option<Ticket>,
     ) -> Next {
         let command = request.command();
         if let Some(metrics) = self.shared.backend.metrics() {
@@ -248,6 +271,7 @@ impl Session {
             self.refuse_and_close(seq, &error, &command);
             return Next::Close;
         }
+        self.dispatcher.caller.set_ticket(ticket);
         let responded = match ThaneRequest::try_from(request) {
             Ok(ThaneRequest::Publish(write)) => {
                 self.pipeline
@@ -272,6 +296,7 @@ impl Session {
             }
             Err(request) => Box::pin(self.serf_command(seq, request)).await,
         };
+        self.dispatcher.caller.set_ticket(None);
         self.is_diagnosing = responded.is_ok() && command.name() == Diagnose::NAME;
         if let Err(error) = responded {
             self.refuse(seq, &error, empty_body(&command));

@@ -1,8 +1,12 @@
 //! Dispatches Thane-specific commands to the API layer.
 
 use thane::Error;
+use thane_http::admission::Class;
 use thane_services::Owner;
-use thane_wire::rpc::{AskCells, CellAnswers, HeldService, HoldService, RpcCommand, Service};
+use thane_wire::rpc::{
+    AskCells, CellAnswers, Command, Declares, ExportKeys, HeldService, HoldService, RestoreBackup,
+    RpcCommand, SaveBackup, Service, ThaneRequest, UploadBackup,
+};
 
 use super::backup::Transfers;
 use super::cells::FanOut;
@@ -34,6 +38,33 @@ impl<C: RpcCommand + Operation<Output = C::Answer>> Service<C> for Dispatcher {
     fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send {
         self.caller.call(request)
     }
+}
+
+/// Returns the class that a command declares. Serf's commands write neither keys nor topics.
+pub(super) fn class_of(command: &Command) -> Class {
+    ThaneRequest::declared::<Dispatcher, Class>(command.name()).unwrap_or(Class::Other)
+}
+
+impl<C: RpcCommand + Operation> Declares<C, Class> for Dispatcher {
+    const VALUE: Class = C::CLASS;
+}
+
+/// Declares the classes of the commands that are not operations.
+macro_rules! classes {
+    ($($command:ty => $class:ident),+) => { $(
+        impl Declares<$command, Class> for Dispatcher {
+            const VALUE: Class = Class::$class;
+        }
+    )+ };
+}
+
+classes! {
+    AskCells => Other,
+    ExportKeys => Other,
+    HoldService => Other,
+    RestoreBackup => Other,
+    SaveBackup => Other,
+    UploadBackup => Restore
 }
 
 /// This command wraps another RPC request, so it is translated here and is not an operation itself.

@@ -22,6 +22,14 @@ const BYTES_MAX: usize = 4 << 20;
 /// Enough space for a typical response.
 const RESPONSE_BYTES: usize = 192;
 
+/// The topic that a request publishes to.
+pub(super) fn topic_of(request: &Request) -> Option<&str> {
+    match request {
+        Request::Publish(publish) => Some(&publish.topic),
+        _ => None,
+    }
+}
+
 pub(super) struct Pipeline {
     drain: Drain,
     writes: VecDeque<Write>,
@@ -31,6 +39,8 @@ pub(super) struct Pipeline {
     /// Whether the last write runs only when it is awaited, so that a later write would overtake
     /// it.
     is_blocked: bool,
+    /// Whether every write had its place among the writes to the voters when it started.
+    is_ordered: bool,
 }
 
 struct Write {
@@ -49,6 +59,7 @@ impl Pipeline {
             bytes: 0,
             topic: None,
             is_blocked: false,
+            is_ordered: true,
         }
     }
 
@@ -59,6 +70,10 @@ impl Pipeline {
 
     pub(super) fn is_empty(&self) -> bool {
         self.writes.is_empty()
+    }
+
+    pub(super) const fn is_ordered(&self) -> bool {
+        self.is_ordered
     }
 
     /// Whether this request may start before the writes in flight have finished.
@@ -86,7 +101,9 @@ impl Pipeline {
     {
         if self.is_empty() {
             self.topic = request.topic().map(str::to_owned);
+            self.is_ordered = true;
         }
+        self.is_ordered &= caller.has_place();
         let bytes = request.bytes();
         let (in_flight, started) = match self.drain.admit() {
             Ok(in_flight) => (Some(in_flight), caller.call(Start(request)).await),

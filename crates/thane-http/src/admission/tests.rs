@@ -2,7 +2,10 @@ use std::future::{pending, ready};
 
 use futures_util::FutureExt as _;
 use thane::ErrorKind;
+use tokio::time::timeout;
 
+use super::reception::{LONG_WAIT, PAUSE_MAX, WAIT_MAX};
+use super::space::{LANE_BYTES, SLOW_BYTES};
 use super::*;
 
 const SIZE: usize = 1 << 20;
@@ -16,28 +19,28 @@ async fn admission() -> Admission {
     Admission::new(node.start().await.unwrap())
 }
 
-async fn admit(admission: &Admission, lane: Lane, size: usize) -> Result<Intake, Error> {
-    let mut intake = admission.begin(lane, "importer".to_owned(), Some(size));
+async fn admit(admission: &Admission, class: Class, size: usize) -> Result<Intake, Error> {
+    let mut intake = admission.begin(class, "t", "importer".to_owned(), Some(size));
     intake.read(size, ready(())).await.map(|()| intake)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_full_lane_refuses_only_its_own_large_requests() {
     let admission = admission().await;
-    let stuck = admit(&admission, Lane::Voters, LANE_BYTES).await.unwrap();
-    for (lane, size) in [
-        (Lane::Voters, FREE_BYTES),
-        (Lane::Store, SIZE),
-        (Lane::Topic("t".into()), SIZE),
+    let stuck = admit(&admission, Class::Voters, LANE_BYTES).await.unwrap();
+    for (class, size) in [
+        (Class::Voters, FREE_BYTES),
+        (Class::Store, SIZE),
+        (Class::Topic, SIZE),
     ] {
-        admit(&admission, lane, size)
+        admit(&admission, class, size)
             .now_or_never()
             .unwrap()
             .unwrap();
     }
 
     let began = Instant::now();
-    let refusal = admit(&admission, Lane::Voters, SIZE).await.unwrap_err();
+    let refusal = admit(&admission, Class::Voters, SIZE).await.unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::Overloaded);
     assert!(began.elapsed() >= WAIT_MAX);
     let clients = [("importer".to_owned(), 1)].into();
@@ -52,7 +55,7 @@ async fn a_full_lane_refuses_only_its_own_large_requests() {
     );
 
     drop(stuck);
-    admit(&admission, Lane::Voters, SIZE)
+    admit(&admission, Class::Voters, SIZE)
         .now_or_never()
         .unwrap()
         .unwrap();
@@ -62,11 +65,11 @@ async fn a_full_lane_refuses_only_its_own_large_requests() {
 async fn stalled_clients_make_way_and_stay_within_their_share() {
     let admission = admission().await;
     for _ in 0..100 {
-        let mut intake = admission.begin(Lane::Store, String::new(), Some(SIZE));
+        let mut intake = admission.begin(Class::Store, "", String::new(), Some(SIZE));
         tokio::spawn(async move { intake.read(SIZE - 1, pending::<()>()).await });
     }
     tokio::time::sleep(PAUSE_MAX).await;
-    timeout(LONG_WAIT, admit(&admission, Lane::Store, SIZE))
+    timeout(LONG_WAIT, admit(&admission, Class::Store, SIZE))
         .await
         .unwrap()
         .unwrap();
@@ -76,12 +79,9 @@ async fn stalled_clients_make_way_and_stay_within_their_share() {
 #[tokio::test]
 async fn the_memory_limit_bounds_the_number_of_writes() {
     let admission = Admission::with_memory(admission().await.node, MEMORY_PER_WRITE);
-    let stuck = admission.take_place(&Lane::Voters).unwrap();
-    assert_eq!(
-        admission.take_place(&Lane::Voters).unwrap_err().kind(),
-        ErrorKind::Overloaded
-    );
-    drop(admission.take_place(&Lane::Store).unwrap());
+    let stuck = admission.take_slot(Class::Voters).unwrap();
+    assert!(admission.take_slot(Class::Voters).is_none());
+    assert!(admission.take_slot(Class::Store).is_some());
     drop(stuck);
-    drop(admission.take_place(&Lane::Voters).unwrap());
+    assert!(admission.take_slot(Class::Voters).is_some());
 }

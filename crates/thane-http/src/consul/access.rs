@@ -13,9 +13,10 @@ use thane::access::{Principal, TokenId, UNKNOWN_TOKEN};
 
 use super::blocking;
 use super::records::node_id;
+use crate::admission::Class;
 use crate::error::Reply;
 use crate::params::ApiRequest;
-use crate::server::Declaration::{Checked, Constant, Lists, Needs, Open};
+use crate::server::Declaration::{Checked, Constant, Lists, Needs, Open, Writes};
 use crate::server::DeclaredRoute;
 use crate::{Api, ApiError};
 
@@ -29,7 +30,7 @@ pub(crate) const STRICT: HeaderName = HeaderName::from_static("x-thane-strict-ac
 /// The first matching row applies. The rows for the most frequent requests come first.
 pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/health/service/*", Lists(Service)),
-    ("*", "/v1/kv/*", Checked),
+    ("*", "/v1/kv/*", Writes(Class::ConsulKey)),
     ("GET", "/v1/catalog/service/*", Lists(Service)),
     ("GET", "/v1/catalog/services", Lists(Service)),
     ("GET", "/v1/catalog/nodes", Lists(Node)),
@@ -43,10 +44,10 @@ pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("GET", "/v1/health/node/*", Lists(Node)),
     ("GET", "/v1/status/leader", Open),
     ("GET", "/v1/status/peers", Open),
-    ("PUT", "/v1/txn", Checked),
-    ("PUT", "/v1/session/create", Checked),
+    ("PUT", "/v1/txn", Writes(Class::Voters)),
+    ("PUT", "/v1/session/create", Writes(Class::Session)),
     ("PUT", "/v1/session/renew/*", Checked),
-    ("PUT", "/v1/session/destroy/*", Checked),
+    ("PUT", "/v1/session/destroy/*", Writes(Class::Session)),
     ("GET", "/v1/session/info/*", Lists(Session)),
     ("GET", "/v1/session/list", Lists(Session)),
     ("GET", "/v1/session/node/*", Lists(Session)),
@@ -93,7 +94,7 @@ pub(crate) const DECLARATIONS: &[DeclaredRoute] = &[
     ("*", "/v1/query/*", Checked),
     ("GET", "/v1/sd/prometheus", Lists(Service)),
     ("POST", "/v3/discovery:endpoints", Lists(Service)),
-    ("*", "/v1/snapshot", Checked),
+    ("*", "/v1/snapshot", Writes(Class::Restore)),
     ("GET", "/v1/acl/token/self", Checked),
     ("GET", "/openapi.json", Needs(Agent, Read)),
     ("GET", "/v1/catalog/connect/*", Constant),

@@ -21,6 +21,7 @@ pub(super) use self::sessions::{ensure_session_names_node, watch_checks};
 use super::blocking::{self, Answer, with_spread};
 use super::payload::{KNOWN_LEADER, LAST_CONTACT, Payload};
 use crate::error::Reply;
+use crate::params::Place;
 use crate::{Api, ApiError, Params};
 
 /// The header that reports how current a response is.
@@ -36,6 +37,11 @@ pub(crate) fn routes() -> Router<Api> {
 
 async fn keys_of(api: &Api) -> Result<ConsistentKv, ApiError> {
     api.node().consistent_kv().await.map_err(undecided)
+}
+
+/// Like [`keys_of`], but the handle's next write takes the request's place.
+async fn keys_to_write(api: &Api, Place(ticket): Place) -> Result<ConsistentKv, ApiError> {
+    Ok(keys_of(api).await?.with_ticket(ticket))
 }
 
 /// The error for a request on which the voters did not reach a decision. Consul clients recognize

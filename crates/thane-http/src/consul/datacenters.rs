@@ -336,7 +336,7 @@ impl Api {
         &self,
         mut routes: Router,
         principal: Result<Principal, Error>,
-        mut request: Request,
+        request: Request,
     ) -> Reply {
         let method = request.method();
         let path = request.uri().path();
@@ -350,8 +350,12 @@ impl Api {
         if self.is_consistent(path) {
             principal.require_locks_role()?;
         }
-        request.extensions_mut().insert(principal.clone());
-        let Ok(mut response) = routes.call(request).await;
+        let (mut parts, body) = request.into_parts();
+        parts.extensions.insert(principal.clone());
+        if self.class_of(&parts, &[]).0.is_ordered() {
+            parts.extensions.insert(self.node().ticket());
+        }
+        let Ok(mut response) = routes.call(Request::from_parts(parts, body)).await;
         access::report_filtering(&principal, false, &mut response);
         Ok(response)
     }

@@ -13,6 +13,7 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use thane::access::{Client, Principal};
+use thane::topics::Ticket;
 use tower_service::Service;
 
 use super::drain::Drain;
@@ -20,8 +21,8 @@ use super::encoding::Encoding;
 use super::guard::Caller;
 use super::redirect::{Redirect, without_blocking};
 use super::{Declaration, DeclaredRoute, Observer, declarations, revocation, size};
-use crate::admission::body::{Admitted, is_bulk_write, lane, refusal};
-use crate::admission::{Admission, FREE_BYTES, Lane};
+use crate::admission::Admission;
+use crate::admission::body::refusal;
 use crate::consul::{CommonParams, access};
 use crate::{Api, ApiError, Params, openapi};
 
@@ -102,37 +103,21 @@ impl Site {
 
     pub(super) async fn respond(&self, request: Request, caller: &Caller) -> Response {
         let api = &self.served.0;
-        let (parts, mut body) = request.into_parts();
+        let (mut parts, mut body) = request.into_parts();
         let declaration = self.declaration(&parts);
         let principal = match api.admit(&parts, declaration, caller) {
             Ok(principal) => principal,
             Err(refused) => return refused.into_response(),
         };
-        let lane = lane(parts.uri.path(), api.settings().keys);
-        let waits_for_voters = lane == Some(Lane::Voters);
-        let bulk_lane = lane.as_ref().filter(|lane| is_bulk_write(&parts, lane));
-        let _place = match bulk_lane
-            .map(|lane| self.admission.take_place(lane))
-            .transpose()
-        {
-            Ok(place) => place,
-            Err(error) => {
-                self.admission.report(&principal.describe());
-                return refusal(&error);
-            }
+        let (class, topic) = api.class_of(&parts, self.declarations);
+        let class = (self.admission.resolve(class, &topic), &*topic);
+        let pass = self
+            .admission
+            .admit_request(class, &principal, &mut parts, &mut body);
+        let pass = match pass {
+            Ok(pass) => pass,
+            Err(error) => return refusal(&error),
         };
-        let size = body
-            .size_hint()
-            .exact()
-            .and_then(|size| usize::try_from(size).ok());
-        let admitted = lane
-            .filter(|_| size.is_none_or(|size| size > FREE_BYTES))
-            .map(|lane| {
-                Admitted::new(
-                    self.admission.begin(lane, principal.describe(), size),
-                    &mut body,
-                )
-            });
         let response = if api.authorizer().has_tokens()
             && let Some(plain_read) = without_blocking(&parts).map(Box::new)
         {
@@ -141,13 +126,7 @@ impl Site {
             self.redirect_or_route(&principal, declaration, parts, body)
                 .await
         };
-        if let Some(refusal) = admitted.and_then(Admitted::refusal) {
-            return refusal;
-        }
-        if waits_for_voters && response.status() == StatusCode::TOO_MANY_REQUESTS {
-            self.admission.report(&principal.describe());
-        }
-        revocation::limit_stream(&principal, response)
+        revocation::limit_stream(&principal, pass.finish(&principal, response))
     }
 
     fn declaration(&self, request: &Parts) -> Option<Declaration> {
@@ -263,6 +242,12 @@ impl Site {
             parts
                 .extensions
                 .insert(openapi::ServedRoutes(routes.clone()));
+        }
+        if common.other_cell.is_some()
+            && let Some(ticket) = parts.extensions.get::<Ticket>()
+        {
+            // The write goes to the voters of another cell.
+            ticket.give_up();
         }
         let answered = match &common.other_cell {
             Some(cell) => Ok(Box::pin(api.forward(principal, cell, &parts, body))

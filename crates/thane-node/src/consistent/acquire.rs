@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thane_core::consistent::{Command, Holder, Refusal, SessionId, Step, Why};
+use thane_core::consistent::{Command, Holder, SessionId, Step, Why};
 use thane_core::{Error, ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
 use super::contender::{Action, Contender, Purpose};
+use super::renewal::no_session;
 use super::{Changes, ConsistentError, ConsistentKv, Scope};
-use crate::topics::orderer::Patience;
 
 /// The delay before retrying a request that the voters did not decide.
 pub(super) const RETRY: Duration = Duration::from_millis(250);
@@ -54,6 +54,10 @@ impl ConsistentKv {
             let action = self
                 .replica()
                 .read_with_time(|store, time| attempt.contender.next(store, time, Instant::now()));
+            if !matches!(action, Action::Submit(..)) {
+                // Later writes must not wait while this call waits for the lock.
+                self.give_up_place();
+            }
             let result = match action {
                 Action::Submit(purpose, steps) => attempt.submit(purpose, steps).await,
                 Action::CatchUp => self
@@ -74,10 +78,7 @@ impl ConsistentKv {
                         failure.unwrap_or(ConsistentError::TimedOut(wait.unwrap_or_default()))
                     );
                 }
-                Action::SessionEnded => {
-                    let why = Why::NoSession(session);
-                    return Err(ConsistentError::Refused(vec![Refusal { step: 0, why }]));
-                }
+                Action::SessionEnded => return Err(no_session(session)),
             };
             match result {
                 Ok(()) => failure = None,
@@ -140,12 +141,10 @@ impl Attempt<'_> {
             self.removal = Some(Duration::ZERO);
             // `transact` would skip an identical entry, but only a new revision cancels its pending
             // removal.
-            let revision = self.kv.node().decide(
-                vec![Command::Transact(steps).encode()],
-                self.contender.slack(),
-                Patience::Deadline,
-            );
-            self.kv.outcome(revision.await?).await
+            let slack = self.contender.slack();
+            self.kv
+                .decide_with_slack(Command::Transact(steps), slack)
+                .await
         } else {
             self.kv.transact(steps).await
         };
@@ -193,7 +192,7 @@ impl Attempt<'_> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         let Some(delay) = self.removal else { return };
-        let kv = self.kv.clone();
+        let kv = self.kv.clone().with_ticket(None);
         let key = Arc::clone(self.contender.entry());
         let joined = self.contender.joined();
         self.kv.node().inner.runtime.spawn(async move {

@@ -564,6 +564,7 @@ impl Follower {
             applies_large: true,
             applies_capacity: true,
             can_share: self.can_share(),
+            sessions: Vec::new(),
         }
     }
 

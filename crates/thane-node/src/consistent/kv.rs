@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::consistent::{
-    Command, ConsistentStore, Outcome, Pair, Pairs, Refusal, Session, SessionId, Step, Why,
+    Command, ConsistentStore, Pair, Pairs, Refusal, Session, SessionId, Step, Why,
 };
 use thane_core::{CommandError, Freshness};
 
@@ -13,15 +13,12 @@ use super::follow::Replicas;
 use super::unchanged::Reduced;
 use super::{Changes, ConsistentError, IdenticalCas, REPLICA_TIMEOUT, Replica, Scope, handover};
 use crate::node::Node;
-use crate::topics::orderer::Patience;
-
-/// How long a renewal that the leader has confirmed waits for this member's replica, which may be
-/// far behind on a slow link.
-const RENEWAL_WAIT: Duration = Duration::from_millis(200);
-/// How often a session is renewed while its release waits behind earlier writes.
-const RELEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
+use crate::topics::Ticket;
 
 /// A handle to the strongly consistent keys. Clones are cheap.
+///
+/// A node's writes take effect in the order in which they were submitted, even if their callers give
+/// up. Only renewals of sessions bypass that order.
 ///
 /// ```no_run
 /// # async fn run(node: thane::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -37,6 +34,8 @@ const RELEASE_RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone)]
 pub struct ConsistentKv {
     node: Node,
+    /// See [`ConsistentKv::with_ticket`].
+    ticket: Option<Ticket>,
 }
 
 impl Node {
@@ -58,19 +57,54 @@ impl Node {
         limit: Duration,
     ) -> Result<ConsistentKv, ConsistentError> {
         self.wait_for_replica(limit).await?;
-        Ok(ConsistentKv { node: self.clone() })
+        Ok(ConsistentKv::new(self))
     }
 
     /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting
     /// for it.
     #[doc(hidden)]
     pub fn consistent_kv_if_there(&self) -> Option<ConsistentKv> {
-        self.has_replica()
-            .then(|| ConsistentKv { node: self.clone() })
+        self.has_replica().then(|| ConsistentKv::new(self))
     }
 }
 
 impl ConsistentKv {
+    fn new(node: &Node) -> Self {
+        Self {
+            node: node.clone(),
+            ticket: None,
+        }
+    }
+
+    /// Returns a handle whose next write takes the place of this ticket.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ticket(self, ticket: Option<Ticket>) -> Self {
+        Self { ticket, ..self }
+    }
+
+    pub(super) fn ticket(&self) -> Ticket {
+        self.ticket.clone().unwrap_or_else(|| self.node.ticket())
+    }
+
+    /// Lets later writes pass, because this handle's request does not write soon.
+    #[doc(hidden)]
+    pub fn give_up_place(&self) {
+        if let Some(ticket) = &self.ticket {
+            ticket.give_up();
+        }
+    }
+
+    /// Returns a handle whose writes all precede the later ones of other handles, until it
+    /// [gives up its place](Self::give_up_place) or is dropped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_retries(&self) -> Self {
+        let ticket = self.ticket();
+        ticket.keep_for_retries();
+        self.clone().with_ticket(Some(ticket))
+    }
+
     pub(super) const fn node(&self) -> &Node {
         &self.node
     }
@@ -245,17 +279,10 @@ impl ConsistentKv {
                 why: Why::Invalid,
             }]));
         }
-        if let Some(mut reduced) = self.read(|store| Reduced::of(store, &steps, cas)) {
-            match self
-                .decide(&Command::Transact(std::mem::take(&mut reduced.steps)))
-                .await
-            {
-                Ok(pairs) => return Ok(reduced.results(pairs)),
-                Err(ConsistentError::Refused(_)) => {}
-                Err(error) => return Err(error),
-            }
+        match self.read(|store| Reduced::of(store, &steps, cas)) {
+            Some(reduced) => self.decide_reduced(reduced, steps).await,
+            None => self.decide(Command::Transact(steps)).await,
         }
-        self.decide(&Command::Transact(steps)).await
     }
 
     /// Like [`ConsistentKv::transact`], but the transaction takes its place in the order before
@@ -276,13 +303,7 @@ impl ConsistentKv {
         {
             return None;
         }
-        let command = Command::Transact(steps.to_vec());
-        let patience = self
-            .releasing_session(&command)
-            .map_or(Patience::Pipelined, |_| Patience::Release);
-        let revision = self.node.try_decide(self.encode(&command), patience)?;
-        let kv = self.clone();
-        Some(async move { kv.outcome(revision.await?).await })
+        self.try_decide(Command::Transact(steps.to_vec()))
     }
 
     /// Creates a session, which can hold locks until it ends. If it has a lease, the caller must
@@ -297,22 +318,8 @@ impl ConsistentKv {
         id[6] = id[6] & 0x0f | 0x40;
         id[8] = id[8] & 0x3f | 0x80;
         let id = SessionId::from_bytes(id);
-        self.decide(&Command::Open { id, session }).await?;
+        self.decide(Command::Open { id, session }).await?;
         Ok(id)
-    }
-
-    /// Renews the lease of a session.
-    ///
-    /// # Errors
-    /// A [`Why::NoSession`] refusal if the session has ended. See also [`ConsistentKv::put`].
-    pub async fn renew_session(&self, id: SessionId) -> Result<(), ConsistentError> {
-        let renewed = self.node.renew(id).await?;
-        let outcome = self.outcome(renewed.revision);
-        if renewed.is_confirmed && self.read(|store| store.session(id).is_some()) {
-            self.node.within(RENEWAL_WAIT, outcome).await;
-            return Ok(());
-        }
-        outcome.await.map(drop)
     }
 
     /// Ends a session and releases its locks.
@@ -320,93 +327,7 @@ impl ConsistentKv {
     /// # Errors
     /// See [`ConsistentKv::renew_session`].
     pub async fn end_session(&self, id: SessionId) -> Result<(), ConsistentError> {
-        self.decide(&Command::End(id)).await.map(drop)
-    }
-
-    /// Encodes a command, followed by the [`handover`] of the lock that it frees.
-    fn encode(&self, command: &Command) -> Vec<Bytes> {
-        let handover = self
-            .replica()
-            .read_with_time(|store, time| handover::after(command, store, time));
-        [command]
-            .into_iter()
-            .chain(&handover)
-            .map(Command::encode)
-            .collect()
-    }
-
-    pub(super) async fn decide(&self, command: &Command) -> Result<Vec<Pair>, ConsistentError> {
-        let commands = self.encode(command);
-        let revision = match self.releasing_session(command) {
-            Some(session) => self.release(session, commands).await,
-            None => {
-                self.node
-                    .decide(commands, Duration::ZERO, Patience::Deadline)
-                    .await
-            }
-        };
-        self.outcome(revision?).await
-    }
-
-    /// Submits a release, and renews its session meanwhile. Otherwise the lease could expire, and
-    /// free the lock ahead of the writes that it protects.
-    async fn release(&self, session: SessionId, commands: Vec<Bytes>) -> Result<u64, CommandError> {
-        let node = self.node.clone();
-        let mut decided = Box::pin(async move {
-            node.decide(commands, Duration::ZERO, Patience::Release)
-                .await
-        });
-        if let Some(revision) = self
-            .node
-            .within(RELEASE_RENEWAL_INTERVAL, &mut decided)
-            .await
-        {
-            return revision;
-        }
-        let node = self.node.clone();
-        let renewing = async move {
-            loop {
-                _ = node.renew(session).await;
-                tokio::time::sleep(RELEASE_RENEWAL_INTERVAL).await;
-            }
-        };
-        // The task outlives a caller that gives up.
-        let task = self.node.inner.runtime.spawn(async move {
-            tokio::select! {
-                biased;
-                revision = decided => revision,
-                never = renewing => never,
-            }
-        });
-        task.await.unwrap_or(Err(CommandError::Stopped))
-    }
-
-    /// Returns a session whose lock this command may free.
-    fn releasing_session(&self, command: &Command) -> Option<SessionId> {
-        let steps = match command {
-            Command::End(session) => return Some(*session),
-            Command::Transact(steps) => steps,
-            _ => return None,
-        };
-        steps.iter().find_map(|step| match step {
-            Step::Release { session, .. } => Some(*session),
-            Step::Delete { key, .. } => Some(self.get(key)?.holder?.session),
-            Step::DeleteTree(prefix) => self.read(|store| {
-                let mut sessions = store.sessions().map(|(id, _)| id);
-                sessions.find(|id| store.locks_of(*id).any(|key| key.starts_with(&**prefix)))
-            }),
-            _ => None,
-        })
-    }
-
-    pub(super) async fn outcome(&self, revision: u64) -> Result<Vec<Pair>, ConsistentError> {
-        let view = self.node.view();
-        view.reaches(revision).await;
-        match view.replica().outcome(revision) {
-            Some(Outcome::Done(pairs)) => Ok(pairs),
-            Some(Outcome::Refused(refusals)) => Err(ConsistentError::Refused(refusals)),
-            None => Err(ConsistentError::OutcomeUnknown),
-        }
+        self.decide(Command::End(id)).await.map(drop)
     }
 }
 

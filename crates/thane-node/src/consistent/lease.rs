@@ -9,7 +9,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use super::acquire::is_transient;
-use super::{ConsistentError, ConsistentKv};
+use super::{ConsistentError, ConsistentKv, SessionState};
 use crate::node::Node;
 use crate::suspension;
 
@@ -29,6 +29,8 @@ pub(super) struct Lease {
     /// When the last successful renewal was sent, according to [`now`]. The channel closes when the
     /// session has ended.
     renewed: watch::Receiver<Instant>,
+    /// The session's locks at the last renewal.
+    state: watch::Receiver<Option<SessionState>>,
     renewing: AbortHandle,
     has_ended: bool,
 }
@@ -48,17 +50,15 @@ impl Lease {
             ..Session::default()
         };
         let session = kv.open_session(session).await?;
-        let renewing =
-            kv.node()
-                .inner
-                .runtime
-                .spawn(Box::pin(renew(kv.clone(), session, duration, report)));
-        let renewing = renewing.abort_handle();
+        let (report_state, state) = watch::channel(None);
+        let renewals = Box::pin(renew(kv.clone(), session, duration, report, report_state));
+        let renewing = kv.node().inner.runtime.spawn(renewals).abort_handle();
         Ok(Self {
             kv: kv.clone(),
             session,
             duration,
             renewed,
+            state,
             renewing,
             has_ended: false,
         })
@@ -92,6 +92,15 @@ impl Lease {
                     return renewing.abort();
                 }
             }
+        }
+    }
+
+    /// Completes when a renewal shows that the session has lost this lock, or when renewals stop.
+    pub(super) fn loss(&self, key: Arc<str>, fence: u64) -> impl Future<Output = ()> + use<> {
+        let mut state = self.state.clone();
+        async move {
+            let has_lost = |state: &SessionState| state.has_lost(&key, fence);
+            _ = state.wait_for(|it| it.as_ref().is_some_and(has_lost)).await;
         }
     }
 
@@ -164,6 +173,7 @@ async fn renew(
     session: SessionId,
     lease: Duration,
     renewed: watch::Sender<Instant>,
+    state: watch::Sender<Option<SessionState>>,
 ) {
     let mut next = *renewed.borrow() + lease / RENEWALS;
     loop {
@@ -171,8 +181,9 @@ async fn renew(
             sleep((next - now()).min(suspension::CHECK_INTERVAL)).await;
         }
         let sent = now();
-        next = match kv.renew_session(session).await {
-            Ok(()) => {
+        next = match kv.renew_holder(session).await {
+            Ok(current) => {
+                state.send_replace(Some(current));
                 renewed.send_replace(sent);
                 sent + lease / RENEWALS
             }

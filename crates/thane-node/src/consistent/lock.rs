@@ -195,6 +195,7 @@ pub(super) async fn acquire(
     };
     let (guard, held) = watch::channel(());
     let expiry = lease.expiry();
+    let loss = lease.loss(Arc::clone(key), holder.fence);
     let revocation = revocation(kv.clone(), Arc::clone(key), holder);
     let stopped = kv.node().watch_stopped();
     kv.node().inner.runtime.spawn(async move {
@@ -202,6 +203,7 @@ pub(super) async fn acquire(
             biased;
             _ = stopped => {}
             () = expiry => {}
+            () = loss => {}
             () = revocation => {}
         }
         drop(guard);
@@ -247,7 +249,8 @@ async fn wait_for_turn(
     }
 }
 
-/// Completes when the replica shows that `holder` no longer holds the key.
+/// Completes when the replica shows that `holder` no longer holds the key. Unless the replica is
+/// behind, that is sooner than the next renewal.
 async fn revocation(kv: ConsistentKv, key: Arc<str>, holder: Holder) {
     let mut changes = kv.changes(Scope::Key(key.to_string()));
     let is_revoked = |store: &ConsistentStore| {

@@ -1,7 +1,7 @@
 //! The permissions that sessions and locks require.
 
 use super::queue::protected_key;
-use super::{ConsistentError, ConsistentKv, SessionId};
+use super::{ConsistentError, ConsistentKv, SessionId, SessionState};
 use crate::Error;
 use crate::access::{Kind, Need, Principal};
 
@@ -11,43 +11,37 @@ impl Need<'static> {
     /// An unknown session is treated as belonging to `own_member`.
     ///
     /// # Errors
-    /// If the local replica does not have the session, and cannot catch up with the voters.
+    /// If the local replica does not have the session, and the voters cannot be asked.
     pub async fn renew_session(
         kv: &ConsistentKv,
         id: SessionId,
         own_member: &str,
     ) -> Result<Self, ConsistentError> {
-        if kv.read(|store| store.session(id).is_none()) {
-            kv.catch_up().await?;
+        let mut member = kv.read(|store| store.session(id).map(|session| session.member.clone()));
+        if member.is_none() {
+            member = kv.look_up(id).await?.map(|it| it.holdings.session.member);
         }
-        Ok(Self::session(kv, id, own_member).routine())
+        let member = member.unwrap_or_else(|| own_member.to_owned());
+        Ok(Self::write(Kind::Session, member).routine())
     }
 
     /// Permission to end a session: `session` write on its member, and `key` write on every lock
     /// that it holds or waits for.
     ///
     /// # Errors
-    /// If the local replica cannot catch up with the voters.
+    /// If the voters cannot be asked.
     pub async fn end_session(
         kv: &ConsistentKv,
         id: SessionId,
         own_member: &str,
     ) -> Result<Vec<Self>, ConsistentError> {
-        kv.catch_up().await?;
-        let mut needs = vec![Self::session(kv, id, own_member)];
-        kv.read(|store| {
-            let held = store.locks_of(id).filter_map(|key| store.get(key));
-            needs.extend(held.map(|pair| Self::write(Kind::Key, protected_key(pair).to_owned())));
-        });
+        let Some(SessionState { holdings, .. }) = kv.look_up(id).await? else {
+            return Ok(vec![Self::write(Kind::Session, own_member.to_owned())]);
+        };
+        let mut needs = vec![Self::write(Kind::Session, holdings.session.member)];
+        let locks = holdings.locks.iter().map(|(key, _)| protected_key(key, id));
+        needs.extend(locks.map(|key| Self::write(Kind::Key, key.to_owned())));
         Ok(needs)
-    }
-
-    fn session(kv: &ConsistentKv, id: SessionId, own_member: &str) -> Self {
-        let member = kv.read(|store| store.session(id).map(|session| session.member.clone()));
-        Self::write(
-            Kind::Session,
-            member.unwrap_or_else(|| own_member.to_owned()),
-        )
     }
 }
 

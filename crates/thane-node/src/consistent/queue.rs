@@ -92,9 +92,11 @@ pub fn is_queue_entry(pair: &Pair) -> bool {
     Entry::of(pair).is_some()
 }
 
-/// Returns the key of the lock that a queue entry waits for, or else the pair's own key.
-pub(super) fn protected_key(pair: &Pair) -> &str {
-    Entry::of(pair).map_or(&pair.key, |entry| entry.lock)
+/// Given a key that a session holds, returns the key of the lock that it waits for if it is a queue
+/// entry, or else the key itself.
+pub(super) fn protected_key(key: &str, holder: SessionId) -> &str {
+    let entry = parse(key).filter(|(_, session)| *session == holder);
+    entry.map_or(key, |(lock, _)| lock)
 }
 
 /// A waiter's place in a queue.

@@ -2,7 +2,8 @@
 //!
 //! The state machine cannot skip such a write, because replicas on earlier releases would still
 //! apply it. Instead, the writer replaces the step with a check that the key still matches its
-//! replica. If that check fails, the writer submits the original transaction.
+//! replica. If that check fails, the writer submits the original transaction, in the same place
+//! among this member's writes.
 
 use thane_core::consistent::{Check, ConsistentStore, Pair, Step};
 
@@ -84,6 +85,11 @@ impl Reduced {
             }
         }
         Some(reduced)
+    }
+
+    /// Whether every step was replaced.
+    pub(super) fn changes_nothing(&self) -> bool {
+        self.results.iter().flatten().count() == self.steps.len()
     }
 
     /// Returns the results that the original transaction would have had.

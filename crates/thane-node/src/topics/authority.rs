@@ -3,6 +3,7 @@
 //! The `thane-order` crate implements the authority. Any member can send it requests with
 //! [`Node::call`](crate::Node::call).
 
+mod sessions;
 mod trailers;
 
 use bytes::Bytes;
@@ -17,6 +18,8 @@ use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_wire::wire::{self, Form, Reader, Unbounded, Wire, Writer, wire};
 use thane_wire::{DecodeError, Error, ErrorKind, legacy_errors};
 
+#[doc(hidden)]
+pub use self::sessions::{Holdings, SessionReport, Standing};
 #[doc(hidden)]
 pub use self::trailers::{Assurance, Hints, relay, relayed};
 use super::{Sender, unexpected};

@@ -1,11 +1,14 @@
 //! Totally ordered publishing: the queue in which messages and commands wait for the voters.
 
 pub mod batching;
+mod exchange;
 mod group;
-pub(super) mod held;
 mod leader_route;
+pub(crate) mod line;
 pub mod proposer;
 mod questions;
+pub(crate) mod queue;
+mod releases;
 mod renewals;
 mod restarts;
 mod routing;
@@ -16,17 +19,18 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::consistent::{Command, SessionId};
 use thane_core::topics::limits::{BATCH_MESSAGES_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use thane_core::{CommandError, Error, ErrorCode, ErrorKind};
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::held::HeldWrites;
-use self::proposer::{Proposal, RETRY_DELAY, TIMEOUT};
-use self::routing::route_all;
+use self::line::Turn;
+use self::proposer::Proposal;
+use self::queue::{Queue, Ticket};
+use self::releases::{Release, Releases};
 use super::authority::{Card, KEYS, Reply, Request, service};
-use super::{Published, Topic, unexpected, voters};
+use super::{Published, Sender, Topic, unexpected, voters};
 use crate::calls::{BULK_LINES, CallError};
 use crate::driver::events::Marks;
 use crate::node::Node;
@@ -42,15 +46,20 @@ const SMALL_REQUEST_BYTES_MAX: usize = 32 << 10;
 const BANDWIDTH_MIN: u32 = 40_000;
 /// How often a member polls for the messages that it is waiting for, if nothing wakes it.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum time that a call waits for its turn in the line, and then behind the writes that have
+/// left it. It leaves a client time to get the refusal.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often a queue that does not move is searched for obsolete calls.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 static KEYS_NAME: LazyLock<Arc<str>> = LazyLock::new(|| KEYS.into());
 
 /// The node's state for totally ordered publishing.
 #[derive(Debug, Default)]
 pub(crate) struct Orderer {
-    queue: Mutex<Option<mpsc::Sender<Waiting>>>,
+    queue: Queue,
     renewals: OnceLock<mpsc::Sender<Proposal<renewals::Reply>>>,
-    held_writes: HeldWrites,
+    releases: Releases,
     /// See [`Node::drop_abandoned_writes`].
     drops_abandoned: AtomicBool,
     dropped: AtomicU64,
@@ -107,10 +116,68 @@ struct Waiting {
     /// How long the call may wait for another call, so that both share a batch and a disk sync.
     slack: Duration,
     patience: Patience,
+    /// Keeps the sessions of a release alive until the call ends.
+    _release: Option<Arc<Release>>,
     reply: oneshot::Sender<Outcome>,
 }
 
 impl Waiting {
+    fn new(
+        topic: &Arc<str>,
+        payloads: Vec<Bytes>,
+        patience: Patience,
+    ) -> (Self, oneshot::Receiver<Outcome>) {
+        let (reply, outcome) = oneshot::channel();
+        let waiting = Self {
+            topic: Arc::clone(topic),
+            key: None,
+            payloads,
+            since: Instant::now(),
+            slack: Duration::ZERO,
+            patience,
+            _release: None,
+            reply,
+        };
+        (waiting, outcome)
+    }
+
+    fn is_late(&self, now: Instant) -> bool {
+        now - self.since > QUEUE_TIMEOUT
+    }
+
+    /// Whether the call must not be sent any more.
+    fn is_obsolete(&self, node: &Node, is_late: bool) -> bool {
+        let drops_abandoned = &node.feature::<Orderer>().drops_abandoned;
+        let is_abandoned = self.reply.is_closed() && drops_abandoned.load(Ordering::Relaxed);
+        match self.patience {
+            Patience::Deadline => is_abandoned || is_late,
+            Patience::Pipelined => is_abandoned,
+            Patience::Release => false,
+        }
+    }
+
+    /// Ends a call that is [obsolete](Self::is_obsolete).
+    fn refuse(self, node: &Node) {
+        node.count_dropped_write();
+        self.end(Err(node.layer_error(Error::overloaded(format!(
+            "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
+             reach the voters; it was not sent, so it is safe to retry"
+        )))));
+    }
+
+    /// Ends a [`Turn::Confirm`] that was not needed. It has no publisher and no revision.
+    fn skip(self) {
+        let sender = Sender {
+            member: Arc::clone(&self.topic),
+            life: 0,
+        };
+        self.end(Ok(Published {
+            sender,
+            first: 0,
+            group: None,
+        }));
+    }
+
     fn end(self, outcome: Outcome) {
         // The caller may have given up.
         _ = self.reply.send(outcome);
@@ -141,12 +208,15 @@ impl Topic {
         if !self.node.feature::<Orderer>().orders(&self.name) {
             return None;
         }
-        let outcome = self.node.try_queue(
-            Arc::clone(&self.name),
-            key.clone(),
-            payloads.to_vec(),
-            Patience::Pipelined,
-        )?;
+        self.node.ensure_admitted().ok()?;
+        let ticket = self.ticket();
+        if !fits_one_batch(payloads) || ticket.is_crowded() {
+            return None;
+        }
+        let (mut waiting, outcome) =
+            Waiting::new(&self.name, payloads.to_vec(), Patience::Pipelined);
+        waiting.key.clone_from(&key);
+        ticket.submit(waiting, Turn::Last, None).ok()?;
         let topic = self.clone();
         let payloads = payloads.to_vec();
         Some(async move {
@@ -177,6 +247,7 @@ impl Topic {
                 format!("a message has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}");
             return Some(Err(self.node.layer_error(Error::invalid(message))));
         }
+        let ticket = self.ticket();
         let mut first = None;
         let mut rest = payloads.into_iter().peekable();
         while rest.peek().is_some() {
@@ -189,34 +260,17 @@ impl Topic {
                 size += payload.len();
                 together.push(payload);
             }
-            let (reply, outcome) = oneshot::channel();
-            let topic = Arc::clone(&self.name);
-            let key = key.clone();
-            let since = Instant::now();
-            let waiting = Waiting {
-                topic,
-                key,
-                payloads: together,
-                since,
-                slack: Duration::ZERO,
-                patience: Patience::Deadline,
-                reply,
+            let turn = rest.peek().map_or(Turn::Last, |_| Turn::More);
+            let submitted = ticket.wait_for_room("messages").await.and_then(|()| {
+                let (mut waiting, outcome) = Waiting::new(&self.name, together, Patience::Deadline);
+                waiting.key.clone_from(&key);
+                ticket.submit(waiting, turn, None).map(|()| outcome)
+            });
+            let outcome = match submitted {
+                Ok(outcome) => outcome,
+                Err(error) => return Some(Err(self.failed_after(first.as_ref(), error))),
             };
-            let queue = self.node.order_queue();
-            let is_sent = match queue.try_send(waiting) {
-                Ok(()) => true,
-                Err(mpsc::error::TrySendError::Full(waiting)) => {
-                    matches!(
-                        self.node.within(TIMEOUT, queue.send(waiting)).await,
-                        Some(Ok(()))
-                    )
-                }
-                Err(mpsc::error::TrySendError::Closed(_)) => false,
-            };
-            if !is_sent {
-                let error = self.node.not_queued(&queue, "messages");
-                return Some(Err(self.failed_after(first.as_ref(), error)));
-            }
+            ticket.insist();
             match outcome.await {
                 Ok(Ok(published)) => first = Some(first.unwrap_or(published)),
                 Ok(Err(error)) => return Some(Err(self.failed_after(first.as_ref(), error))),
@@ -227,6 +281,18 @@ impl Topic {
             }
         }
         first.map(Ok)
+    }
+
+    /// Returns a handle whose next publish takes the place of this ticket, if the topic is totally
+    /// ordered.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ticket(self, ticket: Option<Ticket>) -> Self {
+        Self { ticket, ..self }
+    }
+
+    fn ticket(&self) -> Ticket {
+        self.ticket.clone().unwrap_or_else(|| self.node.ticket())
     }
 
     /// The error for a call whose batch failed. If an earlier batch was published, a retry would
@@ -240,113 +306,55 @@ impl Topic {
     }
 }
 
-async fn revision(outcome: oneshot::Receiver<Outcome>) -> Result<u64, CommandError> {
-    outcome
-        .await
-        .map_err(|_dropped| CommandError::Stopped)?
-        .map(|published| published.first)
+/// Whether these messages can travel in one batch with others.
+pub(crate) fn fits_one_batch(payloads: &[Bytes]) -> bool {
+    (1..=BATCH_MESSAGES_MAX).contains(&payloads.len())
+        && payloads.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX
+}
+
+/// A write to the consistent keys.
+#[derive(Debug)]
+pub(crate) struct KeysWrite {
+    /// Consecutive encoded commands.
+    pub(crate) commands: Vec<Bytes>,
+    /// What the write's request may change, with this write or a later one in the same place.
+    pub(crate) effect: Arc<Command>,
+    pub(crate) turn: Turn,
+    /// How long the write may wait for another, so that both share a batch and a disk sync.
+    pub(crate) slack: Duration,
+    pub(crate) patience: Patience,
+    /// The sessions whose locks the write may free.
+    pub(crate) released: Vec<SessionId>,
 }
 
 impl Node {
-    /// Submits consecutive commands for the consistent keys to the voters, after waiting up to
-    /// `slack` for other commands to send with them. Returns the revision of the first.
-    ///
-    /// # Errors
-    /// If the command was not committed, or its outcome is unknown. The message states which.
-    pub(crate) async fn decide(
+    /// Queues a write in the place of a ticket. The future returns the revision of its first command,
+    /// or an error that states whether the write may have been committed.
+    pub(crate) fn decide(
         &self,
-        payloads: Vec<Bytes>,
-        slack: Duration,
-        patience: Patience,
-    ) -> Result<u64, CommandError> {
+        ticket: &Ticket,
+        write: KeysWrite,
+    ) -> Result<impl Future<Output = Result<u64, CommandError>> + use<>, CommandError> {
         self.ensure_admitted()?;
-        let size = payloads.iter().map(Bytes::len).sum::<usize>();
+        let size = write.commands.iter().map(Bytes::len).sum::<usize>();
         if size > MESSAGE_BYTES_MAX {
             return Err(self.layer_error(Error::invalid(format!(
                 "the transaction has {size} bytes, and the maximum is {MESSAGE_BYTES_MAX}; split it"
             ))));
         }
-        let (reply, outcome) = oneshot::channel();
-        let topic = Arc::clone(&KEYS_NAME);
-        let since = Instant::now();
+
+        let (waiting, outcome) = Waiting::new(&KEYS_NAME, write.commands, write.patience);
+        let is_release = write.patience == Patience::Release;
         let waiting = Waiting {
-            topic,
-            key: None,
-            payloads,
-            since,
-            slack,
-            patience,
-            reply,
+            slack: write.slack,
+            _release: is_release.then(|| self.keep_alive(write.released)),
+            ..waiting
         };
-        let queue = self.order_queue();
-        let held = &self.feature::<Orderer>().held_writes;
-        if patience == Patience::Release && (!held.is_empty() || queue.capacity() == 0) {
-            let earlier = held.earlier();
-            // The task outlives a caller that gives up.
-            self.inner.runtime.spawn(async move {
-                earlier.await;
-                _ = queue.send(waiting).await;
-            });
-        } else if !matches!(
-            self.within(TIMEOUT, queue.send(waiting)).await,
-            Some(Ok(()))
-        ) {
-            return Err(self.not_queued(&queue, "commands"));
-        }
-        revision(outcome).await
-    }
-
-    /// Like [`Node::decide`], but queues the command before it returns. Returns `None` if that is
-    /// not possible.
-    pub(crate) fn try_decide(
-        &self,
-        commands: Vec<Bytes>,
-        patience: Patience,
-    ) -> Option<impl Future<Output = Result<u64, CommandError>> + use<>> {
-        if patience == Patience::Release && !self.feature::<Orderer>().held_writes.is_empty() {
-            return None;
-        }
-        self.try_queue(Arc::clone(&KEYS_NAME), None, commands, patience)
-            .map(revision)
-    }
-
-    /// Queues one batch without waiting. The caller reports why that failed by taking the ordinary
-    /// path.
-    fn try_queue(
-        &self,
-        topic: Arc<str>,
-        key: Option<Bytes>,
-        payloads: Vec<Bytes>,
-        patience: Patience,
-    ) -> Option<oneshot::Receiver<Outcome>> {
-        let fits = (1..=BATCH_MESSAGES_MAX).contains(&payloads.len())
-            && payloads.iter().map(Bytes::len).sum::<usize>() <= BATCH_BYTES_MAX;
-        self.ensure_admitted().ok().filter(|()| fits)?;
-        let (reply, outcome) = oneshot::channel();
-        let waiting = Waiting {
-            topic,
-            key,
-            payloads,
-            since: Instant::now(),
-            slack: Duration::ZERO,
-            patience,
-            reply,
-        };
-        self.order_queue().try_send(waiting).ok()?;
-        Some(outcome)
-    }
-
-    /// The error for a call that could not be queued, because the queue is full or the node has
-    /// stopped.
-    fn not_queued(&self, queue: &mpsc::Sender<Waiting>, what: &'static str) -> CommandError {
-        if queue.is_closed() || self.inner.stopped.borrow().is_some() {
-            CommandError::Stopped
-        } else {
-            CommandError::NotYet {
-                what,
-                retry_after: RETRY_DELAY,
-            }
-        }
+        ticket.submit(waiting, write.turn, Some(write.effect))?;
+        Ok(async {
+            let published = outcome.await.map_err(|_dropped| CommandError::Stopped)?;
+            Ok(published?.first)
+        })
     }
 
     /// Makes this node drop an unsent write whose future was dropped. A server does that when its
@@ -362,6 +370,11 @@ impl Node {
     #[doc(hidden)]
     pub fn dropped_writes(&self) -> u64 {
         self.feature::<Orderer>().dropped.load(Ordering::Relaxed)
+    }
+
+    fn count_dropped_write(&self) {
+        let dropped = &self.feature::<Orderer>().dropped;
+        dropped.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether this topic was totally ordered when this member last published to it.
@@ -483,27 +496,5 @@ impl Node {
             Reply::Members(names) => Ok(names),
             other => Err(unexpected(&other)),
         }
-    }
-
-    /// The queue to the task that serves publishers. The task runs on the caller's runtime if
-    /// possible, because waking another thread would dominate the cost.
-    fn order_queue(&self) -> mpsc::Sender<Waiting> {
-        let mut current = lock(&self.feature::<Orderer>().queue);
-        if let Some(queue) = current.as_ref().filter(|it| !it.is_closed()) {
-            return queue.clone();
-        }
-        let (queue, waiting) = mpsc::channel(WAITING_MAX);
-        let own = &self.inner.runtime;
-        // An application's current-thread runtime only runs tasks while the application is inside
-        // `block_on`.
-        let is_driven = |handle: &Handle| {
-            handle.id() == own.id() || handle.runtime_flavor() != RuntimeFlavor::CurrentThread
-        };
-        let runtime = Handle::try_current()
-            .ok()
-            .filter(is_driven)
-            .unwrap_or_else(|| own.clone());
-        runtime.spawn(route_all(Arc::downgrade(&self.inner), waiting));
-        current.insert(queue).clone()
     }
 }

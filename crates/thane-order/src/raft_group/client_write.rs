@@ -63,11 +63,13 @@ impl<M: Member> RaftGroup<M> {
     }
 
     /// Raft rejects writes while the leader's lease has lapsed, which one late heartbeat can cause.
+    /// The write is not retried in a later term, where an expiry that it contains may be premature.
     async fn write_with_lease(
         &self,
         command: Arc<LogCommand>,
     ) -> Result<Vec<Outcome>, NotCommitted> {
-        loop {
+        let term = self.term();
+        while self.term() == term {
             match self.raft.client_write(Arc::clone(&command)).await {
                 Ok(response) => return Ok(response.data),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(leader))) => {
@@ -83,6 +85,7 @@ impl<M: Member> RaftGroup<M> {
             }
             sleep(TICK / 10).await;
         }
+        Err(NotCommitted::NotLeader(None))
     }
 
     pub(super) fn can_commit(&self, metrics: &Metrics) -> bool {

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane::CollectExt;
-use thane::consistent::{SessionId, has_waiters};
+use thane::consistent::has_waiters;
 use thane::sync::lock;
 use thane::topics::Sender;
 use thane::topics::authority::Answer;
 use thane::topics::batching::Batching;
 use thane::topics::limits::{MESSAGE_BYTES_MAX, POST_MESSAGES_MAX};
-use thane_wire::wire;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 
@@ -65,9 +64,8 @@ impl<M: Member> RaftGroup<M> {
     /// Queues a proposal. A retry joins the original attempt if that is still in progress, because
     /// a second copy would waste bandwidth.
     fn accept(self: &Arc<Self>, proposal: Proposal, back: Respond) {
-        let renewed = proposal.renewed_sessions();
         if let Some(outcome) = self.shared.sequencer().known_outcome(&proposal) {
-            return back(self.response(outcome, renewed));
+            return back(response(outcome));
         }
         let full_voter = if proposal.has_commands() || proposal.items.is_empty() {
             None
@@ -76,19 +74,12 @@ impl<M: Member> RaftGroup<M> {
         } else {
             self.network.last_contact.full_voter(REACHABLE_FOR)
         };
-        let queue = if renewed.is_some() {
+        let queue = if proposal.renewed_sessions().is_some() {
             &self.renewals
         } else {
             &self.proposals
         };
         let key = (proposal.sender.clone(), proposal.number);
-        if let Some(sessions) = renewed.filter(|it| !it.is_empty()) {
-            tokio::spawn(Box::pin(Self::extend_if_slow(
-                Arc::downgrade(self),
-                key.clone(),
-                sessions,
-            )));
-        }
         let mut waiting_callers = self.waiting_callers();
         match waiting_callers.entry(key) {
             Entry::Occupied(it) if it.get().len() >= RETRIES_MAX => back(Answer::Busy.encode()),
@@ -224,7 +215,6 @@ impl<M: Member> RaftGroup<M> {
             .iter()
             .map(|proposal| (proposal.sender.clone(), proposal.number))
             .collect();
-        let renewed: Vec<_> = proposals.iter().map(Proposal::renewed_sessions).collect();
         let command = LogCommand::of_proposals(self.member.clock(), proposals);
         let membership = self.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
         self.network
@@ -239,8 +229,8 @@ impl<M: Member> RaftGroup<M> {
         };
         match written {
             Ok(outcomes) => {
-                for ((asked, outcome), renewed) in asked.into_iter().zip(outcomes).zip(renewed) {
-                    answer_all(asked, &self.response(outcome, renewed));
+                for (asked, outcome) in asked.into_iter().zip(outcomes) {
+                    answer_all(asked, &response(outcome));
                 }
             }
             Err(NotCommitted::NotLeader(leader)) => {
@@ -249,22 +239,12 @@ impl<M: Member> RaftGroup<M> {
             Err(NotCommitted::Unknown) => drop(asked),
         }
     }
+}
 
-    /// The response to renewals also says whether their sessions exist, so that the member does not
-    /// have to wait for its replica. Earlier releases ignore that.
-    fn response(&self, outcome: Outcome, renewed: Option<Vec<SessionId>>) -> Bytes {
-        let Outcome::Ordered { time, firsts } = outcome else {
-            return Answer::Forgotten.encode();
-        };
-        let answer = Answer::Published { time, firsts };
-        let Some(sessions) = renewed else {
-            return answer.encode();
-        };
-        let exist = self
-            .shared
-            .replica
-            .read(|store| sessions.iter().all(|id| store.session(*id).is_some()));
-        wire::encode(&(answer, exist)).into()
+fn response(outcome: Outcome) -> Bytes {
+    match outcome {
+        Outcome::Ordered { time, firsts } => Answer::Published { time, firsts }.encode(),
+        Outcome::Forgotten => Answer::Forgotten.encode(),
     }
 }
 

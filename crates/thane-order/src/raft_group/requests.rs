@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use super::consistent_keys::REPORTED_MAX;
 use super::proposals::IsFor;
+use super::renewals::Renewals;
 use super::{RaftGroup, Respond};
 use crate::member::{IncomingCall, Member, PlantedBug};
 use crate::roles;
@@ -179,7 +180,14 @@ impl<M: Member> RaftGroup<M> {
                         is_again,
                         items,
                     };
-                    if proposal
+                    let renewed = proposal.renewed_sessions();
+                    if let Some(sessions) = renewed.filter(|it| !it.is_empty()) {
+                        let renewals = Renewals {
+                            wants_report: hints.sessions == sessions,
+                            sessions,
+                        };
+                        tasks.spawn(Box::pin(self.renew(proposal, renewals, answer)));
+                    } else if proposal
                         .commands()
                         .any(|command| Command::needs_admission(command))
                     {
@@ -269,6 +277,10 @@ impl<M: Member> RaftGroup<M> {
             }
             Question::Snapshot { revision, offset } => {
                 self.snapshot_part(revision, offset).await.encode()
+            }
+            Question::Ends(topics) if topics == [KEYS_TOPIC] && !hints.sessions.is_empty() => {
+                require_leader()?;
+                self.report_on(&hints.sessions).await?
             }
             Question::Ends(topics) if topics == [KEYS_TOPIC] => {
                 // Voters do not send a position, so two voters that each believe the other is the

@@ -1,14 +1,11 @@
 //! The leader's supervision of sessions and lock delays.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use thane::CollectExt;
 use thane::consistent::{Command, ConsistentStore, Session, SessionId};
 use thane::sync::lock;
-use thane::topics::Sender;
-use thane::topics::authority::Answer;
-use thane_wire::wire;
 use tokio::time::Instant;
 
 use super::RaftGroup;
@@ -19,9 +16,6 @@ use crate::member::{Member, PlantedBug};
 const LOOK: Duration = Duration::from_millis(100);
 /// How often the leader checks for failed members that have sessions, in multiples of [`LOOK`].
 const LOOKS_FOR_MEMBERS: u64 = 5;
-/// How long a renewal waits for the log, and then for a round of heartbeats.
-const RENEWAL_WAIT: Duration = Duration::from_millis(300);
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The session check that represents the health of the session's member, as in Consul.
 const MEMBER_CHECK: &str = "serfHealth";
 
@@ -29,6 +23,7 @@ impl<M: Member> RaftGroup<M> {
     /// Ends expired sessions and lock delays.
     pub(super) async fn keep_sessions(self: Arc<Self>) {
         let mut leases = Leases::default();
+        let mut term = 0;
         for look in 0_u64.. {
             tokio::time::sleep(LOOK).await;
             let is_used = self.shared.replica.revision() > 0;
@@ -37,6 +32,11 @@ impl<M: Member> RaftGroup<M> {
                 // no session could be renewed.
                 leases = Leases::default();
                 continue;
+            }
+            if self.term() != term {
+                // Another leader may have extended leases since the last look, without the log.
+                term = self.term();
+                leases = Leases::default();
             }
             let mut due = self
                 .shared
@@ -62,6 +62,9 @@ impl<M: Member> RaftGroup<M> {
                         .map(Command::End),
                 );
             }
+            if self.term() != term {
+                continue;
+            }
             self.shared
                 .replica
                 .read(|store| lock(&self.extensions).filter(store, &mut due, Instant::now()));
@@ -70,37 +73,6 @@ impl<M: Member> RaftGroup<M> {
                 _ = self.decide(due, 0).await;
             }
         }
-    }
-
-    /// Responds to renewals that are stuck behind large entries. Earlier releases read the response
-    /// as busy, and retry.
-    pub(super) async fn extend_if_slow(
-        group: Weak<Self>,
-        key: (Sender, u64),
-        sessions: Vec<SessionId>,
-    ) -> Option<()> {
-        tokio::time::sleep(RENEWAL_WAIT).await;
-        let group = group
-            .upgrade()
-            .filter(|it| it.waiting_callers().contains_key(&key))?;
-        let is_extended = group.is_up_to_date(QUORUM_TIMEOUT).await
-            && group.has_epoch(group.term())
-            && group.shared.replica.read(|store| {
-                let mut extensions = lock(&group.extensions);
-                sessions
-                    .iter()
-                    .all(|id| extensions.extend(store, *id, Instant::now()))
-            });
-        let callers = std::mem::take(
-            group
-                .waiting_callers()
-                .get_mut(&key)
-                .filter(|_| is_extended)?,
-        );
-        for respond in callers {
-            respond(wire::encode(&(Answer::Busy, true)).into());
-        }
-        Some(())
     }
 
     async fn sessions_of_lost_members(&self, leases: &mut Leases) -> Vec<SessionId> {

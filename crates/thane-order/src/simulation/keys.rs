@@ -9,8 +9,8 @@ use thane::consistent::{
     Command, ConsistentStore, OnEnd, Outcome, RestoreReply, RestoreStep, Session, SessionId, Step,
 };
 use thane::topics::Authority;
-use thane::topics::authority::{KEYS_TOPIC, service};
-use thane::topics::proposer::RETRY_DELAY;
+use thane::topics::authority::{KEYS_TOPIC, Standing, service};
+use thane::topics::proposer::{RETRY_DELAY, Renewal};
 use thane_sim::SimRng;
 use thane_sim::check::linearizability::{Action, Operation};
 use thane_wire::wire;
@@ -75,6 +75,7 @@ pub(super) struct Client {
     world: Arc<World>,
     home: &'static str,
     writes: Writes,
+    renewals: Writes,
     /// Whether the last command was rejected, and therefore must have no effect.
     was_rejected: bool,
 }
@@ -85,6 +86,7 @@ impl Client {
             world: Arc::clone(world),
             home,
             writes: Writes::new(world, home, name),
+            renewals: Writes::for_renewals(world, home, &format!("renewals of {name}")),
             was_rejected: false,
         }
     }
@@ -97,17 +99,33 @@ impl Client {
             .submit(KEYS_TOPIC, command.encode(), Authority::Required)
             .await;
         self.was_rejected = verdict == Verdict::Rejected;
-        let Verdict::Committed(revision) = verdict else {
-            return None;
+        let revision = match verdict {
+            Verdict::Committed(revision) => revision,
+            // This is how a member of an earlier release renews a session.
+            Verdict::Renewed(Renewal::Confirmed(_)) => return Some(Outcome::Done(Vec::new())),
+            _ => return None,
         };
-        if revision == 0 {
-            // The leader has extended a lease without its log.
-            return Some(Outcome::Done(Vec::new()));
-        }
         self.world.views.acknowledge(revision);
         let view = self.world.views.get(self.home)?;
         timeout(TIMEOUT, view.reaches(revision)).await.ok()?;
         view.replica().outcome(revision)
+    }
+
+    /// Renews a session, and returns whether the leader reports that it holds the lock with this
+    /// fencing token.
+    async fn still_holds(&self, id: SessionId, fence: u64) -> bool {
+        let renewal = Command::Renew(id).encode();
+        match self
+            .renewals
+            .submit(KEYS_TOPIC, renewal, Authority::Required)
+            .await
+        {
+            Verdict::Renewed(Renewal::Reported(revision, Standing::Live(holdings))) => {
+                assert!(revision >= fence, "the report predates the acquisition");
+                holdings.fence(LOCK) == Some(fence)
+            }
+            _ => false,
+        }
     }
 
     /// Writes the register. Returns whether that is known to have succeeded.
@@ -321,8 +339,17 @@ async fn hold(client: &mut Client, rng: &mut SimRng) -> Option<(u64, u64, u64)> 
         sleep(LEASE / 3).await;
         let begun = client.world.now();
         // Like a real holder, it stops in time if it cannot renew the session.
-        match timeout(LEASE / 3, client.decide(&Command::Renew(id))).await {
-            Ok(Some(Outcome::Done(_))) => sure_until = begun + lease,
+        let is_earlier_release = rng.chance(0.3);
+        let renewal = async {
+            if is_earlier_release {
+                let outcome = client.decide(&Command::Renew(id)).await;
+                matches!(outcome, Some(Outcome::Done(_)))
+            } else {
+                client.still_holds(id, fence).await
+            }
+        };
+        match timeout(LEASE / 3, renewal).await {
+            Ok(true) => sure_until = begun + lease,
             _ => return (since < sure_until).then_some((fence, since, sure_until)),
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use thane::ErrorKind;
 use thane::calls::CallError;
 use thane::topics::authority::{Hints, Item, Question, service};
-use thane::topics::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
+use thane::topics::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer, RETRY_DELAY, Renewal};
 use thane::topics::{Authority, Sender};
 use thane_sim::SimRng;
 use tokio::sync::{mpsc, oneshot};
@@ -18,10 +18,11 @@ use super::hosts::{Bug, World};
 const ROLLBACKS: f64 = 0.01;
 
 /// What a member tells the application about a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Contains the sequence number.
     Committed(u64),
+    Renewed(Renewal),
     /// The write must never be committed.
     Rejected,
     InDoubt,
@@ -35,6 +36,20 @@ pub(super) struct Writes(mpsc::UnboundedSender<Queued>);
 impl Writes {
     /// Starts a client with this publisher name, which sends from the host `home`.
     pub(super) fn new(world: &Arc<World>, home: &str, name: &str) -> Self {
+        Self::start(world, home, name, Proposer::new)
+    }
+
+    /// Like [`Writes::new`], for a client that only renews sessions, and gets reports on them.
+    pub(super) fn for_renewals(world: &Arc<World>, home: &str, name: &str) -> Self {
+        Self::start(world, home, name, Proposer::for_renewals)
+    }
+
+    fn start(
+        world: &Arc<World>,
+        home: &str,
+        name: &str,
+        new_proposer: fn(Sender) -> Proposer<usize>,
+    ) -> Self {
         let (queue, waiting) = mpsc::unbounded_channel();
         let sender = Sender {
             member: name.into(),
@@ -45,7 +60,7 @@ impl Writes {
             "proposer",
             thane_wire::gossip::digest(name.as_bytes()),
         );
-        let mut proposer = Proposer::new(sender.clone());
+        let mut proposer = new_proposer(sender.clone());
         if world.bug == Bug::ForgetsDoubt {
             proposer.forget_doubt();
         }
@@ -148,8 +163,8 @@ impl Driver {
                 None => return,
                 Some(Action::Call(voter, request)) => {
                     let response = self.call(&voter, request).await;
-                    for proposal in self.proposer.take_extended(&response) {
-                        end(proposal, Verdict::Committed(0));
+                    for (proposal, renewal) in self.proposer.take_renewed(&response) {
+                        end(proposal, Verdict::Renewed(renewal));
                     }
                     self.proposer.receive(Instant::now(), voter, response);
                 }

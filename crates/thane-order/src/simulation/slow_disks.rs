@@ -4,10 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thane::consistent::{Command, Outcome, Session, SessionId};
+use thane::topics::Authority;
+use thane::topics::authority::{KEYS_TOPIC, Standing};
+use thane::topics::proposer::Renewal;
 use tokio::time::{Instant, sleep};
 
 use super::hosts::{Bug, World};
 use super::keys::Client;
+use super::proposers::{Verdict, Writes};
 use super::publishers::Publisher;
 use super::{VOTERS, assert_leader, in_virtual_time, lead, leader, three_voters};
 
@@ -94,5 +98,41 @@ fn a_lease_that_is_shorter_than_a_sync_lasts_only_while_it_is_renewed() {
             client.decide(&Command::Renew(id)).await,
             Some(Outcome::Done(_))
         ));
+    });
+}
+
+#[test]
+fn an_ended_session_does_not_keep_the_leader_from_extending_another() {
+    in_virtual_time(async {
+        let (world, _) = three_voters(Bug::None).await;
+        let mut client = Client::new(&world, "b", "holder");
+        let [id, ended] = [1, 2].map(|byte| SessionId::from_bytes([byte; 16]));
+        let session = Session {
+            lease_ms: 1000,
+            ..Session::default()
+        };
+        client.decide(&Command::Open { id, session }).await.unwrap();
+        for name in VOTERS {
+            world.disk(name).slow(3 * SECOND);
+        }
+
+        let renewals = Writes::for_renewals(&world, "b", "renewals");
+        let renew =
+            |id| renewals.submit(KEYS_TOPIC, Command::Renew(id).encode(), Authority::Required);
+        let standing = |verdict| match verdict {
+            Verdict::Renewed(Renewal::Reported(_, standing)) => standing,
+            other => panic!("{other:?}"),
+        };
+        for _ in 0..20 {
+            let began = Instant::now();
+            let (live, gone) = tokio::join!(renew(id), renew(ended));
+            assert!(matches!(standing(live), Standing::Live(_)));
+            assert_eq!(standing(gone), Standing::Ended);
+            assert!(began.elapsed() < SECOND);
+        }
+
+        // The expiry is in the log now, but not committed yet.
+        sleep(SECOND * 3 / 2).await;
+        assert_eq!(standing(renew(id).await), Standing::Expiring);
     });
 }

@@ -1,5 +1,7 @@
 //! Thane-only RPC commands for consistent keys, sessions and locks.
 
+use std::collections::BTreeMap;
+
 use super::named::named;
 use crate::wire::wire;
 
@@ -109,6 +111,31 @@ impl ChangeSession {
     }
 }
 
+/// Renews a session, and returns the locks that it holds.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RenewSession {
+    /// The ID of the session.
+    pub id: String,
+}
+
+impl RenewSession {
+    /// Creates the request for this session.
+    pub fn new(id: &str) -> Self {
+        Self { id: id.to_owned() }
+    }
+}
+
+/// The locks of a session at its renewal, according to the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct RenewedSession {
+    /// The revision at which the session held them.
+    pub revision: u64,
+    /// The key of each lock that the caller may read, with its fencing token.
+    pub locks: BTreeMap<String, u64>,
+}
+
 /// Acquires a lock in a session.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TakeLock {
@@ -171,6 +198,8 @@ wire! {
     map ConsistentEdit { action: "Action", expects: "Expects" if set, key: "Key", session: "Session" if set, value: "Value" }
     map ConsistentKey { fence: "Fence", key: "Key", session: "Session", value: "Value", version: "Version" }
     map ChangeSession { change: "Change", id: "ID", lease_ms: "Lease", name: "Name" }
+    map RenewSession { id: "ID" }
+    map RenewedSession { locks: "Locks", revision: "Revision" }
     map TakeLock { name: "Name", session: "Session", value: "Value", wait_ns: "Wait" }
     map LockTaken { fence: "Fence", holder: "Holder" }
     map SessionEntry { id: "ID", lease_ms: "Lease", locks: "Locks", member: "Member", name: "Name", time: "Time" }

@@ -12,7 +12,8 @@ use super::cells::{
 };
 use super::consistent::{
     ChangeSession, ConsistentKey, ConsistentKeysStatus, ListSessions, LockTaken,
-    ReadConsistentKeys, SessionEntry, TakeLock, WatchConsistentKeys, WriteConsistentKeys,
+    ReadConsistentKeys, RenewSession, RenewedSession, SessionEntry, TakeLock, WatchConsistentKeys,
+    WriteConsistentKeys,
 };
 use super::error_text::UNSUPPORTED_COMMAND;
 use super::explain::{Diagnose, ExamineMember, Explain, Explanation, MemberFindings};
@@ -140,6 +141,13 @@ pub trait Service<C: RpcCommand> {
     fn call(&mut self, request: C) -> impl Future<Output = Result<C::Answer, Error>> + Send;
 }
 
+/// A fact that a server declares about each command, and needs before it has decoded a request.
+#[doc(hidden)]
+pub trait Declares<C: RpcCommand, T> {
+    /// The fact about the command `C`.
+    const VALUE: T;
+}
+
 /// A row of the command table. Zero-sized types have no body.
 pub(super) struct Row {
     pub(super) name: &'static str,
@@ -242,6 +250,15 @@ macro_rules! commands {
                 }))
             }
 
+            /// Returns what `D` declares about the command with this name.
+            #[doc(hidden)]
+            pub fn declared<D: $(Declares<$command, T> +)+ Sized, T>(name: &str) -> Option<T> {
+                match name {
+                    $($name => Some(<D as Declares<$command, T>>::VALUE),)+
+                    _ => None,
+                }
+            }
+
             /// Like [`Self::serve`], for every command. Each new command adds to its bounds, so
             /// it is not part of the stable interface.
             #[doc(hidden)]
@@ -318,6 +335,7 @@ commands! {
     "select-keys"         SelectKeys        -> KeyUpdates, Long;
     "history"             ReadHistory       -> History, Long;
     "hold-service"        HoldService       -> HeldService, Long;
+    "renew-session"       RenewSession      -> RenewedSession, Long => NeedsLocks;
 }
 
 fn response<C: RpcCommand>(seq: u64, answer: Result<C::Answer, String>) -> Vec<u8> {

@@ -148,6 +148,7 @@ impl<'a> Fixture<'a> {
             "consistent-import" => json!({ "Keys": [{ "Key": SECRET }] }),
             "replace-keys" => json!({ "Space": "store", "Keys": [{ "Key": SECRET }] }),
             "change-session" => json!({ "Change": "renew", "ID": self.session }),
+            "renew-session" => json!({ "ID": self.session }),
             "register-services" => {
                 json!({ "File": "a.json", "Text": r#"{"service": {"name": "a"}}"# })
             }

@@ -1,9 +1,11 @@
 //! Consistent keys, sessions and locks below `/v1/thane/`.
 
 use thane_test_support::{ensure, wait_for};
+use thane_wire::rpc::{RenewSession, RpcCommand as _};
 
 use super::*;
 use crate::support::commands::output_of;
+use crate::support::http::send;
 use crate::voters::Folders;
 
 impl Agent {
@@ -333,5 +335,79 @@ fn invalid_requests_for_locks_are_rejected_before_the_voters_are_asked() {
             answer.status == 400 && answer.body.contains(message),
             "{method} {path}: {answer:?}"
         );
+    }
+}
+
+#[test]
+fn a_renewal_reports_the_locks_of_its_session() {
+    let folders = Folders::new();
+    let a = Agent::voter(91, &folders);
+    let session = a.open_session("lease=10m");
+    let fence = a.ask("PUT", &format!("locks/job?session={session}"), "");
+    let fence = fence.json()["fence"].clone();
+    let renew = || a.ask("PUT", &format!("sessions/{session}?lock=job"), "");
+    let locks = || {
+        let mut request = Vec::new();
+        RenewSession::new(&session).encode(1, &mut request);
+        let mut client = a.client();
+        client.send(&request);
+        client.take(2)[1]["Locks"].clone()
+    };
+    assert_eq!(renew().header("x-thane-locks-checked"), Some("true"));
+    assert_eq!(locks(), json!({ "locks/job": fence }));
+
+    a.change("DELETE", "consistent/locks/job", "");
+    assert_eq!(renew().error(), (409, "conflict", ""));
+    assert_eq!(locks(), json!({}));
+}
+
+#[test]
+fn requests_that_wait_for_something_else_hold_up_no_write() {
+    let folders = Folders::new();
+    let a = Agent::voter(92, &folders);
+    let [holder, waiter] = [(); 2].map(|()| a.open_session("lease=10m"));
+    let lock = |query: &str| format!("PUT /v1/thane/locks/job?{query}");
+    let address = a.http_address();
+    let taken = a.ask("PUT", &format!("locks/job?session={holder}"), "");
+    assert_eq!(taken.status, 200);
+
+    let stream = "Accept: text/event-stream\r\n";
+    let mut upload = TcpStream::connect(&address).unwrap();
+    let head = "PUT /v1/thane/consistent/key HTTP/1.0\r\nContent-Length: 4\r\n";
+    write!(upload, "{head}Host: {address}\r\n\r\nsl").unwrap();
+    let _waiting = [
+        send(
+            &address,
+            &lock(&format!("session={waiter}&wait=30s")),
+            "",
+            b"",
+        ),
+        send(&address, &lock("wait=1m"), stream, b""),
+    ];
+    wait_until("two waiters", || {
+        a.get("locks/job")["waiters"].as_array().unwrap().len() == 2
+    });
+    assert_eq!(a.ask("PUT", "consistent/key", "fast").status, 200);
+
+    // Had the slow client kept its place until that expired, it would now be refused.
+    upload.write_all(b"ow").unwrap();
+    assert_eq!(Response::read(&mut BufReader::new(upload)).status, 200);
+    assert_eq!(a.ask("GET", "consistent/key?raw", "").body, "slow");
+}
+
+#[test]
+fn only_one_of_several_concurrent_deletions_reports_the_key() {
+    let folders = Folders::new();
+    let a = Agent::voter(93, &folders);
+    let address = a.http_address();
+    for space in ["kv", "consistent"] {
+        for _ in 0..20 {
+            a.ask("PUT", &format!("{space}/job"), "1");
+            let request = format!("DELETE /v1/thane/{space}/job");
+            let streams = [(); 4].map(|()| send(&address, &request, "", b""));
+            let responses = streams.map(|stream| Response::read(&mut BufReader::new(stream)));
+            let has_won = |it: &&Response| it.header("x-thane-deleted") == Some("true");
+            assert_eq!(responses.iter().filter(has_won).count(), 1, "{space}");
+        }
     }
 }

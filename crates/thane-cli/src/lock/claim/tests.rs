@@ -195,3 +195,28 @@ fn a_holder_learns_of_every_kind_of_loss_and_is_killed_within_its_lease() {
         assert!(script.claim.kill_at(script.now) < expires, "{:?}", loss());
     }
 }
+
+#[test]
+fn a_renewal_reveals_a_loss_that_the_replica_does_not_show() {
+    for (revision, fence, is_lost) in [
+        (9, Some(7), false),
+        (6, None, false),
+        (9, None, true),
+        (9, Some(8), true),
+    ] {
+        let (mut script, take) = Script::waiting(None);
+        script.respond(take, Ok(lock(7)));
+        let renewal = loop {
+            match script.request() {
+                renewal @ (Request::Renew(_), _) => break renewal,
+                verification => script.respond(verification, Ok(Reply::Done)),
+            };
+        };
+        script.respond(renewal, Ok(Reply::Renewed { revision, fence }));
+        assert_eq!(
+            script.claim.is_lost(script.now),
+            is_lost,
+            "revision {revision}, fence {fence:?}"
+        );
+    }
+}

@@ -12,7 +12,7 @@ use thane::consistent::{SessionId, lock_key};
 use thane::sync::lock;
 use thane::{Error, Node};
 
-use super::RenewSession;
+use super::authorize_renewal;
 use crate::operations::{Agent, Context, Operation, View};
 
 /// Maximum number of locks that are remembered. Any further lock is checked only if a renewal names
@@ -31,8 +31,9 @@ impl AcquiredLocks {
         }
     }
 
-    pub(crate) fn remove(&self, session: SessionId, name: &str) {
-        lock(&self.0).remove(&(session, name.to_owned()));
+    /// Returns whether the lock was known.
+    pub(crate) fn remove(&self, session: SessionId, name: &str) -> bool {
+        lock(&self.0).remove(&(session, name.to_owned()))
     }
 
     /// Forgets the locks of sessions that have ended.
@@ -42,7 +43,7 @@ impl AcquiredLocks {
         }
     }
 
-    fn of(&self, session: SessionId) -> Vec<String> {
+    fn of(&self, session: SessionId) -> BTreeSet<String> {
         let all = lock(&self.0);
         let own = all
             .range((session, String::new())..)
@@ -70,19 +71,21 @@ impl Operation for RenewHolder {
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
         let Self { session, locks } = self;
-        let backend = cx.backend;
-        let node = cx.node();
-        // The replica has applied the renewal when this returns, so it also has every earlier
-        // change.
-        RenewSession(session).run(cx).await?;
-        let kv = node.consistent_kv().await?;
-        let holder = |name: &str| Some(kv.get(&lock_key(name))?.holder?.session);
-        let locks = if locks.is_empty() {
-            backend.acquired.of(session)
+        let acquired = &cx.backend.acquired;
+        // A lock that is acquired during the renewal may be missing from its result.
+        let acquired_before = acquired.of(session);
+        let kv = authorize_renewal(&cx, session).await?;
+        let holdings = kv.renew_holder(session).await?.holdings;
+
+        let is_held = |name: &String| holdings.fence(&lock_key(name)).is_some();
+        let holds_all = if locks.is_empty() {
+            // So may a lock that is released during the renewal.
+            let acquired_after = acquired.of(session);
+            acquired_before.intersection(&acquired_after).all(is_held)
         } else {
-            locks
+            locks.iter().all(is_held)
         };
-        if locks.iter().all(|name| holder(name) == Some(session)) {
+        if holds_all {
             return Ok(());
         }
         Err(Error::conflict(

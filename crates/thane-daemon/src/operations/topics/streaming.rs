@@ -5,6 +5,7 @@ use thane::access::{Kind, Level, Need};
 use thane::topics::Delivery;
 use thane::topics::batches::{Batch, Batches};
 use thane::{CommandError, Error};
+use thane_http::admission::Class;
 use thane_wire::rpc::{Payloads, ReadPayloads};
 
 use super::parse_from;
@@ -109,13 +110,14 @@ pub(crate) struct PublishBatch<'a> {
 impl Operation for PublishBatch<'_> {
     type Output = ();
     const VIEW: View = View::Topics;
+    const CLASS: Class = Class::Topic;
 
     fn needs(&self, _agent: &Agent) -> Vec<Need<'_>> {
         vec![Need::write(Kind::Topic, self.topic)]
     }
 
     async fn run(self, cx: Context<'_>) -> Result<(), Error> {
-        let topic = cx.node().topic(self.topic);
+        let topic = cx.topic(self.topic);
         let published = topic
             .publish_with_key(self.key, self.payloads.to_vec())
             .await;

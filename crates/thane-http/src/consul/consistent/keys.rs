@@ -11,12 +11,12 @@ use thane::consistent::{
     ConsistentKv, IdenticalCas, Pair, Pairs, Scope, SessionId, Step, Why, limits,
 };
 
-use super::{Payload, keys_of, read_once, respond, undecided};
+use super::{Payload, keys_of, keys_to_write, read_once, respond, undecided};
 use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking::{self, Answer};
 use crate::consul::kv::{self, ANSWER_BYTES_MAX, PairDocument, TEXT, Wanted};
 use crate::error::Reply;
-use crate::params::{ApiRequest, Content, ensure_given};
+use crate::params::{ApiRequest, Content, Place, ensure_given};
 use crate::{Api, ApiError, Params};
 
 pub(super) fn routes() -> Router<Api> {
@@ -216,6 +216,7 @@ async fn write(
         name: key,
         params,
     }: ApiRequest,
+    place: Place,
     Content(value): Content,
 ) -> Reply {
     ensure_given(&key, "key name")?;
@@ -243,6 +244,7 @@ async fn write(
     let value = Bytes::copy_from_slice(&value);
     decide(
         &api,
+        place,
         match condition {
             Condition::None => Step::Put {
                 key,
@@ -280,6 +282,7 @@ async fn delete(
         name: key,
         params,
     }: ApiRequest,
+    place: Place,
 ) -> Reply {
     let is_tree = params.has("recurse");
     kv::authorize_deletion(&key, is_tree, &principal)?;
@@ -298,6 +301,7 @@ async fn delete(
     let key = key.into();
     decide(
         &api,
+        place,
         if is_tree {
             Step::DeleteTree(key)
         } else {
@@ -308,8 +312,8 @@ async fn delete(
 }
 
 /// Responds with `true` if the voters applied the step, and `false` if its condition was not met.
-async fn decide(api: &Api, step: Step) -> Reply {
-    let decided = keys_of(api)
+async fn decide(api: &Api, place: Place, step: Step) -> Reply {
+    let decided = keys_to_write(api, place)
         .await?
         .transact_with(vec![step], IdenticalCas::IsSkipped)
         .await;

@@ -14,10 +14,10 @@ use thane_config::duration;
 
 use self::checks::failed_check;
 pub(in crate::consul) use self::checks::watch_checks;
-use super::{Payload, keys_of, respond, undecided};
+use super::{Payload, keys_of, keys_to_write, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
 use crate::error::Reply;
-use crate::params::{ApiRequest, Content};
+use crate::params::{ApiRequest, Content, Place};
 use crate::{Api, ApiError};
 
 const CREATE: &str = "/v1/session/create";
@@ -166,7 +166,11 @@ pub(in crate::consul) fn ensure_session_names_node(
     Ok(())
 }
 
-async fn create(ApiRequest { api, principal, .. }: ApiRequest, Content(body): Content) -> Reply {
+async fn create(
+    ApiRequest { api, principal, .. }: ApiRequest,
+    place: Place,
+    Content(body): Content,
+) -> Reply {
     let session = requested(&api, &principal, &Fields::read(&body)?).await?;
     let mark = *api.registry().failures().borrow();
     let verify = || match failed_check(&api, &session, mark) {
@@ -176,7 +180,7 @@ async fn create(ApiRequest { api, principal, .. }: ApiRequest, Content(body): Co
         None => Ok(()),
     };
     verify()?;
-    let kv = keys_of(&api).await?;
+    let kv = keys_to_write(&api, place).await?;
     let id = kv.open_session(session.clone()).await.map_err(undecided)?;
     // Verify again: a check may have failed before the session existed, when the watcher had no
     // session to invalidate.
@@ -245,11 +249,12 @@ async fn destroy(
         name: id,
         ..
     }: ApiRequest,
+    place: Place,
 ) -> Reply {
     let Ok(id) = id.parse() else {
         return blocking::json(&true);
     };
-    let kv = keys_of(&api).await?;
+    let kv = keys_to_write(&api, place).await?;
     if principal.is_checked() {
         principal.require_all(
             &Need::end_session(&kv, id, api.node().name())
@@ -281,16 +286,8 @@ async fn renew(
                 .map_err(undecided)?,
         )?;
     }
-    match kv.renew_session(id).await {
-        Ok(()) => {
-            let session = kv.read(|store| store.session(id).cloned());
-            blocking::json(
-                &session
-                    .iter()
-                    .map(|session| SessionDocument::of((id, session)))
-                    .collect::<Vec<_>>(),
-            )
-        }
+    match kv.renew_and_read(id).await {
+        Ok(session) => blocking::json(&[SessionDocument::of((id, &session))]),
         Err(error) if matches!(error.refusal(), Some(Why::NoSession(_))) => Err(not_found()),
         Err(error) => Err(undecided(error)),
     }

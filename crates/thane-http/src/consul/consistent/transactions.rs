@@ -19,12 +19,12 @@ use thane::consistent::{
 
 use self::operation::{Failure, KeyRequest, Operation, empty_pair, without_value};
 use self::plan::Plan;
-use super::{Mode, add_freshness, keys_of, undecided};
+use super::{Mode, add_freshness, keys_to_write, undecided};
 use crate::bulk::{INLINE_BYTES_MAX, Worker};
 use crate::consul::blocking;
 use crate::consul::kv::{ANSWER_BYTES_MAX, PairDocument};
 use crate::error::Reply;
-use crate::params::{ApiRequest, Content};
+use crate::params::{ApiRequest, Content, Place};
 use crate::{Api, ApiError};
 
 /// Maximum size of a request, as in Consul.
@@ -47,10 +47,14 @@ async fn transact(
         params,
         ..
     }: ApiRequest,
+    Place(mut ticket): Place,
     Content(body): Content,
 ) -> Reply {
     let requests = parse(&body)?;
     let is_read = requests.iter().all(KeyRequest::is_read);
+    if let Some(ticket) = ticket.take_if(|_| is_read) {
+        ticket.give_up();
+    }
     let mut operations = Vec::new();
     let mut failures = Vec::new();
     for (op_index, request) in requests.iter().enumerate() {
@@ -68,7 +72,7 @@ async fn transact(
     if !failures.is_empty() {
         return respond(&Err(failures), is_read.then(ReadMeta::default));
     }
-    let kv = keys_of(&api).await?;
+    let kv = keys_to_write(&api, Place(ticket)).await?;
     for (op_index, operation) in operations.iter().enumerate() {
         if let Operation::Step(Step::Acquire { session, .. }) = operation
             && let Err(error) = principal
@@ -86,7 +90,9 @@ async fn transact(
         }
     }
     if !is_read {
-        return respond_visible(principal, write(&kv, &operations).await?, None).await;
+        let outcome = write(&kv, &operations).await;
+        kv.give_up_place();
+        return respond_visible(principal, outcome?, None).await;
     }
     let last_contact = Mode::read(&params)?.accepts(&kv);
     if last_contact.is_none() {
@@ -244,6 +250,13 @@ async fn write(kv: &ConsistentKv, operations: &[Operation]) -> Result<Outcome, A
         let plan = Plan::new(operations, store);
         ensure_fits(reads(operations, store), plan.bytes_read_back()).map(|()| plan)
     })?;
+    // No later write may come between the attempts.
+    let may_retry = |operation: &Operation| matches!(operation, Operation::GetOrEmpty(_));
+    let kv = if operations.iter().any(may_retry) {
+        &kv.for_retries()
+    } else {
+        kv
+    };
     for _ in 0..ATTEMPTS_MAX {
         match kv
             .transact_with(plan.steps(), IdenticalCas::IsSkipped)

@@ -4,11 +4,11 @@
 //! older voter handles the plain question, and the member notices that the answer has no trailer.
 
 use bytes::Bytes;
-use thane_core::consistent::Position;
+use thane_core::consistent::{Position, SessionId};
 use thane_wire::DecodeError;
-use thane_wire::wire::{self, Last, Reader, Wire, Writer, wire};
+use thane_wire::wire::{self, Form as _, Last, Most, Reader, Wire, Writer, wire};
 
-use super::{Answer, Question};
+use super::{Answer, Question, SessionReport};
 
 /// The tag of a question that a voter relays to the leader. The member's question follows
 /// unchanged.
@@ -35,6 +35,9 @@ pub struct Hints {
     /// Whether the replica is empty and in the voter's own process. An empty snapshot then tells it
     /// to share the voter's keys.
     pub can_share: bool,
+    /// The sessions on which the member wants a [`SessionReport`]: those that the question renews, or
+    /// any with [`Question::Ends`].
+    pub sessions: Vec<SessionId>,
 }
 
 /// A voter's evidence that its replica is current.
@@ -51,8 +54,42 @@ pub struct Assurance {
 }
 
 wire! {
-    struct Hints { replica, highest_revision, unreachable, applies_large: Last, applies_capacity: Last, can_share: Last }
     struct Assurance { leader, revision, age_ms, is_diverged }
+}
+
+/// The encoding of [`Hints::sessions`].
+type Sessions = Last<Most<{ SessionReport::SESSIONS_MAX }>>;
+
+/// Later releases have appended fields, and each is omitted if neither it nor a later one is set.
+impl Wire for Hints {
+    fn write(&self, w: &mut Writer<'_>) {
+        self.replica.write(w);
+        self.highest_revision.write(w);
+        self.unreachable.write(w);
+
+        let flags = [self.applies_large, self.applies_capacity, self.can_share];
+        let count = if self.sessions.is_empty() {
+            flags.iter().rposition(|flag| *flag).map_or(0, |at| at + 1)
+        } else {
+            flags.len()
+        };
+        for flag in &flags[..count] {
+            flag.write(w);
+        }
+        Sessions::write(&self.sessions, w);
+    }
+
+    fn read(r: &mut Reader<'_>, _field: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self {
+            replica: Wire::read(r, "replica")?,
+            highest_revision: Wire::read(r, "highest_revision")?,
+            unreachable: Wire::read(r, "unreachable")?,
+            applies_large: <Last>::read(r, "applies_large")?,
+            applies_capacity: <Last>::read(r, "applies_capacity")?,
+            can_share: <Last>::read(r, "can_share")?,
+            sessions: Sessions::read(r, "sessions")?,
+        })
+    }
 }
 
 fn encode_with(message: &impl Wire, trailer: &impl Wire) -> Bytes {
@@ -142,6 +179,14 @@ mod tests {
         let hints = Hints {
             applies_large: true,
             ..hints
+        };
+        assert_eq!(
+            Hints::split(&hints.after(&question)),
+            Ok((question.clone(), hints))
+        );
+        let hints = Hints {
+            sessions: vec![SessionId::default()],
+            ..Hints::default()
         };
         assert_eq!(
             Hints::split(&hints.after(&question)),

@@ -2,7 +2,6 @@
 //! that it committed.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -15,18 +14,15 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::batching::Batching;
-use super::proposer::{Action, CALL_TIMEOUT, OUTAGE_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
-use super::{BATCH_BYTES_MAX, Orderer, POLL_INTERVAL, Patience, WAITING_MAX, Waiting};
+use super::exchange::Callers;
+use super::proposer::{OUTAGE_TIMEOUT, Proposal, Proposer};
+use super::{BATCH_BYTES_MAX, POLL_INTERVAL, SWEEP_INTERVAL, WAITING_MAX, Waiting};
 use crate::node::{Inner, Node};
 use crate::topics::authority::{Card, KEYS_TOPIC, Past, Reply, Request, name};
 use crate::topics::{Published, Sender};
 
 /// How long the result of a check for a distrusted key or for reused numbers is valid.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time that a call waits in the queue. It leaves a client time to get the refusal.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How often the queue is searched for obsolete calls while a batch is on its way.
-const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A proposal, with the publisher identity and the voters at the time of its submission.
 pub(super) type Routed = (Sender, Arc<Card>, Proposal<Waiting>);
@@ -36,7 +32,8 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
     let size =
         |proposal: &Proposal<Waiting>| proposal.item.payloads.iter().map(Bytes::len).sum::<usize>();
     let is_command = |proposal: &Proposal<Waiting>| proposal.item.topic == KEYS_TOPIC;
-    let mut client = None;
+    let mut proposer = None;
+    let mut client = Client::new(group);
     let mut backlog = VecDeque::new();
     let mut batching = Batching::default();
     loop {
@@ -78,7 +75,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         if batch.is_empty() {
             continue;
         }
-        let client = client.get_or_insert_with(|| Client::new(group, sender.clone()));
+        let proposer = proposer.get_or_insert_with(|| Proposer::new(sender.clone()));
         // A caller with slack is about to wait for a lock.
         let callers = batch
             .iter()
@@ -87,7 +84,7 @@ pub(super) async fn order_all(node: Weak<Inner>, group: u32, mut waiting: mpsc::
         batching.sent(batch.len());
         tokio::select! {
             biased;
-            () = client.order(&node, sender, &card, batch) => {}
+            () = client.order(&node, proposer, sender, &card, batch) => {}
             () = sweep(&node, &mut waiting, &mut backlog) => {}
         }
         batching.responded(callers, waiting.len() + backlog.len(), Instant::now());
@@ -113,29 +110,14 @@ async fn sweep(node: &Node, waiting: &mut mpsc::Receiver<Routed>, backlog: &mut 
 
 /// Returns a filter that refuses the calls that have waited too long, or whose caller has gone.
 fn unless_obsolete(node: &Node) -> impl Fn(Proposal<Waiting>) -> Option<Proposal<Waiting>> {
-    let orderer = node.feature::<Orderer>();
-    let drops_abandoned = orderer.drops_abandoned.load(Ordering::Relaxed);
     let now = Instant::now();
     move |it| {
-        let is_abandoned = drops_abandoned && it.caller.reply.is_closed();
-        let is_late = now - it.since > QUEUE_TIMEOUT && it.authority != Authority::Preferred;
-        let is_obsolete = match it.caller.patience {
-            // Optimistic subscribers already have these messages.
-            _ if it.item.ahead > 0 => false,
-            Patience::Deadline => is_abandoned || is_late,
-            Patience::Pipelined => is_abandoned,
-            Patience::Release => false,
-        };
-        if !is_obsolete {
+        let is_late = it.caller.is_late(now) && it.authority != Authority::Preferred;
+        // Optimistic subscribers already have the messages that were sent ahead.
+        if it.item.ahead > 0 || !it.caller.is_obsolete(node, is_late) {
             return Some(it);
         }
-
-        orderer.dropped.fetch_add(1, Ordering::Relaxed);
-        let error = Error::overloaded(format!(
-            "this member is overloaded: the write waited {QUEUE_TIMEOUT:?} for earlier writes to \
-             reach the voters; it was not sent, so it is safe to retry"
-        ));
-        it.caller.end(Err(node.layer_error(error)));
+        it.caller.refuse(node);
         None
     }
 }
@@ -144,7 +126,6 @@ fn unless_obsolete(node: &Node) -> impl Fn(Proposal<Waiting>) -> Option<Proposal
 #[derive(Debug)]
 struct Client {
     group: u32,
-    proposer: Proposer<Waiting>,
     /// When this member last checked whether it distrusts the group's key, and the result.
     distrust: Option<(Instant, bool)>,
     /// The topics whose sequence numbers were recently checked for reuse, and when.
@@ -152,10 +133,9 @@ struct Client {
 }
 
 impl Client {
-    fn new(group: u32, sender: Sender) -> Self {
+    const fn new(group: u32) -> Self {
         Self {
             group,
-            proposer: Proposer::new(sender),
             distrust: None,
             checked: BTreeMap::new(),
         }
@@ -165,6 +145,7 @@ impl Client {
     async fn order(
         &mut self,
         node: &Node,
+        proposer: &mut Proposer<Waiting>,
         sender: Sender,
         card: &Card,
         batch: Vec<Proposal<Waiting>>,
@@ -175,53 +156,15 @@ impl Client {
         } else {
             BTreeMap::new()
         };
-        self.proposer.propose(sender, card.voters.clone(), batch);
-        loop {
-            self.proposer.set_marks(node.marks());
-            let action = self
-                .proposer
-                .poll(Instant::now(), node.highest_revision(), || entropy(node));
-            let Some(action) = action else { return };
-            match action {
-                Action::Call(voter, request) => {
-                    let response = node
-                        .call_voter(&voter, &card.voters, self.group, request, CALL_TIMEOUT)
-                        .await;
-                    self.proposer.receive(Instant::now(), voter, response);
-                }
-                Action::ReplaceSender(sender) => {
-                    let replaced = replace_sender(node, &sender).await;
-                    self.proposer
-                        .continue_as(Instant::now(), replaced.map_err(Error::from));
-                }
-                Action::Reconnect(voters) => node.reconnect(voters).await,
-                Action::Pause => {
-                    node.pause(RETRY_DELAY).await;
-                    if let Ok(Some(card)) = node.authority().await {
-                        self.proposer.set_voters(card.voters);
-                    }
-                }
-                Action::Commit(sender, numbered) => {
-                    self.acknowledge(node, &sender, &known_ends, numbered).await;
-                }
-                Action::PublishUnordered(proposals) => {
-                    for Proposal { item, caller, .. } in proposals {
-                        Waiting {
-                            payloads: item.payloads,
-                            ..caller
-                        }
-                        .publish_unordered(node)
-                        .await;
-                    }
-                }
-                Action::Fail(proposals, error) => {
-                    let error = node.layer_error(error);
-                    for proposal in proposals {
-                        proposal.caller.end(Err(error.clone()));
-                    }
-                }
-            }
-        }
+        proposer.propose(sender, card.voters.clone(), batch);
+        let group = self.group;
+        let mut publishers = Publishers {
+            node,
+            client: self,
+            known_ends,
+        };
+        node.finish_batch(proposer, group, &card.voters, &mut publishers)
+            .await;
     }
 
     /// Responds to publishers with the sequence numbers of their messages, unless subscribers will
@@ -336,21 +279,44 @@ impl Client {
     }
 }
 
-/// A random value that a process does not repeat after its memory was rolled back.
-pub(super) fn entropy(node: &Node) -> u32 {
-    // If this fails, the clock is the only source of randomness.
-    let random = node.host().random::<8>().unwrap_or_default();
-    let now = node.host().unix_ms().to_le_bytes();
-    (thane_wire::gossip::digest(&[&random[..], &now[..]].concat()) >> 32) as u32
+/// The callers of one batch.
+struct Publishers<'a> {
+    node: &'a Node,
+    client: &'a mut Client,
+    /// See [`Client::ends`].
+    known_ends: BTreeMap<u64, u64>,
 }
 
-/// Switches to a new publisher identity.
-async fn replace_sender(node: &Node, before: &Sender) -> Result<Sender, CommandError> {
-    // 0 means that there is no publisher yet.
-    node.tell_from_authority(Request::Renew {
-        before: before.life,
-        life: entropy(node).max(1),
-    })
-    .await?;
-    Ok(node.routes(Vec::new()).await?.0)
+impl Callers<Waiting> for Publishers<'_> {
+    async fn replace_sender(&mut self, before: Sender) -> Result<Sender, CommandError> {
+        let renew = Request::Renew {
+            before: before.life,
+            // 0 means that there is no publisher yet.
+            life: self.node.entropy().max(1),
+        };
+        self.node.tell_from_authority(renew).await?;
+        Ok(self.node.routes(Vec::new()).await?.0)
+    }
+
+    async fn commit(&mut self, sender: Sender, numbered: Vec<(Proposal<Waiting>, u64)>) {
+        self.client
+            .acknowledge(self.node, &sender, &self.known_ends, numbered)
+            .await;
+    }
+
+    async fn publish_unordered(&mut self, proposals: Vec<Proposal<Waiting>>) {
+        for Proposal { item, caller, .. } in proposals {
+            let waiting = Waiting {
+                payloads: item.payloads,
+                ..caller
+            };
+            waiting.publish_unordered(self.node).await;
+        }
+    }
+
+    fn fail(&mut self, proposals: Vec<Proposal<Waiting>>, error: &CommandError) {
+        for proposal in proposals {
+            proposal.caller.end(Err(error.clone()));
+        }
+    }
 }

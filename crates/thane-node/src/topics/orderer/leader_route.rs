@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thane_core::Error;
+use thane_core::consistent::SessionId;
 use tokio::time::Instant;
 
 use crate::Backoff;
@@ -39,6 +40,8 @@ pub(super) struct LeaderRoute {
     /// The last report that there is no quorum, and the number of voters that were tried since the
     /// first.
     no_quorum: Option<(Answer, usize)>,
+    /// See [`Hints::sessions`].
+    sessions: Vec<SessionId>,
 }
 
 #[derive(Debug, Clone)]
@@ -64,6 +67,11 @@ impl LeaderRoute {
         self.marks = marks;
     }
 
+    /// Makes the next requests ask for a report on these sessions.
+    pub(super) fn ask_about(&mut self, sessions: Vec<SessionId>) {
+        self.sessions = sessions;
+    }
+
     /// Returns the leader, or a voter that may know it, and the request to send there.
     pub(super) fn request(
         &mut self,
@@ -79,6 +87,7 @@ impl LeaderRoute {
             Hints {
                 highest_revision,
                 unreachable,
+                sessions: self.sessions.clone(),
                 ..Hints::default()
             }
             .after(question),

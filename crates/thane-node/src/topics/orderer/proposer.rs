@@ -15,6 +15,7 @@ use std::mem;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thane_core::consistent::Command;
 use thane_core::topics::settings::Authority;
 use thane_core::{Error, ErrorKind};
 use tokio::time::Instant;
@@ -23,7 +24,7 @@ use super::leader_route::{Failed, LeaderRoute};
 use crate::calls::CallError;
 use crate::driver::events::Marks;
 use crate::topics::Sender;
-use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question};
+use crate::topics::authority::{Answer, Item, KEYS_TOPIC, Question, SessionReport, Standing};
 
 /// How long a proposal is retried.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,6 +93,19 @@ pub enum Action<T> {
     Fail(Vec<Proposal<T>>, Error),
 }
 
+/// What a leader has responded to a renewal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Renewal {
+    /// The state of the session at this revision.
+    Reported(u64, Standing),
+    /// A leader of an earlier release has confirmed that the session exists, and was renewed at this
+    /// revision. It is `None` if the leader has extended the lease without its log.
+    Confirmed(Option<u64>),
+    /// A leader of an earlier release has committed the renewal at this revision. Only a replica can
+    /// tell whether the session existed.
+    Committed(u64),
+}
+
 /// One member's client of one Raft group.
 #[derive(Debug, Clone)]
 pub struct Proposer<T> {
@@ -110,6 +124,8 @@ pub struct Proposer<T> {
     actions: VecDeque<Action<T>>,
     /// Whether a request may be committed twice, so that earlier attempts leave no doubt.
     is_repeatable: bool,
+    /// Whether every proposal is one renewal, so that requests ask for a [`SessionReport`].
+    is_for_renewals: bool,
 }
 
 /// The history of the current batch.
@@ -140,15 +156,17 @@ impl<T> Proposer<T> {
             attempts: Attempts::default(),
             actions: VecDeque::new(),
             is_repeatable: false,
+            is_for_renewals: false,
         }
     }
 
-    /// Like [`Proposer::new`], but for a random identity whose requests are safe to repeat. It needs
-    /// no registration, which would wait for the log.
-    pub(super) fn fresh(sender: Sender) -> Self {
+    /// Like [`Proposer::new`], but for renewals under a random identity. They are safe to repeat, so
+    /// the identity needs no registration, which would wait for the log.
+    pub fn for_renewals(sender: Sender) -> Self {
         Self {
             is_registered: true,
             is_repeatable: true,
+            is_for_renewals: true,
             ..Self::new(sender)
         }
     }
@@ -184,13 +202,32 @@ impl<T> Proposer<T> {
         self.route.set_marks(marks);
     }
 
-    /// Ends a batch of renewals if this response says that the leader has extended their leases
-    /// without its log. Call it before [`Proposer::receive`].
-    pub fn take_extended(&mut self, response: &Result<Bytes, CallError>) -> Vec<Proposal<T>> {
-        match response.as_ref().map(thane_wire::wire::decode) {
-            Ok(Ok((Answer::Busy, true))) => mem::take(&mut self.batch),
-            _ => Vec::new(),
-        }
+    /// Ends a batch of renewals if this response says what has become of their sessions. Call it
+    /// before [`Proposer::receive`].
+    pub fn take_renewed(
+        &mut self,
+        response: &Result<Bytes, CallError>,
+    ) -> Vec<(Proposal<T>, Renewal)> {
+        let Ok(response) = response else {
+            return Vec::new();
+        };
+        let count = self.batch.len();
+        let renewals = match SessionReport::in_response(response, count) {
+            Some(SessionReport { revision, sessions }) => sessions
+                .into_iter()
+                .map(|standing| Renewal::Reported(revision, standing))
+                .collect(),
+            None => match thane_wire::wire::decode(response) {
+                Ok((Answer::Busy, true)) => vec![Renewal::Confirmed(None); count],
+                Ok((Answer::Published { firsts, .. }, true)) if firsts.len() == 1 => {
+                    let last = firsts[0].saturating_add(count.saturating_sub(1) as u64);
+                    vec![Renewal::Confirmed(Some(last)); count]
+                }
+                _ => return Vec::new(),
+            },
+        };
+        self.outage = None;
+        self.batch.drain(..).zip(renewals).collect()
     }
 
     pub(super) fn sender(&self) -> Sender {
@@ -258,6 +295,11 @@ impl<T> Proposer<T> {
                 items,
             }
         };
+        if self.is_for_renewals {
+            let commands = self.batch.iter().flat_map(|it| &it.item.payloads);
+            self.route
+                .ask_about(commands.filter_map(Command::renewal_in).collect());
+        }
         let (voter, request) = self
             .route
             .request(now, &self.voters, &question, highest_revision);
@@ -269,6 +311,10 @@ impl<T> Proposer<T> {
         let Some(result) = self.route.receive(now, &self.voters, voter, response) else {
             return;
         };
+        if self.batch.is_empty() {
+            // `take_renewed` has ended the batch.
+            return;
+        }
         self.attempts.is_in_doubt &= !self.is_repeatable;
         match result {
             Ok(Answer::Published { .. }) if !self.is_registered => {

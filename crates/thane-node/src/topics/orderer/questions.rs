@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use thane_core::consistent::SessionId;
 use thane_core::topics::settings::Shard;
 use thane_core::{CommandError, Error};
 use tokio::time::Instant;
@@ -12,7 +14,9 @@ use super::leader_route::{Failed, LeaderRoute};
 use super::proposer::{CALL_TIMEOUT, NO_LEADER, RETRY_DELAY, TIMEOUT, in_doubt_if, no_quorum};
 use super::routing::group_of_topic;
 use crate::node::Node;
-use crate::topics::authority::{Answer, Card, Question, Reply, Request, Route};
+use crate::topics::authority::{
+    Answer, Card, KEYS_TOPIC, Question, Reply, Request, Route, SessionReport,
+};
 use crate::topics::{Notifications, Topic};
 
 /// The timeout for changing the voters. A new voter must first receive the whole log.
@@ -24,6 +28,8 @@ struct Asker<'a> {
     group: u32,
     voters: &'a [String],
     route: LeaderRoute,
+    /// The last response, with its trailers.
+    response: Bytes,
 }
 
 impl<'a> Asker<'a> {
@@ -33,6 +39,7 @@ impl<'a> Asker<'a> {
             group,
             voters: &card.voters,
             route: LeaderRoute::default(),
+            response: Bytes::new(),
         }
     }
 
@@ -47,6 +54,7 @@ impl<'a> Asker<'a> {
                 .node
                 .call_voter(&voter, self.voters, self.group, request, timeout)
                 .await;
+            self.response = response.clone().unwrap_or_default();
             if let Some(result) = self
                 .route
                 .receive(Instant::now(), self.voters, voter, response)
@@ -123,6 +131,17 @@ impl Node {
             return asker.ask_leader(question, CHANGE_TIMEOUT).await;
         }
         asker.ask_leader(question, CALL_TIMEOUT).await
+    }
+
+    /// Asks the leader about a session, without renewing it. Returns `None` if the leader cannot be
+    /// reached, or runs an earlier release.
+    pub(crate) async fn report_on(&self, session: SessionId) -> Option<SessionReport> {
+        let card = self.authority().await.ok()??;
+        let mut asker = Asker::new(self, 0, &card);
+        asker.route.ask_about(vec![session]);
+        let question = Question::Ends(vec![KEYS_TOPIC]);
+        asker.ask_leader(&question, CALL_TIMEOUT).await.ok()?;
+        SessionReport::in_response(&asker.response, 1)
     }
 }
 

@@ -5,36 +5,35 @@
 
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::consistent::limits::SESSIONS_MAX;
 use thane_core::consistent::{Command, SessionId};
-use thane_core::topics::limits::BATCH_MESSAGES_MAX;
 use thane_core::topics::settings::Authority;
-use thane_wire::wire;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Orderer;
-use super::group::entropy;
-use super::proposer::{Action, CALL_TIMEOUT, Proposal, Proposer, RETRY_DELAY};
+use super::exchange::Callers;
+use super::proposer::{Proposal, Proposer, Renewal};
+use crate::calls::CallError;
 use crate::node::{Inner, Node};
 use crate::topics::Sender;
-use crate::topics::authority::{Answer, Item, KEYS_TOPIC};
+use crate::topics::authority::{Item, KEYS_TOPIC, SessionReport};
 
-pub(super) type Reply = oneshot::Sender<Result<Renewed, CommandError>>;
-
-/// The result of a renewal.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Renewed {
-    /// 0 if the leader has extended the lease without waiting for its log.
-    pub(crate) revision: u64,
-    /// Whether the leader has reported that the session exists. Otherwise, only a replica can tell.
-    pub(crate) is_confirmed: bool,
-}
+pub(super) type Reply = oneshot::Sender<Result<Renewal, CommandError>>;
 
 impl Node {
-    pub(crate) async fn renew(&self, session: SessionId) -> Result<Renewed, CommandError> {
+    pub(crate) async fn renew(&self, session: SessionId) -> Result<Renewal, CommandError> {
         self.ensure_admitted()?;
+        let outcome = self.start_renewal(session).await;
+        outcome.await.map_err(|_dropped| CommandError::Stopped)?
+    }
+
+    pub(super) async fn start_renewal(
+        &self,
+        session: SessionId,
+    ) -> oneshot::Receiver<Result<Renewal, CommandError>> {
         let queue = self.feature::<Orderer>().renewals.get_or_init(|| {
             let (queue, waiting) = mpsc::channel(SESSIONS_MAX);
             self.inner
@@ -56,82 +55,72 @@ impl Node {
         };
         // A closed queue drops the reply.
         _ = queue.send(proposal).await;
-        outcome.await.map_err(|_dropped| CommandError::Stopped)?
-    }
-}
-
-fn new_sender(node: &Node) -> Sender {
-    Sender {
-        member: node.name().into(),
-        life: entropy(node).max(1),
-    }
-}
-
-fn fail(proposals: Vec<Proposal<Reply>>, error: &CommandError) {
-    for proposal in proposals {
-        _ = proposal.caller.send(Err(error.clone()));
+        outcome
     }
 }
 
 async fn renew_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Proposal<Reply>>) {
     let mut proposer = None;
     let mut batch = Vec::new();
-    while waiting.recv_many(&mut batch, BATCH_MESSAGES_MAX).await > 0
+    while waiting
+        .recv_many(&mut batch, SessionReport::SESSIONS_MAX)
+        .await
+        > 0
         && let Some(node) = Node::upgrade(&node)
     {
         let batch = std::mem::take(&mut batch);
+        let mut holders = Holders(&node);
         match node.authority().await {
             Ok(Some(card)) => {
-                let proposer = proposer.get_or_insert_with(|| Proposer::fresh(new_sender(&node)));
+                let proposer =
+                    proposer.get_or_insert_with(|| Proposer::for_renewals(holders.new_sender()));
                 proposer.propose(proposer.sender(), card.voters.clone(), batch);
-                commit(&node, proposer, &card.voters).await;
+                node.finish_batch(proposer, 0, &card.voters, &mut holders)
+                    .await;
             }
-            Ok(None) => fail(batch, &node.no_authority().await),
-            Err(error) => fail(batch, &error),
+            Ok(None) => holders.fail(batch, &node.no_authority().await),
+            Err(error) => holders.fail(batch, &error),
         }
     }
 }
 
-async fn commit(node: &Node, proposer: &mut Proposer<Reply>, voters: &[String]) {
-    let mut is_confirmed = false;
-    loop {
-        proposer.set_marks(node.marks());
-        match proposer.poll(Instant::now(), node.highest_revision(), || entropy(node)) {
-            Some(Action::Call(voter, request)) => {
-                let response = node
-                    .call_voter(&voter, voters, 0, request, CALL_TIMEOUT)
-                    .await;
-                let flagged = response.as_ref().map(wire::decode::<(Answer, bool)>);
-                is_confirmed = matches!(flagged, Ok(Ok((_, true))));
-                for proposal in proposer.take_extended(&response) {
-                    _ = proposal.caller.send(Ok(Renewed {
-                        revision: 0,
-                        is_confirmed,
-                    }));
-                }
-                proposer.receive(Instant::now(), voter, response);
-            }
-            Some(Action::ReplaceSender(_)) => {
-                proposer.continue_as(Instant::now(), Ok(new_sender(node)));
-            }
-            Some(Action::Reconnect(voters)) => node.reconnect(voters).await,
-            Some(Action::Pause) => {
-                node.pause(RETRY_DELAY).await;
-                if let Ok(Some(card)) = node.authority().await {
-                    proposer.set_voters(card.voters);
-                }
-            }
-            Some(Action::Commit(_, numbered)) => {
-                for (proposal, revision) in numbered {
-                    _ = proposal.caller.send(Ok(Renewed {
-                        revision,
-                        is_confirmed,
-                    }));
-                }
-            }
-            Some(Action::Fail(proposals, error)) => fail(proposals, &node.layer_error(error)),
-            Some(Action::PublishUnordered(_)) => unreachable!("renewals require the voters"),
-            None => return,
+/// The callers of one batch of renewals.
+struct Holders<'a>(&'a Node);
+
+impl Holders<'_> {
+    fn new_sender(&self) -> Sender {
+        Sender {
+            member: self.0.name().into(),
+            life: self.0.entropy().max(1),
+        }
+    }
+}
+
+impl Callers<Reply> for Holders<'_> {
+    fn inspect(&mut self, proposer: &mut Proposer<Reply>, response: &Result<Bytes, CallError>) {
+        for (proposal, renewal) in proposer.take_renewed(response) {
+            _ = proposal.caller.send(Ok(renewal));
+        }
+    }
+
+    async fn replace_sender(&mut self, _before: Sender) -> Result<Sender, CommandError> {
+        Ok(self.new_sender())
+    }
+
+    /// Only a leader of an earlier release gets here, because every other reports on the sessions.
+    async fn commit(&mut self, _sender: Sender, numbered: Vec<(Proposal<Reply>, u64)>) {
+        for (proposal, revision) in numbered {
+            _ = proposal.caller.send(Ok(Renewal::Committed(revision)));
+        }
+    }
+
+    async fn publish_unordered(&mut self, _proposals: Vec<Proposal<Reply>>) {
+        unreachable!("renewals require the voters");
+    }
+
+    fn fail(&mut self, proposals: Vec<Proposal<Reply>>, error: &CommandError) {
+        for proposal in proposals {
+            _ = proposal.caller.send(Err(error.clone()));
         }
     }
 }

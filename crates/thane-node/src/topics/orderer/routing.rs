@@ -8,11 +8,13 @@ use bytes::Bytes;
 use thane_core::CommandError;
 use thane_core::topics::settings::{Authority, Shard, Start};
 use thane_wire::CollectExt;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::group::{Routed, order_all};
 use super::proposer::{OUTAGE_TIMEOUT, Proposal, RETRY_DELAY};
+use super::queue::Departures;
 use super::{WAITING_MAX, Waiting};
 use crate::node::{Inner, Node};
 use crate::topics::authority::{Card, Item, KEYS_TOPIC, Reply, Request, Route};
@@ -120,13 +122,13 @@ impl RouteCache {
 }
 
 /// Looks up the route of each topic, and forwards messages to their groups.
-pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Waiting>) {
+pub(super) async fn route_all(node: Weak<Inner>, mut line: Departures) {
     let mut groups: BTreeMap<u32, mpsc::Sender<Routed>> = BTreeMap::new();
     let mut all = Vec::new();
     // A new member may not know the authority yet.
     let mut is_without = None;
     let mut cache = RouteCache::default();
-    while !all.is_empty() || waiting.recv_many(&mut all, WAITING_MAX).await > 0 {
+    while !all.is_empty() || line.wait(&mut all).await.is_some() {
         let Some(handle) = Node::upgrade(&node) else {
             return;
         };
@@ -188,9 +190,10 @@ pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Wai
                         queue
                     });
                     // The task exits only when the node stops.
-                    _ = queue
-                        .send((sender.clone(), Arc::clone(card), proposal))
-                        .await;
+                    let routed = (sender.clone(), Arc::clone(card), proposal);
+                    if let Err(TrySendError::Full(routed)) = queue.try_send(routed) {
+                        line.while_sweeping(queue.send(routed)).await;
+                    }
                 }
                 (
                     Some(Route::Ordered {
@@ -215,9 +218,7 @@ pub(super) async fn route_all(node: Weak<Inner>, mut waiting: mpsc::Receiver<Wai
         }
         if !later.is_empty() {
             handle.pause(RETRY_DELAY).await;
-            while let Ok(more) = waiting.try_recv() {
-                later.push(more);
-            }
+            line.take(&mut later);
             all = later;
         }
     }

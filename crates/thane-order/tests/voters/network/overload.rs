@@ -5,7 +5,7 @@ use thane::consistent::{ConsistentKv, Scope, Step};
 use super::*;
 
 /// Starts a voter, and a member that commits about two large writes a second.
-async fn distant_member(net: &Network) -> (Voter, Node, ConsistentKv) {
+pub(super) async fn distant_member(net: &Network) -> (Voter, Node, ConsistentKv) {
     let builder = |name| {
         Node::builder()
             .name(name)
@@ -64,32 +64,87 @@ async fn a_backlog_costs_no_lock_and_its_refused_writes_never_apply() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn abandoned_writes_are_dropped_but_a_release_follows_held_writes() {
+async fn abandoned_writes_are_dropped_but_a_release_keeps_its_place() {
     let net = Network::new(7);
     let (_voter, member, kv) = distant_member(&net).await;
     member.drop_abandoned_writes();
-    let lock = Lock::acquire(&member, "job").await.unwrap();
-    let server = member.clone();
-    let held = tokio::spawn(async move { server.hold_write() })
-        .await
-        .unwrap();
+    let options = LockOptions::default().lease(Duration::from_secs(3));
+    let lock = Lock::acquire_with(&member, "job", options).await.unwrap();
+    let held = kv.clone().with_ticket(Some(member.ticket()));
     timeout(Duration::from_secs(1), flood(&kv).join_all())
         .await
         .unwrap_err();
-    timeout(Duration::from_secs(5), lock.release())
+    timeout(Duration::from_millis(1), lock.release())
         .await
         .unwrap_err();
-    sleep(Duration::from_secs(30)).await;
-
-    kv.put("protected", "").await.unwrap();
-    assert!(kv.list("bulk/").len() < 5);
-    assert!(kv.get("locks/job").is_some());
-    drop(held);
-    let mut changes = kv.changes(Scope::Key("locks/job".into()));
-    timeout(Duration::from_secs(2), changes.next())
+    timeout(Duration::from_secs(10), kv.put("abandoned", ""))
         .await
-        .unwrap();
-    assert!(kv.get("locks/job").is_none());
+        .unwrap_err();
+    assert!(kv.get("locks/job").is_some(), "the agent renews the lease");
+
+    let mut changes = kv.changes(Scope::Key("locks/job".into()));
+    let (later, protected) = tokio::join!(kv.put("later", ""), held.put("protected", ""));
+    changes.next().await;
+    let (lock, released) = kv.read_scope(&Scope::Key("locks/job".into()), |store| {
+        store.get("locks/job").cloned()
+    });
+    assert_eq!(lock, None);
+    assert!((protected.unwrap().modified..later.unwrap().modified).contains(&released));
+    assert_eq!(kv.list("bulk/"), []);
+    assert_eq!(kv.get("abandoned"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_place_that_stays_empty_expires_and_its_write_never_applies() {
+    let net = Network::new(7);
+    let (_voter, member, kv) = distant_member(&net).await;
+    let held = kv.clone().with_ticket(Some(member.ticket()));
+    sleep(Duration::from_millis(1)).await;
+    kv.put("key", "new").await.unwrap();
+
+    let refusal = held.put("key", "old").await.unwrap_err();
+    assert_eq!(Error::from(refusal).kind(), ErrorKind::Overloaded);
+    assert_eq!(kv.get("key").unwrap().value, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_that_only_seems_unchanged_is_written_before_later_writes() {
+    let net = Network::new(7);
+    let (voter, member, kv) = distant_member(&net).await;
+    let lock = Lock::acquire(&member, "job").await.unwrap();
+    let idle = kv.put("status", "idle").await.unwrap();
+    assert_eq!(kv.put("status", "idle").await.unwrap(), idle);
+
+    // This write has not reached the member's replica yet.
+    let nearby = voter.node.consistent_kv().await.unwrap();
+    nearby.put("status", "busy").await.unwrap();
+    let (status, other, released) = tokio::join!(
+        kv.put("status", "idle"),
+        kv.put("other", ""),
+        lock.release()
+    );
+    released.unwrap();
+    assert_eq!(kv.get("status").unwrap().value, "idle");
+    assert!(status.unwrap().modified < other.unwrap().modified);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_publish_precedes_a_later_write_with_all_its_batches() {
+    let net = Network::new(7);
+    let (voter, member, kv) = distant_member(&net).await;
+    let settings = [("order", "total")];
+    member.create_topic("t", settings).await.unwrap();
+    let topic = member.topic("t");
+    topic.publish("first").await.unwrap();
+
+    let publish = topic.publish_all(vec![vec![0; 300_000].into(); 4]);
+    let write = async {
+        kv.put("done", "").await.unwrap();
+        voter.node.topics().await.unwrap()[0].messages
+    };
+    let (published, messages) = tokio::join!(publish, write);
+    published.unwrap();
+    assert_eq!(messages, 5);
 }
 
 #[tokio::test(start_paused = true)]
