@@ -137,12 +137,17 @@ func (s *session) pause(since instant, delay time.Duration) bool {
 
 func (s *session) renew() error {
 	timeout := s.lease / 3
-	err := s.client.call(s.ctx, request{method: http.MethodPut, path: "sessions/" + s.id, timeout: timeout}, nil)
+	renewal := request{method: http.MethodPut, path: "sessions/" + s.id, timeout: timeout}
+	// A session can still be renewed after an operator has deleted the key of its lock, so name the lock.
 	fence := s.heldFence()
-	if err != nil || fence == 0 {
+	if fence != 0 {
+		renewal.query = url.Values{"lock": {s.lock}}
+	}
+	header, err := s.client.exchange(s.ctx, renewal, nil)
+	if err != nil || fence == 0 || header.Get("X-Thane-Locks-Checked") != "" {
 		return err
 	}
-	// A session can still be renewed after an operator has deleted the key of its lock.
+	// An older agent may have checked the lock in a replica that is behind.
 	var current lockDocument
 	err = s.client.call(s.ctx, request{method: http.MethodGet, path: lockPath(s.lock), timeout: timeout}, &current)
 	if err == nil && (current.Session != s.id || current.Fence != fence) {

@@ -179,7 +179,7 @@ class Requests(ClusterTest):
 class Examples(ClusterTest):
     def test_the_examples_of_the_manual_run(self) -> None:
         examples = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-        self.assertEqual(len(examples), 4)
+        self.assertEqual(len(examples), 5)
         program, output = ("".join(parts) for parts in zip(*examples, strict=True))
         for agent in [dev, a]:
             run = [sys.executable, "-X", "dev", "-c", program]
@@ -609,6 +609,27 @@ class Locks(ClusterTest):
         with dev.client.lock("guard"):
             self.assertRaises(ConflictError, lock.transact, [Delete("guarded")])
         self.assertTrue(dev.client.consistent.get("guarded"))
+
+    def test_a_holder_reads_its_lock_only_if_the_agent_does_not_check_it(self) -> None:
+        exchange = Transport.exchange
+        for is_older_agent in [False, True]:
+            with self.subTest(is_older_agent=is_older_agent):
+                self.check_renewals(exchange, is_older_agent)
+
+    def check_renewals(self, exchange: Callable[..., Any], is_older_agent: bool) -> None:
+        methods: list[str] = []
+        is_checked = False
+
+        async def record(transport: Transport, method: str, *rest: Any) -> object:
+            nonlocal is_checked
+            document, headers = await exchange(transport, method, *rest)
+            is_checked |= "x-thane-locks-checked" in headers
+            methods.append(method)
+            return document, {} if is_older_agent else headers
+
+        with dev.client.lock("checked", lease=3), mock.patch.object(Transport, "exchange", record):
+            wait_for("two renewals", lambda: methods.count("PUT") >= 2)
+        self.assertEqual("GET" in methods, is_older_agent or not is_checked)
 
     def test_the_holder_can_be_read_and_followed(self) -> None:
         for near, far in [(dev, dev), (a, b)]:

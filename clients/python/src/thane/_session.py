@@ -99,9 +99,12 @@ class Session:
 
     async def _renew(self) -> None:
         timeout = self._lease / 3
-        await self._renewals.call("PUT", f"sessions/{self.id}", timeout=timeout)
-        # A session can still be renewed after an operator has deleted the key of its lock.
-        if self.fence is not None:
+        # A session can still be renewed after an operator has deleted the key of its lock, so name the lock.
+        fence = self.fence
+        query = {"lock": None if fence is None else self.lock}
+        _, headers = await self._renewals.exchange("PUT", f"sessions/{self.id}", query, b"", timeout)
+        # An older agent may have checked the lock in a replica that is behind.
+        if fence is not None and "x-thane-locks-checked" not in headers:
             holder = await self._renewals.call("GET", f"locks/{escape(self.lock)}", timeout=timeout)
-            if (holder["session"], holder["fence"]) != (self.id, self.fence):
+            if (holder["session"], holder["fence"]) != (self.id, fence):
                 raise ThaneError("another session holds it", "conflict", "lock-held")
