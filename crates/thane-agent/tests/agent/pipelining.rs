@@ -1,8 +1,9 @@
 //! RPC clients that send writes without waiting for the responses, to a real voter.
 
 use serde_json::Value;
+use thane_test_support::wait_until;
 use thane_wire::rpc::{
-    ConsistentEdit, Publish, ReadConsistentKeys, RpcCommand, WriteConsistentKeys,
+    ConsistentEdit, Publish, ReadConsistentKeys, ReadKeys, RpcCommand, WriteConsistentKeys,
 };
 
 use crate::support::commands::{try_command, wait_for_output};
@@ -157,4 +158,33 @@ fn pipelined_messages_keep_their_order_and_share_log_entries() {
     status.add(&thane_wire::rpc::OrderStatus);
     let voter = status.send(&mut client).remove(0).unwrap()["Voters"][0].take();
     assert!(voter["Decided"].as_u64().unwrap() < 300, "{voter}");
+}
+
+#[test]
+fn unread_writes_of_a_client_that_has_gone_do_not_follow_its_newer_ones() {
+    let folders = Folders::new();
+    let a = voter(&folders);
+    let b = agent("b", Some(&a), &[]);
+    let put = |value| ["kv", "-consistent", "put", "color", value];
+    wait_until("a write", || try_command(&b, &put("blue")).0);
+
+    a.signal("STOP");
+    let mut burst = Burst::default();
+    burst.put("color", "red", None);
+    // The agent reads no further until the first write has finished.
+    burst.add(&ReadKeys::default());
+    burst.put("color", "old", None);
+    let mut abandoned = b.client();
+    abandoned.send(&burst.bytes);
+    drop(abandoned);
+
+    let mut burst = Burst::default();
+    burst.put("color", "new", None);
+    let mut client = b.client();
+    client.send(&burst.bytes);
+    a.signal("CONT");
+    assert_eq!(client.take(2)[0]["Error"], "");
+    assert!(try_command(&b, &["kv", "-consistent", "put", "last", "1"]).0);
+    let (_, color) = try_command(&b, &["kv", "-consistent", "get", "color"]);
+    assert_eq!(color.trim(), "new");
 }

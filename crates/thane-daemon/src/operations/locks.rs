@@ -63,7 +63,7 @@ impl Operation for OpenSession {
 /// Checks that the caller may renew a session, and returns the keys. The permission depends on the
 /// session.
 async fn authorize_renewal(cx: &Context<'_>, session: SessionId) -> Result<ConsistentKv, Error> {
-    let kv = cx.node().consistent_kv().await?;
+    let kv = cx.node().consistent_kv_for_renewals().await?;
     if cx.principal.is_checked() {
         cx.principal
             .require(Need::renew_session(&kv, session, cx.node().name()).await?)?;

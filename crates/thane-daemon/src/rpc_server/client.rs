@@ -145,6 +145,8 @@ struct Unfinished {
     intake: Option<Box<Intake>>,
     /// A refused request is still read, because only its end shows where the next one starts.
     refusal: Option<Error>,
+    /// Whether it may have stayed unread behind a request that had to wait.
+    has_waited: bool,
 }
 
 impl Unfinished {
@@ -211,6 +213,7 @@ async fn next_step(
         bytes,
         mut intake,
         refusal,
+        mut has_waited,
     } = std::mem::take(unfinished);
     if let Some(refusal) = refusal {
         session.refuse_in_order(seq, &request, &refusal).await;
@@ -220,7 +223,12 @@ async fn next_step(
         intake.complete(bytes);
     }
     let ticket = session.ticket(&request, intake.as_deref_mut());
-    let mut has_waited = false;
+    if ticket.is_some() && std::mem::take(&mut has_waited) {
+        // The client may have given up meanwhile, and sent a newer write on another connection.
+        if writer.has_client_gone() {
+            return Ok(Step::Closes);
+        }
+    }
     while session.is_held_back(&request) {
         writer.flush();
         session.finish_writes_before(ticket.as_ref()).await;
@@ -251,14 +259,7 @@ async fn next_step(
     if next == Next::Close {
         return Ok(Step::Closes);
     }
-    if has_waited {
-        // The client may have given up meanwhile, and sent newer writes on another connection. Its
-        // unread requests must not follow those. A closed socket answers a response with a reset.
-        writer.flush();
-        if socket.is_reset() {
-            return Ok(Step::Closes);
-        }
-    }
+    unfinished.has_waited = has_waited;
     if session.is_filling() {
         deliver_responses(session, writer).await;
     }

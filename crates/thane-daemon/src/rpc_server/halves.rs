@@ -43,16 +43,6 @@ impl ReadHalf<'_> {
         }
     }
 
-    /// Whether the client has reset the connection. Requests that arrived before can still be read.
-    pub(super) fn is_reset(&self) -> bool {
-        let error = match self {
-            Self::Tcp(half) => half.as_ref().take_error(),
-            #[cfg(unix)]
-            Self::Unix(half) => half.as_ref().take_error(),
-        };
-        !matches!(error, Ok(None))
-    }
-
     /// Waits until a read would not block, and returns whether it would yield data. It consumes
     /// nothing.
     pub(super) async fn has_data(&mut self) -> bool {

@@ -52,6 +52,14 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// Whether the client has closed its connection, and not only its sending side. Only a response
+    /// can tell these apart, because a closed socket answers it with a reset.
+    pub(super) fn has_client_gone(&self) -> bool {
+        self.flush();
+        let probe = self.socket.try_write(&[]);
+        probe.is_err_and(|error| error.kind() != ErrorKind::WouldBlock)
+    }
+
     /// Writes everything until the outbox ends.
     ///
     /// # Errors

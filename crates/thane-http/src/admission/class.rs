@@ -1,6 +1,6 @@
 //! The classes that routes and commands declare, and the lane of each.
 
-/// What a request does, as far as admission is concerned. Each route and each RPC command declares
+/// The kind of a request, which decides what it waits for. Each route and each RPC command declares
 /// its class next to its permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -17,7 +17,7 @@ pub enum Class {
     Topic,
     /// It writes to Consul's `/v1/kv`, whose backend is a [setting](crate::KeysFrom).
     ConsulKey,
-    /// It uploads a backup, which has limits of its own.
+    /// It uploads a backup, which has separate limits.
     Restore,
     /// It does none of these. Renewals of sessions are in this class, so they never wait.
     Other,

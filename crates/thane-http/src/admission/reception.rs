@@ -25,7 +25,7 @@ pub(super) const LONG_WAIT: Duration = Duration::from_secs(1);
 /// A client is slow if it pauses for this long. That is a few round trips in a data center, even a
 /// busy one.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(50);
-/// A client is also slow if it needs this long for its request, so that a trickle is no excuse.
+/// A client is also slow if it needs this long for its request, even without a long pause.
 pub(super) const UPLOAD_MAX: Duration = Duration::from_millis(250);
 /// How long later writes wait for a request that was never held back. It covers a body that follows
 /// its headers in a separate packet.

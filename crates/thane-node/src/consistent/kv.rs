@@ -60,6 +60,19 @@ impl Node {
         Ok(ConsistentKv::new(self))
     }
 
+    /// Like [`Node::consistent_kv`], but only for renewing sessions and checking the permissions for
+    /// that. The leader answers those, so the replica may still be loading.
+    #[doc(hidden)]
+    pub async fn consistent_kv_for_renewals(&self) -> Result<ConsistentKv, ConsistentError> {
+        let may_skip_loading = !self.has_replica()
+            && self.ensure_may_lock().is_ok()
+            && matches!(Box::pin(self.authority()).await, Ok(Some(_)));
+        if may_skip_loading {
+            return Ok(ConsistentKv::new(self));
+        }
+        self.consistent_kv().await
+    }
+
     /// Like [`Node::consistent_kv`], but returns `None` instead of starting a replica or waiting
     /// for it.
     #[doc(hidden)]

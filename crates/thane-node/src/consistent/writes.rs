@@ -86,12 +86,12 @@ impl ConsistentKv {
         let revision = node.decide(&ticket, reduced_write(first_turn))?.await?;
 
         let mut outcome = std::pin::pin!(self.outcome(revision));
-        let outcome = match node.within(CHECK_RESULT_WAIT, &mut outcome).await {
-            Some(outcome) => outcome,
-            None => {
-                ticket.step_aside(IfOvertaken::Refuse);
-                outcome.await
-            }
+        let prompt = node.within(CHECK_RESULT_WAIT, &mut outcome).await;
+        let outcome = if let Some(outcome) = prompt {
+            outcome
+        } else {
+            ticket.step_aside(IfOvertaken::Refuse);
+            outcome.await
         };
 
         match outcome {

@@ -14,7 +14,7 @@ use thane_config::duration;
 
 use self::checks::failed_check;
 pub(in crate::consul) use self::checks::watch_checks;
-use super::{Payload, keys_of, keys_to_write, respond, undecided};
+use super::{Payload, keys_to_write, respond, undecided};
 use crate::consul::blocking::{self, parse_duration};
 use crate::error::Reply;
 use crate::params::{ApiRequest, Content, Place};
@@ -278,7 +278,8 @@ async fn renew(
 ) -> Reply {
     let not_found = || ApiError::not_found(format!("Session id '{name}' not found"));
     let id: SessionId = name.parse().map_err(|_malformed| not_found())?;
-    let kv = keys_of(&api).await?;
+    let kv = api.node().consistent_kv_for_renewals().await;
+    let kv = kv.map_err(undecided)?;
     if principal.is_checked() {
         principal.require(
             Need::renew_session(&kv, id, api.node().name())

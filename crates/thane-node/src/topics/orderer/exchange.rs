@@ -9,7 +9,7 @@ use crate::calls::CallError;
 use crate::node::Node;
 use crate::topics::Sender;
 
-/// What differs between writes and renewals.
+/// The callers of a batch. Writes and renewals treat their outcomes differently.
 pub(super) trait Callers<T> {
     /// Sees each response before the proposer does.
     fn inspect(&mut self, _proposer: &mut Proposer<T>, _response: &Result<Bytes, CallError>) {}

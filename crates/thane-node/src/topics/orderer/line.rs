@@ -1,4 +1,4 @@
-//! The state machine that gives all of a member's writes to the voters one order.
+//! The state machine that keeps a member's writes to the voters in the order of their requests.
 //!
 //! A write takes a numbered place when its request arrives, which can be long before the write is
 //! ready: a server may hold a large request back, or check its permissions first. Writes leave the
@@ -109,7 +109,7 @@ pub(super) struct Line<W> {
     issued: u64,
     /// The highest number from which a write has left.
     passed: u64,
-    /// The probes up to this number have had their chance to leave early.
+    /// The probes up to this number have been examined for leaving early.
     scanned: u64,
     /// The number of writes that have left and may change something.
     changes: u64,

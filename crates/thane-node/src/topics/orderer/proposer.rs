@@ -122,10 +122,17 @@ pub struct Proposer<T> {
     batch: Vec<Proposal<T>>,
     attempts: Attempts,
     actions: VecDeque<Action<T>>,
-    /// Whether a request may be committed twice, so that earlier attempts leave no doubt.
-    is_repeatable: bool,
-    /// Whether every proposal is one renewal, so that requests ask for a [`SessionReport`].
-    is_for_renewals: bool,
+    purpose: Purpose,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Writes,
+    /// Every proposal is one renewal. Requests ask for a [`SessionReport`], and may be committed
+    /// twice, so earlier attempts leave no doubt.
+    Renewals,
+    /// See [`Proposer::forget_doubt`].
+    WritesWithoutDoubt,
 }
 
 /// The history of the current batch.
@@ -155,8 +162,7 @@ impl<T> Proposer<T> {
             batch: Vec::new(),
             attempts: Attempts::default(),
             actions: VecDeque::new(),
-            is_repeatable: false,
-            is_for_renewals: false,
+            purpose: Purpose::Writes,
         }
     }
 
@@ -165,15 +171,16 @@ impl<T> Proposer<T> {
     pub fn for_renewals(sender: Sender) -> Self {
         Self {
             is_registered: true,
-            is_repeatable: true,
-            is_for_renewals: true,
+            purpose: Purpose::Renewals,
             ..Self::new(sender)
         }
     }
 
     /// Plants a bug for the simulation: ordinary writes count as safe to repeat.
     pub fn forget_doubt(&mut self) {
-        self.is_repeatable = true;
+        if self.purpose == Purpose::Writes {
+            self.purpose = Purpose::WritesWithoutDoubt;
+        }
     }
 
     /// Starts a batch. `voters` must not be empty.
@@ -295,7 +302,7 @@ impl<T> Proposer<T> {
                 items,
             }
         };
-        if self.is_for_renewals {
+        if self.purpose == Purpose::Renewals {
             let commands = self.batch.iter().flat_map(|it| &it.item.payloads);
             self.route
                 .ask_about(commands.filter_map(Command::renewal_in).collect());
@@ -315,7 +322,7 @@ impl<T> Proposer<T> {
             // `take_renewed` has ended the batch.
             return;
         }
-        self.attempts.is_in_doubt &= !self.is_repeatable;
+        self.attempts.is_in_doubt &= self.purpose == Purpose::Writes;
         match result {
             Ok(Answer::Published { .. }) if !self.is_registered => {
                 self.is_registered = true;

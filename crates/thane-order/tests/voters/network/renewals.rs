@@ -2,6 +2,7 @@
 
 use thane::access::Need;
 use thane::consistent::{ConsistentKv, Session, Why};
+use thane_test_support::wait_until_async;
 
 use super::overload::distant_member;
 use super::*;
@@ -55,4 +56,23 @@ async fn each_session_of_a_batch_gets_its_own_answer() {
     assert!(format!("{needs:?}").contains("elsewhere"), "{needs:?}");
     let sessions = kv.read(|store| [ended, unknown].map(|id| store.session(id).is_some()));
     assert_eq!(sessions, [true, false], "the replica is not behind");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_renews_a_session_while_its_replica_is_loading() {
+    let net = Network::new(7);
+    let (voter, ..) = distant_member(&net).await;
+    let nearby = outrun_replica(&voter).await;
+    let session = nearby.open_session(Session::default()).await.unwrap();
+    let builder = Node::builder().name("new").test_network(&net);
+    let member = builder.seeds(["a"]).locks(true).start().await.unwrap();
+    wait_until_async("the voters are known", async || {
+        member.authority().await.unwrap().is_some()
+    })
+    .await;
+
+    let kv = member.consistent_kv_for_renewals().await.unwrap();
+    let state = kv.renew_holder(session).await.unwrap();
+    assert_eq!(state.holdings.locks, []);
+    assert!(!kv.freshness().is_loaded());
 }
