@@ -271,6 +271,10 @@ impl Client {
             // Cargo decides what needs rebuilding.
             return install_crate(manifest, folder);
         }
+        // Two tasks may need the same tool at the same time.
+        fs::create_dir_all(target_folder().join("clients"))?;
+        let guard = fs::File::create(folder.with_extension("lock"))?;
+        guard.lock().context("cannot lock the installation")?;
         if folder.is_dir() {
             return Ok(true);
         }
