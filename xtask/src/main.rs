@@ -223,16 +223,19 @@ Usage: cargo xtask TASK [OPTIONS]
 
   chaos order
            A black-box test of locks, consistent keys and total order with three voters and three non-voters. Clients use Consul's
-           API, the RPC and `thane lock` while agents are killed, paused, cut off, wiped and replaced. Each check must first catch
-           a planted bug. Has the same requirements as chaos, and exits with status 77 if they are not met.
-             --short             nine faults instead of 36, as in `test --all`
+           API, the RPC, `thane lock`, Python and Go while agents are killed, paused, cut off, overloaded, wiped, replaced and
+           recovered. Each check must first catch a planted bug. Has the same requirements as chaos, and exits with status 77 if
+           they are not met, or if the Python or Go client cannot run.
+             --short             ten faults instead of 47, as in `test --all`
              --identity          run the agents with -identity=required
              --faults LIST       only these: kill, restart, pause, suspend, isolate, cut-outbound, cut-inbound,
-                                 cut-from-voters, fill-disk, hang-disk, revert-disk, wipe, replace-voter, kill-all
+                                 cut-from-voters, fill-disk, hang-disk, revert-disk, wipe, replace-voter, kill-all,
+                                 delete-locks, slow-line, overload, recover, mistaken-recovery
              --seconds N         repeat the faults until this much time has passed
              --patience N        maximum seconds without progress for a client or a watcher (20; 40 with --short)
              --seed N            seed for the order, targets and durations of the faults (random)
              --logs DIR          directory for the agents' logs and the history (target/chaos-order)
+             --clients DIR       directory with the Python and Go clients (clients)
              --program PATH      use this binary instead of the release build
 
   soak     Runs three voters and a worker with identities, ACLs, locks and backups, while short-lived members with new names

@@ -32,6 +32,13 @@ pub const PYTHON_TOOLS: &[&str] = &[
 /// 30 s of CPU time.
 const GO: &str = "go-nocgo=1.19.9";
 
+/// Why the Go client is not tested if [`find_go`] returns `None`.
+pub const GO_IS_MISSING: &str =
+    "the Go client needs `go` 1.19 or later on the PATH, or `micromamba` to install it";
+
+/// The directory of the lock holders with which `cargo xtask chaos order` uses the clients.
+pub const HOLDERS: &str = "xtask/lab/holders";
+
 /// The environment variable that gives the tests their agent binary.
 const PROGRAM: &str = "THANE_PROGRAM";
 
@@ -60,11 +67,7 @@ pub fn run(mut arguments: Arguments) -> Result<Outcome> {
     }
     match find_go()? {
         Some(root) => suites.push(go_steps(&root, &program)?),
-        None => {
-            missing.push(
-                "the Go client needs `go` 1.19 or later on the PATH, or `micromamba` to install it",
-            );
-        }
+        None => missing.push(GO_IS_MISSING),
     }
 
     // The tests mostly wait for leases and elections, so the suites run concurrently.
@@ -141,10 +144,16 @@ fn python_steps(tools: &Path, scratch: &Path, program: &Path) -> Vec<Command> {
         tools,
     );
     install.arg(scratch);
+    let holder = format!("../../{HOLDERS}/holder.py");
+    let ruff_arguments = format!("--no-cache --config pyproject.toml . {holder}");
     vec![
-        step(&ruff, "format --no-cache --diff", tools),
-        step(&ruff, "check --no-cache", tools),
-        step(python, "-m mypy --strict", tools),
+        step(&ruff, &format!("format --diff {ruff_arguments}"), tools),
+        step(&ruff, &format!("check {ruff_arguments}"), tools),
+        step(
+            python,
+            &format!("-m mypy --strict src tests examples {holder}"),
+            tools,
+        ),
         install,
         step(
             python,
@@ -172,16 +181,14 @@ fn go_steps(root: &Path, program: &Path) -> Result<Vec<Command>> {
             .env("GOFLAGS", "-ldflags=-w");
         command
     };
+    // gofmt exits with status 0 even if it lists files.
+    let format = format!(r#"files=$(gofmt -l . ../../{HOLDERS}); echo "$files"; test -z "$files""#);
+    let mut vet_holder = step("go", &["vet", "."]);
+    vet_holder.current_dir(HOLDERS);
     Ok(vec![
-        // gofmt exits with status 0 even if it lists files.
-        step(
-            "sh",
-            &[
-                "-ec",
-                r#"files=$(gofmt -l .); echo "$files"; test -z "$files""#,
-            ],
-        ),
+        step("sh", &["-ec", &format]),
         step("go", &["vet", "./..."]),
+        vet_holder,
         step("go", &["test", "-vet=off", "-count=1"]),
     ])
 }

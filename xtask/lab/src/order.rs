@@ -141,28 +141,37 @@ impl Link {
         request.encode(self.seq, &mut bytes);
         self.decoder.expect(self.seq, request.command());
         self.stream.write_all(&bytes).await?;
-        loop {
-            if let Incoming::Response(response) = self.next().await? {
-                ensure!(response.error.is_empty(), "{}", response.error);
-                return Ok(response);
-            }
-        }
+        let response = self.response().await?;
+        ensure!(response.error.is_empty(), "{}", response.error);
+        Ok(response)
     }
 
     /// Sends a command that only Thane agents support.
     async fn call<C: RpcCommand>(&mut self, request: &C) -> Result<C::Answer> {
+        self.send(request).await?;
+        let response = self.response().await?;
+        ensure!(response.error.is_empty(), "{}", response.error);
+        match response.body {
+            Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
+            _ => Ok(C::decode_answer(&[])?),
+        }
+    }
+
+    /// Like [`Self::call`], but does not wait for the response. Returns the request's size in bytes.
+    async fn send<C: RpcCommand>(&mut self, request: &C) -> Result<usize> {
         self.seq += 1;
         let mut bytes = Vec::new();
         request.encode(self.seq, &mut bytes);
         self.decoder.expect(self.seq, Command::Thane(C::NAME));
         self.stream.write_all(&bytes).await?;
+        Ok(bytes.len())
+    }
+
+    /// Reads the agent's next response, which may be an error.
+    async fn response(&mut self) -> Result<Response> {
         loop {
             if let Incoming::Response(response) = self.next().await? {
-                ensure!(response.error.is_empty(), "{}", response.error);
-                return match response.body {
-                    Some(ResponseBody::Thane(body)) => Ok(C::decode_answer(&body)?),
-                    _ => Ok(C::decode_answer(&[])?),
-                };
+                return Ok(response);
             }
         }
     }

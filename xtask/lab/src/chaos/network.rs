@@ -80,6 +80,39 @@ pub(crate) fn come_in() -> Result<()> {
     ]))
 }
 
+/// Connects this namespace to each agent directly, so that a limit on an agent's line does not
+/// affect its clients, as if they ran on its host. Call [`come_in`] first.
+pub(crate) fn bypass_lines(agents: usize) -> Result<()> {
+    let [a, b, c] = NETWORK;
+    for agent in 0..agents {
+        let namespace = name(agent);
+        let script = format!(
+            "set -e
+            ip link add direct{agent} type veth peer name clients netns {namespace}
+            ip link set direct{agent} up
+            ip -n {namespace} link set clients up
+            ip -n {namespace} route add {a}.{b}.{c}.254 dev clients"
+        );
+        succeeds_quietly(Command::new("sh").args(["-c", &script]))?;
+        reconnect_clients(agent)?;
+    }
+    Ok(())
+}
+
+/// Makes an agent unreachable from this namespace. The other agents still reach it.
+pub(crate) fn disconnect_clients(agent: usize) -> Result<()> {
+    let ip = PLACE.ip(agent).to_string();
+    succeeds_quietly(Command::new("ip").args(["route", "replace", "unreachable", &ip]))
+}
+
+/// Undoes [`disconnect_clients`].
+pub(crate) fn reconnect_clients(agent: usize) -> Result<()> {
+    let [a, b, c] = NETWORK;
+    let ip = PLACE.ip(agent);
+    let words = format!("route replace {ip} dev direct{agent} src {a}.{b}.{c}.254");
+    succeeds_quietly(Command::new("ip").args(words.split(' ')))
+}
+
 /// Sets the fault on an agent's outgoing packets, replacing any previous fault.
 pub(crate) fn set(agent: usize, fault: Option<&Fault>) -> Result<()> {
     let rule = fault.map(Fault::rule).unwrap_or_default();
@@ -128,12 +161,31 @@ fn replace_rules(agent: usize, hook: &str, rules: &str) -> Result<()> {
     Ok(())
 }
 
+/// Limits the rate at which an agent sends.
+pub(crate) fn limit_upload(agent: usize, megabits_per_second: u32) -> Result<()> {
+    let words = token_bucket("eth0", megabits_per_second);
+    succeeds_quietly(in_namespace(agent).arg("tc").args(words.split(' ')))
+}
+
+/// Undoes [`limit_upload`].
+pub(crate) fn lift_upload_limit(agent: usize) -> Result<()> {
+    succeeds_quietly(in_namespace(agent).args(["tc", "qdisc", "del", "dev", "eth0", "root"]))
+}
+
 /// Limits the rate at which an agent receives.
 pub(crate) fn limit_download(agent: usize, megabits_per_second: u32) -> Result<()> {
-    let words = format!(
-        "qdisc add dev port{agent} root tbf rate {megabits_per_second}mbit burst 256k latency 100ms"
-    );
+    let words = token_bucket(&format!("port{agent}"), megabits_per_second);
     succeeds_quietly(Command::new("tc").args(words.split(' ')))
+}
+
+/// The arguments of `tc` that limit a device. The burst also adds to the queue, so it grows with
+/// the rate: a fixed size would delay every packet on a slow line by seconds.
+fn token_bucket(device: &str, megabits_per_second: u32) -> String {
+    let burst_kib = (16 * megabits_per_second).clamp(32, 256);
+    format!(
+        "qdisc replace dev {device} root tbf rate {megabits_per_second}mbit burst {burst_kib}k \
+         latency 100ms"
+    )
 }
 
 /// Undoes [`limit_download`].

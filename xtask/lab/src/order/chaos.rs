@@ -2,25 +2,34 @@
 //!
 //! Each agent runs in its own network namespace ([`cluster`]). Clients at every agent record their
 //! requests and responses ([`workload`], [`history`]) while one fault after another is injected and
-//! repaired ([`faults`]). The [`checks`] are pure functions of that history. Before the first
-//! fault, each check has to catch a bug that is [`planted`] in the clients.
+//! repaired ([`faults`], [`lines`], [`recovery`]). The [`checks`] are pure functions of that
+//! history. Before the first fault, each check has to catch a bug that is [`planted`] in the clients.
 
 mod checks;
 mod client;
 mod cluster;
+mod courier;
 mod faults;
+mod flood;
 mod history;
+mod holders;
 mod jobs;
 mod ledger;
+mod lines;
 mod planted;
 mod preload;
+mod recovery;
+mod sessions;
+mod sockets;
 mod workload;
+mod writers;
 
 use self::{
     checks::Check,
     cluster::{AGENTS, Cluster},
     faults::{Fault, Kind, Role},
     history::History,
+    holders::Programs,
     ledger::Ledger,
     workload::{Setup, Workload},
 };
@@ -53,8 +62,22 @@ struct Options {
     /// The pause between two requests of a client. It is longer with `--short`, whose debug agents
     /// share the CPU with other tests.
     pause: Duration,
+    /// The pause between two rounds of a writer or a session user. It is longer than the other one,
+    /// because most rounds write 20 kB that every agent has to apply.
+    round_pause: Duration,
+    /// The lease of a holder. The faults with holders last most of a lease, so `--short` uses less
+    /// than the clients' default.
+    lease: Duration,
     logs: PathBuf,
+    /// The directory with the Python and Go clients.
+    clients: PathBuf,
     has_identities: bool,
+}
+
+impl Options {
+    fn has_holders(&self) -> bool {
+        self.plan.iter().any(|(kind, _)| kind.has_holders())
+    }
 }
 
 pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
@@ -86,6 +109,9 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
             arguments.value("--patience", if is_short { 40 } else { 20 })?,
         ),
         pause: Duration::from_millis(if is_short { 400 } else { 100 }),
+        round_pause: Duration::from_millis(if is_short { 6000 } else { 1500 }),
+        lease: Duration::from_secs(if is_short { 9 } else { 15 }),
+        clients: arguments.value("--clients", PathBuf::from("clients"))?,
         has_identities: arguments.flag("--identity"),
         logs: arguments.value("--logs", target_folder().join("chaos-order"))?,
     };
@@ -97,7 +123,22 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<Outcome> {
     if !namespaces::are_available() {
         return Ok(Outcome::Unavailable);
     }
-    namespaces::run(&[super::program(&program)?], env::args().skip(1))
+    let program = super::program(&program)?;
+    let mut missing = Vec::new();
+    if options.has_holders() {
+        Programs::build(&options.clients, &options.logs)?;
+        missing = Programs::find(&program, &options.clients, &options.logs).missing();
+    }
+
+    let outcome = namespaces::run(&[program], env::args().skip(1))?;
+    if missing.is_empty() {
+        return Ok(outcome);
+    }
+    println!("NOT RUN: {}", missing.join("; "));
+    Ok(match outcome {
+        Outcome::Held => Outcome::Unavailable,
+        other => other,
+    })
 }
 
 async fn test(program: &Path, options: &Options) -> Result<Outcome> {
@@ -115,11 +156,15 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let mut cluster = Cluster::start(program, logs, options.has_identities).await?;
     let setup = Setup {
         program: program.to_owned(),
+        holders: Programs::find(program, &options.clients, logs),
+        processes: cluster.processes.clone(),
         directory: cluster.scratch_directory(),
         log: logs.join(cluster::JOBS_LOG),
         agents: (0..AGENTS).collect(),
         patience: *patience,
         pause: options.pause,
+        round_pause: options.round_pause,
+        lease: options.lease,
         bug: None,
     };
 
@@ -131,11 +176,11 @@ async fn test(program: &Path, options: &Options) -> Result<Outcome> {
     let workload = Workload::start(setup).await?;
     let mut fired: BTreeMap<_, _> = options.plan.iter().map(|(kind, _)| (*kind, 0)).collect();
     let completed = inject_all(&mut cluster, &workload, options, &mut fired).await;
-    let history = workload.finish();
+    let history = workload.finish().await;
     fs::write(logs.join("history"), history.to_string()).context("cannot save the history")?;
 
     println!("==> checks");
-    let mut held = all_caught & report_checks(&history, *patience);
+    let mut held = all_caught & report_checks(&history, options);
     let (acknowledged, violations) = ledger.finish(*patience).await;
     held &= report(
         &format!("all members have the same order ({acknowledged} messages)"),
@@ -196,27 +241,48 @@ async fn inject(
 ) -> Result<bool> {
     let served = fault.served();
     // A job that is running when its agent fails must be stopped before the lock passes on. An
-    // agent with a hung disk keeps its lock, so its job would never end.
-    let keeps_lock = served.contains(&fault.target) || fault.kind == Kind::HangDisk;
+    // agent with a hung disk or a full line keeps its lock, so its job would never end.
+    let is_delayed = fault.kind.delays_requests();
+    let keeps_lock = served.contains(&fault.target) || fault.kind == Kind::HangDisk || is_delayed;
     let pin = if keeps_lock {
         None
     } else {
         Some(workload.pin_job(fault.target).await?)
     };
+    let holders = if fault.kind.has_holders() {
+        Some(workload.start_holders(fault.target).await?)
+    } else {
+        None
+    };
+
     let began = workload.now();
     fault.inject(cluster).await?;
+    let served_jobs = if is_delayed { &[] } else { &served[..] };
     let during = workload
-        .observe(format!("during {fault}"), &served, hold)
+        .observe(format!("during {fault}"), &served, served_jobs, hold)
         .await;
+    if let Some(holders) = &holders {
+        holders.put_to_test(fault.healthy(), began).await?;
+        workload.wait_for_renewal(fault.target).await;
+    }
+    if fault.kind == Kind::Overload {
+        workload.wait_for_doubt(fault.target, began).await;
+    }
     // The watchers that miss this write have to catch up without being woken by another one.
     let missed = workload.announce(&served).await;
     let took_effect = fault.has_taken_effect(cluster).await?;
+    drop(holders);
     fault.repair(cluster).await?;
     drop(pin);
 
     let everyone: Vec<_> = (0..AGENTS).collect();
     let after = workload
-        .observe(format!("after {fault}"), &everyone, Duration::ZERO)
+        .observe(
+            format!("after {fault}"),
+            &everyone,
+            &everyone,
+            Duration::ZERO,
+        )
         .await;
     cluster.settle().await?;
     workload.wait_for_watchers(missed).await;
@@ -235,15 +301,28 @@ async fn inject(
     Ok(took_effect)
 }
 
-fn report_checks(history: &History, patience: Duration) -> bool {
+fn report_checks(history: &History, options: &Options) -> bool {
     let mut held = true;
     for check in Check::ALL {
+        if check.needs_holders() && !options.has_holders() {
+            println!(
+                "    skipped {} (none of the faults has holders)",
+                check.claim()
+            );
+            continue;
+        }
         let (count, unit) = check.examined(history);
-        let mut violations = check.violations(history, patience);
+        let mut violations = check.violations(history, options.patience);
         if count == 0 {
             violations.push(format!("the history has no {unit} to check"));
         }
         held &= report(&format!("{} ({count} {unit})", check.claim()), &violations);
+    }
+    let excused = checks::excused_losses(history);
+    if excused > 0 {
+        println!(
+            "    note    {excused} holders lost their lock while their agent responded too slowly"
+        );
     }
     held
 }

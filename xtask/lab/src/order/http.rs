@@ -61,7 +61,7 @@ impl Http {
         &mut self,
         method: Method,
         path: &str,
-        body: String,
+        body: impl Into<Bytes>,
     ) -> Result<Response> {
         let request = Request::builder().method(method).uri(path);
         let request = request
@@ -70,7 +70,7 @@ impl Http {
         self.requests.ready().await?;
         let response = self
             .requests
-            .send_request(request.body(Full::from(body))?)
+            .send_request(request.body(Full::new(body.into()))?)
             .await?;
         let status = response.status();
         let index = response.headers().get("x-consul-index");

@@ -1,9 +1,13 @@
 //! The guarantees that a history must satisfy. Each check is a pure function that describes the
 //! violations it finds.
 
+mod holders;
 mod linearizability;
+mod order;
 #[cfg(test)]
 mod tests;
+
+pub(super) use self::holders::excused_losses;
 
 use super::history::{
     Action, Announcement, Consistency, Entrance, History, Observation, Operation, Period, Source,
@@ -21,10 +25,14 @@ pub(super) enum Check {
     Progress,
     Exclusion,
     Fencing,
+    WriteOrder,
+    ReusedSessions,
+    HoldersStop,
+    HoldersKeep,
 }
 
 impl Check {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Linearizable,
         Self::Monotonic,
         Self::NeverMissing,
@@ -32,7 +40,16 @@ impl Check {
         Self::Progress,
         Self::Exclusion,
         Self::Fencing,
+        Self::WriteOrder,
+        Self::ReusedSessions,
+        Self::HoldersStop,
+        Self::HoldersKeep,
     ];
+
+    /// Whether only some faults provide evidence for this check.
+    pub(super) fn needs_holders(self) -> bool {
+        matches!(self, Self::HoldersStop | Self::HoldersKeep)
+    }
 
     pub(super) fn claim(self) -> &'static str {
         match self {
@@ -43,6 +60,10 @@ impl Check {
             Self::Progress => "a client that can reach a quorum makes progress",
             Self::Exclusion => "two jobs never overlap",
             Self::Fencing => "fencing tokens increase",
+            Self::WriteOrder => "a write in doubt never lands after a later success at its agent",
+            Self::ReusedSessions => "a lock has one holder when sessions are reused",
+            Self::HoldersStop => "the holder of a deleted lock stops by its next renewal",
+            Self::HoldersKeep => "a holder keeps its lock while renewals get through",
         }
     }
 
@@ -63,6 +84,13 @@ impl Check {
             Self::WatchersCatchUp => (history.announcements.len(), "values"),
             Self::Progress => (history.periods.len(), "periods"),
             Self::Exclusion | Self::Fencing => (first_ticks(&history.ticks).len(), "jobs"),
+            Self::WriteOrder => (history.landings.len(), "writes"),
+            Self::ReusedSessions => (history.tenures.len(), "acquisitions"),
+            Self::HoldersStop => {
+                let deleted = history.holds.iter().filter(|it| it.deletion.is_some());
+                (deleted.count(), "deletions")
+            }
+            Self::HoldersKeep => (history.holds.len(), "holders"),
         }
     }
 
@@ -91,6 +119,10 @@ impl Check {
                 .collect(),
             Self::Exclusion => overlapping_jobs(&history.ticks),
             Self::Fencing => falling_tokens(&history.ticks),
+            Self::WriteOrder => order::overtaken_writes(history),
+            Self::ReusedSessions => order::shared_locks(&history.tenures),
+            Self::HoldersStop => holders::unaware_holders(history),
+            Self::HoldersKeep => holders::lost_locks(history, patience),
         }
     }
 }
@@ -207,23 +239,25 @@ impl Progress {
         successes: impl Iterator<Item = Duration>,
         period: &Period,
     ) -> Self {
-        let mut times: Vec<_> = successes
-            .filter(|time| (period.began..=period.ended).contains(time))
-            .collect();
-        let has_succeeded = !times.is_empty();
-        times.extend([period.began, period.ended]);
-        times.sort_unstable();
-        let stall = times
-            .windows(2)
-            .map(|pair| pair[1].saturating_sub(pair[0]))
-            .max()
-            .unwrap_or_default();
+        let Period { began, ended, .. } = *period;
+        let mut successes = successes
+            .filter(|time| (began..=ended).contains(time))
+            .peekable();
         Self {
             requests,
-            has_succeeded,
-            stall,
+            has_succeeded: successes.peek().is_some(),
+            stall: longest_gap(successes, began, ended),
         }
     }
+}
+
+/// The longest part of a time span that contains none of these times.
+fn longest_gap(times: impl Iterator<Item = Duration>, from: Duration, to: Duration) -> Duration {
+    let mut times: Vec<_> = times.filter(|time| (from..=to).contains(time)).collect();
+    times.extend([from, to]);
+    times.sort_unstable();
+    let gaps = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+    gaps.max().unwrap_or_default()
 }
 
 /// The progress of the reads and writes through both APIs of each agent that can reach a quorum.
@@ -266,7 +300,7 @@ pub(super) fn job_progress(history: &History, period: &Period) -> Vec<Progress> 
             .map(|tick| tick.at);
         Progress::measure(format!("jobs at {}", name(agent)), running, period)
     };
-    period.served.iter().map(measure).collect()
+    period.served_jobs.iter().map(measure).collect()
 }
 
 fn stalled_clients(history: &History, period: &Period, patience: Duration) -> Option<String> {

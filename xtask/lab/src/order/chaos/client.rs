@@ -7,6 +7,7 @@ use crate::{
     order::{
         Link,
         http::{Http, Response},
+        retry,
     },
 };
 use anyhow::{Context as _, Result, bail};
@@ -110,6 +111,30 @@ impl Client {
         self.connection = Some(Connection::Consul(http));
         Ok(entry)
     }
+}
+
+/// Creates a key, and waits until it is in the replica of each agent.
+pub(super) async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
+    let create = || async {
+        Client::new(agents[0], Entrance::Rpc)
+            .write(key, Some(0), None)
+            .await
+    };
+    retry(create)
+        .await
+        .with_context(|| format!("cannot create {key}"))?;
+    for &agent in agents {
+        let read = || async {
+            Client::new(agent, Entrance::Rpc)
+                .read(key, Consistency::Stale)
+                .await?
+                .context("the key is missing")
+        };
+        retry(read)
+            .await
+            .with_context(|| format!("{key} did not reach agent {agent}"))?;
+    }
+    Ok(())
 }
 
 impl Connection {

@@ -10,23 +10,27 @@ use crate::{
     order::{Folders, Link, VOTERS, leader_among, retry},
     process::succeeds_quietly,
 };
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     process::Command,
-    sync::Arc,
-    time::Duration,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
 };
 use thane_sim::SimRng;
 use thane_wire::rpc::{ChangeOrder, ConsistentEdit, OrderVoter, WriteConsistentKeys};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub(super) const AGENTS: usize = VOTERS + 3;
 /// The number of agents that have a data directory, and can therefore become voters. The last agent
 /// has none.
 pub(super) const DISKS: usize = AGENTS - 1;
-/// The file, next to the agents' logs, with the messages of `thane lock`.
+/// The file, next to the agents' logs, with the messages of `thane lock` and the other holders.
 pub(super) const JOBS_LOG: &str = "jobs";
 
 /// A restarted agent has to load this many large keys over a slow link. That takes about a second,
@@ -38,16 +42,38 @@ const SLOW_LINK_MEGABITS: u32 = 16;
 const DISK_SIZE: &str = "size=128m";
 /// Maximum time for the agents to find each other, or for one change of voters.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum time that an agent may take to shut down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The ID of each agent's latest process. Clones share the table.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Processes(Arc<Mutex<BTreeMap<usize, u32>>>);
+
+impl Processes {
+    pub(super) fn of(&self, agent: usize) -> Option<u32> {
+        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.get(&agent).copied()
+    }
+
+    fn update(&self, herd: &Herd) {
+        let running = (0..AGENTS).filter_map(|agent| Some((agent, herd.pid(agent)?)));
+        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        table.extend(running);
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub(super) herd: Herd,
+    pub(super) processes: Processes,
+    program: PathBuf,
+    logs: PathBuf,
     folders: Folders,
     voters: Vec<usize>,
     /// The leader when the cluster last settled.
     leader: usize,
     /// The agents that have restarted since then, and whose links are slow.
-    restarted: Vec<usize>,
+    restarted: BTreeSet<usize>,
     has_identities: bool,
 }
 
@@ -55,6 +81,7 @@ impl Cluster {
     pub(super) async fn start(program: &Path, logs: &Path, has_identities: bool) -> Result<Self> {
         network::build(AGENTS)?;
         network::come_in()?;
+        network::bypass_lines(AGENTS)?;
         // This mount is private, so nothing is left behind.
         let folders = Folders::at(PathBuf::from("/run/thane"))?;
         for disk in (0..DISKS).map(|agent| folders.of(agent)) {
@@ -78,12 +105,17 @@ impl Cluster {
         let mut herd =
             Herd::start_with(&[program.as_path(); AGENTS], PLACE, Some(logs), Some(flags))?;
         herd.wait_for_all(PATIENCE)?;
+        let processes = Processes::default();
+        processes.update(&herd);
         let mut cluster = Self {
             herd,
+            processes,
+            program,
+            logs: logs.to_owned(),
             folders,
             voters: (0..VOTERS).collect(),
             leader: 0,
-            restarted: Vec::new(),
+            restarted: BTreeSet::new(),
             has_identities,
         };
         cluster.settle().await?;
@@ -130,17 +162,66 @@ impl Cluster {
     /// Starts an agent that is not running. Its link is slow until the cluster has settled.
     pub(super) fn restart(&mut self, agent: usize) -> Result<()> {
         network::limit_download(agent, SLOW_LINK_MEGABITS)?;
-        self.restarted.push(agent);
-        self.herd.revive(agent)
+        self.restarted.insert(agent);
+        self.herd.revive(agent)?;
+        self.processes.update(&self.herd);
+        Ok(())
+    }
+
+    /// Makes an agent leave gracefully, and waits until it has exited.
+    pub(super) async fn shut_down(&mut self, agent: usize) -> Result<()> {
+        self.herd.signal(agent, "INT")?;
+        let started = Instant::now();
+        while !self.herd.ended().contains(&agent) {
+            ensure!(
+                started.elapsed() < SHUTDOWN_TIMEOUT,
+                "the agent has not exited after {SHUTDOWN_TIMEOUT:?}"
+            );
+            sleep(Duration::from_millis(50)).await;
+        }
+        // Marks the exit as intended.
+        self.herd.kill(agent);
+        Ok(())
+    }
+
+    /// Empties an agent's data directory, which is a mount point.
+    pub(super) fn wipe(&self, agent: usize) -> Result<()> {
+        for entry in fs::read_dir(self.folders.of(agent))? {
+            let path = entry?.path();
+            if path.is_dir() {
+                fs::remove_dir_all(path)
+            } else {
+                fs::remove_file(path)
+            }?;
+        }
+        Ok(())
+    }
+
+    /// Runs `thane voters recover` on a voter that is not running.
+    pub(super) fn recover(&self, agent: usize) -> Result<()> {
+        let mut command = Command::new(&self.program);
+        command.args(["voters", "recover", &format!("-node={}", name(agent))]);
+        succeeds_quietly(command.arg(self.folders.of(agent)))
+    }
+
+    /// Records that a recovery has removed all other voters.
+    pub(super) fn expect_sole_voter(&mut self, agent: usize) {
+        self.voters = vec![agent];
+    }
+
+    /// The number of times that the agents have logged these words.
+    pub(super) fn count_in_logs(&self, words: &str) -> Result<usize> {
+        let count = |agent| {
+            let log = fs::read(self.logs.join(name(agent)))?;
+            Ok(String::from_utf8_lossy(&log).matches(words).count())
+        };
+        (0..AGENTS).map(count).sum()
     }
 
     /// Writes large keys with this prefix through this agent. Their values cannot be compressed.
     pub(super) async fn write_ballast(agent: usize, prefix: &str) -> Result<()> {
         let mut link = Link::to(PLACE.ip(agent)).await?;
-        let mut rng = SimRng::new(0, "ballast", 0);
-        let value: Vec<_> = (0..BALLAST_BYTES / 8)
-            .flat_map(|_| rng.u64().to_le_bytes())
-            .collect();
+        let value = incompressible(BALLAST_BYTES);
         for key in (0..BALLAST_KEYS).map(|key| format!("{prefix}/{key}")) {
             let edit = ConsistentEdit {
                 key,
@@ -174,8 +255,8 @@ impl Cluster {
         .await;
         self.herd.all_run()?;
         self.leader = leader?;
-        self.restarted
-            .drain(..)
+        std::mem::take(&mut self.restarted)
+            .into_iter()
             .try_for_each(network::lift_download_limit)
     }
 
@@ -212,4 +293,15 @@ impl Cluster {
         .await?;
         Ok(())
     }
+}
+
+/// A value that cannot be compressed. It differs on every call, because an agent may skip a write
+/// that changes nothing.
+pub(super) fn incompressible(bytes: usize) -> Vec<u8> {
+    static CALLS: AtomicU64 = AtomicU64::new(0);
+
+    let mut rng = SimRng::new(0, "ballast", CALLS.fetch_add(1, Ordering::Relaxed));
+    (0..bytes / 8)
+        .flat_map(|_| rng.u64().to_le_bytes())
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! The faults: how each is injected, how it is repaired, and what shows that it took effect.
 
 use super::cluster::{AGENTS, Cluster, DISKS};
-use super::preload::Field;
+use super::{flood::Flood, lines, preload::Field, recovery};
 use crate::{
     chaos::network::{self, PLACE},
     herd::name,
@@ -14,17 +14,15 @@ use std::{
     fmt,
     fs::{self, File},
     io::{self, ErrorKind, Write as _},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Command,
     time::{Duration, Instant},
 };
 use thane_sim::SimRng;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// An agent that does not complete a handshake in this time counts as unresponsive.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum time that an agent may take to shut down.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of times that the ballast is written to a full disk. Together they exceed a
 /// voter's journal.
 const BALLAST_ROUNDS_MAX: usize = 24;
@@ -60,6 +58,17 @@ pub(super) enum Kind {
     /// All agents are killed. The target and the non-voters restart first, and run for a while
     /// without a quorum.
     KillAll,
+    /// An operator deletes locks and sessions of the target's clients.
+    DeleteLocks,
+    /// The same, while the target's line carries less than the cluster writes.
+    SlowLine,
+    /// The same, while the target's clients write more than it admits and its line carries.
+    Overload,
+    /// The other voters are lost, and the cluster is recovered from the target.
+    Recover,
+    /// The target is cut off and replaced, and then recovered by mistake. The cluster must refuse it
+    /// even while its own voters restart.
+    MistakenRecovery,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,9 +80,11 @@ pub(super) enum Role {
 
 const ANY_AGENT: &[Role] = &[Role::Leader, Role::Follower, Role::NonVoter];
 const ANY_VOTER: &[Role] = &[Role::Leader, Role::Follower];
+/// The leader's line limits the whole cluster, so the leader cannot fall behind it.
+const NOT_LEADER: &[Role] = &[Role::Follower, Role::NonVoter];
 
 /// Each kind of fault, with its name and its possible targets.
-const KINDS: [(Kind, &str, &[Role]); 14] = [
+const KINDS: [(Kind, &str, &[Role]); 19] = [
     (Kind::Kill, "kill", ANY_AGENT),
     (Kind::Restart, "restart", ANY_AGENT),
     (Kind::Pause, "pause", ANY_AGENT),
@@ -88,10 +99,15 @@ const KINDS: [(Kind, &str, &[Role]); 14] = [
     (Kind::Wipe, "wipe", ANY_AGENT),
     (Kind::ReplaceVoter, "replace-voter", ANY_VOTER),
     (Kind::KillAll, "kill-all", ANY_VOTER),
+    (Kind::DeleteLocks, "delete-locks", ANY_AGENT),
+    (Kind::SlowLine, "slow-line", NOT_LEADER),
+    (Kind::Overload, "overload", NOT_LEADER),
+    (Kind::Recover, "recover", ANY_VOTER),
+    (Kind::MistakenRecovery, "mistaken-recovery", ANY_VOTER),
 ];
 
-/// The faults of `--short`.
-pub(super) const SHORT_PLAN: [(Kind, Role); 9] = [
+/// The faults of `--short`. They omit `overload`, whose writes take debug agents a minute.
+pub(super) const SHORT_PLAN: [(Kind, Role); 10] = [
     (Kind::Suspend, Role::Follower),
     (Kind::HangDisk, Role::Leader),
     (Kind::RevertDisk, Role::Follower),
@@ -101,6 +117,7 @@ pub(super) const SHORT_PLAN: [(Kind, Role); 9] = [
     (Kind::Wipe, Role::Follower),
     (Kind::ReplaceVoter, Role::Leader),
     (Kind::KillAll, Role::Follower),
+    (Kind::SlowLine, Role::NonVoter),
 ];
 
 /// Every kind of fault, once for each role that it can hit.
@@ -127,6 +144,17 @@ impl Kind {
             .find(|(kind, ..)| *kind == self)
             .map_or("", |(_, name, _)| name)
     }
+
+    /// Whether clients hold locks at the target, of which an operator deletes some.
+    pub(super) fn has_holders(self) -> bool {
+        matches!(self, Self::DeleteLocks | Self::SlowLine | Self::Overload)
+    }
+
+    /// Whether the target's renewals get through while its other requests wait. Its job can then
+    /// keep the lock from all others.
+    pub(super) fn delays_requests(self) -> bool {
+        matches!(self, Self::SlowLine | Self::Overload)
+    }
 }
 
 #[derive(Debug)]
@@ -136,9 +164,12 @@ pub(super) struct Fault {
     pub(super) target: usize,
     /// The voters other than the target.
     other_voters: Vec<usize>,
-    /// The non-voter that [`Kind::ReplaceVoter`] adds.
+    /// The non-voter that takes over if the target is removed from the voters.
     replacement: usize,
     paused: Option<Instant>,
+    flood: Option<Flood>,
+    /// Whether the cluster has met and refused a voter that was recovered by mistake.
+    is_refused: bool,
 }
 
 impl Fault {
@@ -169,14 +200,21 @@ impl Fault {
             other_voters,
             replacement: pick(DISKS, Role::NonVoter),
             paused: None,
+            flood: None,
+            is_refused: false,
         }
+    }
+
+    /// A voter that is not the target.
+    pub(super) fn healthy(&self) -> usize {
+        self.other_voters[0]
     }
 
     /// The agents that are running and can reach a quorum while the fault is active.
     pub(super) fn served(&self) -> Vec<usize> {
         match self.kind {
-            Kind::KillAll => Vec::new(),
-            Kind::FillDisk | Kind::ReplaceVoter => (0..AGENTS).collect(),
+            Kind::KillAll | Kind::Recover => Vec::new(),
+            Kind::FillDisk | Kind::ReplaceVoter | Kind::DeleteLocks => (0..AGENTS).collect(),
             _ => self.others(),
         }
     }
@@ -220,18 +258,22 @@ impl Fault {
         }
         match self.kind {
             Kind::Kill => cluster.herd.kill(self.target),
-            Kind::Restart => shut_down(cluster, self.target).await?,
+            Kind::Restart => cluster.shut_down(self.target).await?,
             Kind::Pause | Kind::Suspend => {
                 cluster.herd.signal(self.target, "STOP")?;
                 self.paused = Some(Instant::now());
             }
-            Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {}
+            Kind::Isolate
+            | Kind::CutOutbound
+            | Kind::CutInbound
+            | Kind::CutFromVoters
+            | Kind::DeleteLocks => {}
             Kind::HangDisk => cluster.control(self.target)?.set(Field::IsDiskHung, 1)?,
             Kind::RevertDisk => self.revert_disk(cluster).await?,
             Kind::FillDisk => self.fill_disk(cluster).await?,
             Kind::Wipe => {
                 cluster.herd.kill(self.target);
-                wipe(&self.disk(cluster)?)?;
+                cluster.wipe(self.target)?;
             }
             Kind::ReplaceVoter => cluster.add_voter(self.replacement).await?,
             Kind::KillAll => {
@@ -243,6 +285,17 @@ impl Fault {
                 for agent in (0..AGENTS).filter(|agent| !self.other_voters.contains(agent)) {
                     Link::wait_for(PLACE.ip(agent)).await?;
                 }
+            }
+            Kind::SlowLine => {
+                self.flood = Some(lines::slow_down(self.target, self.healthy()).await?);
+            }
+            Kind::Overload => self.flood = Some(lines::overload(self.target)?),
+            Kind::Recover => {
+                recovery::lose_majority(cluster, self.target, &self.other_voters).await?;
+            }
+            Kind::MistakenRecovery => {
+                self.is_refused =
+                    recovery::recover_by_mistake(cluster, self.target, self.replacement).await?;
             }
         }
         Ok(())
@@ -264,7 +317,7 @@ impl Fault {
             Kind::Wipe => {
                 is_silent(self.target).await && fs::read_dir(self.disk(cluster)?)?.next().is_none()
             }
-            Kind::KillAll => {
+            Kind::KillAll | Kind::Recover => {
                 is_silent(self.other_voters[0]).await && is_silent(self.other_voters[1]).await
             }
             Kind::Isolate | Kind::CutOutbound | Kind::CutInbound | Kind::CutFromVoters => {
@@ -280,12 +333,16 @@ impl Fault {
                 .open(self.filler(cluster)?)?
                 .write_all(&vec![0; 1 << 20])
                 .is_err(),
-            // `inject` fails unless the voters' status shows the new voter.
-            Kind::ReplaceVoter => true,
+            // The run fails unless the voters' status shows the new voter, or the deletions succeed.
+            Kind::ReplaceVoter | Kind::DeleteLocks => true,
+            Kind::SlowLine => lines::is_lagging(self.target, self.healthy()).await?,
+            Kind::Overload => self.flood.as_ref().is_some_and(lines::is_overloaded),
+            Kind::MistakenRecovery => self.is_refused,
         })
     }
 
-    pub(super) async fn repair(&self, cluster: &mut Cluster) -> Result<()> {
+    pub(super) async fn repair(&mut self, cluster: &mut Cluster) -> Result<()> {
+        self.flood = None;
         for (receiver, _) in self.cuts() {
             network::set(receiver, None)?;
         }
@@ -306,6 +363,10 @@ impl Fault {
             Kind::HangDisk => cluster.control(self.target)?.set(Field::IsDiskHung, 0),
             Kind::FillDisk => Ok(fs::remove_file(self.filler(cluster)?)?),
             Kind::ReplaceVoter => cluster.remove_voter(self.target).await,
+            Kind::SlowLine => network::lift_download_limit(self.target),
+            Kind::Overload => network::lift_upload_limit(self.target),
+            Kind::Recover => recovery::recover_from(cluster, self.target, &self.other_voters).await,
+            Kind::MistakenRecovery => recovery::undo_mistake(cluster, self.target),
             _ => Ok(()),
         }
     }
@@ -328,7 +389,7 @@ impl Fault {
         retry(|| Cluster::write_ballast(self.target, "ballast")).await?;
         cluster.settle().await?;
         cluster.herd.kill(self.target);
-        wipe(&disk)?;
+        cluster.wipe(self.target)?;
         succeeds_quietly(Command::new("cp").arg("-aT").args([&image, &disk]))?;
         Ok(fs::remove_dir_all(image)?)
     }
@@ -344,7 +405,7 @@ impl Fault {
             filled.is_err_and(|error| error.kind() == ErrorKind::StorageFull),
             "cannot fill the disk"
         );
-        let healthy = self.other_voters[0];
+        let healthy = self.healthy();
         for round in 0..BALLAST_ROUNDS_MAX {
             // Overwriting the same keys would not make the voter's database grow.
             let prefix = format!("overflow/{round}");
@@ -379,34 +440,6 @@ impl fmt::Display for Fault {
     }
 }
 
-async fn shut_down(cluster: &mut Cluster, agent: usize) -> Result<()> {
-    cluster.herd.signal(agent, "INT")?;
-    let started = Instant::now();
-    while !cluster.herd.ended().contains(&agent) {
-        ensure!(
-            started.elapsed() < SHUTDOWN_TIMEOUT,
-            "the agent has not exited after {SHUTDOWN_TIMEOUT:?}"
-        );
-        sleep(Duration::from_millis(50)).await;
-    }
-    // Marks the exit as intended.
-    cluster.herd.kill(agent);
-    Ok(())
-}
-
-/// Empties a data directory, which is a mount point.
-fn wipe(disk: &Path) -> Result<()> {
-    for entry in fs::read_dir(disk)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            fs::remove_dir_all(path)
-        } else {
-            fs::remove_file(path)
-        }?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -421,6 +454,8 @@ mod tests {
                 other_voters: vec![0, 2],
                 replacement: 3,
                 paused: None,
+                flood: None,
+                is_refused: false,
             }
             .cuts()
         };

@@ -2,6 +2,7 @@
 
 use crate::herd::name;
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -21,6 +22,16 @@ pub(super) struct History {
     pub(super) announcements: Vec<Announcement>,
     /// The output of the jobs, in the order in which they wrote it.
     pub(super) ticks: Vec<Tick>,
+    /// The writes whose clients may give up on them.
+    pub(super) writes: Vec<Write>,
+    /// The effects of those writes, as far as they are known.
+    pub(super) landings: BTreeSet<Landing>,
+    /// The locks of the Consul clients that reuse their sessions.
+    pub(super) tenures: Vec<Tenure>,
+    /// The locks that clients hold for the duration of a fault.
+    pub(super) holds: Vec<Hold>,
+    /// The successful renewals of a session without a lock, next to those clients.
+    pub(super) renewals: Vec<Renewal>,
     pub(super) periods: Vec<Period>,
 }
 
@@ -103,6 +114,127 @@ pub(super) struct Tick {
     pub(super) fencing_token: u64,
 }
 
+/// A client's knowledge of a request that it may have given up on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Delivery {
+    /// The agent's process, unless the agent has restarted during the request.
+    pub(super) process: Option<u32>,
+    pub(super) called: Duration,
+    /// A time by which the agent had certainly received the request. Without one, the request has
+    /// no place in the agent's order.
+    pub(super) received: Option<Duration>,
+    pub(super) has_succeeded: bool,
+}
+
+impl Delivery {
+    /// Whether this process has given the request a place in its order.
+    pub(super) fn is_ordered_by(&self, process: Option<u32>) -> bool {
+        self.received.is_some() && self.process.is_some() && self.process == process
+    }
+
+    /// Whether the agent has received the request, but has not confirmed it.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.received.is_some() && !self.has_succeeded
+    }
+}
+
+/// A write whose client may give up on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Write {
+    pub(super) source: Source,
+    pub(super) bytes: usize,
+    pub(super) delivery: Delivery,
+}
+
+/// The effect of a [`Write`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Landing {
+    /// The write's position in the history.
+    pub(super) write: usize,
+    pub(super) version: u64,
+}
+
+/// A time span in which a live session had acquired a lock, and had not begun to release it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Tenure {
+    pub(super) lock: String,
+    pub(super) session: String,
+    pub(super) agent: usize,
+    pub(super) began: Duration,
+    pub(super) ended: Duration,
+}
+
+/// A kind of client that holds a lock and renews its lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Holder {
+    /// A client that sends the requests of the HTTP API itself.
+    Http,
+    /// `thane lock`.
+    Command,
+    Python,
+    Go,
+}
+
+/// A client that holds its own lock until it learns of a loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Hold {
+    pub(super) holder: Holder,
+    pub(super) agent: usize,
+    pub(super) lease: Duration,
+    pub(super) started: Duration,
+    pub(super) acquired: Option<Duration>,
+    /// When the client sent the last renewal that confirmed its lock. Only [`Holder::Http`] reveals
+    /// this.
+    pub(super) confirmed: Option<Duration>,
+    pub(super) deletion: Option<Deletion>,
+    /// When the client stopped working by itself.
+    pub(super) stopped: Option<Duration>,
+    /// When the test stopped observing the client.
+    pub(super) dismissed: Option<Duration>,
+}
+
+impl Hold {
+    pub(super) fn new(holder: Holder, agent: usize, lease: Duration, started: Duration) -> Self {
+        Self {
+            holder,
+            agent,
+            lease,
+            started,
+            acquired: None,
+            confirmed: None,
+            deletion: None,
+            stopped: None,
+            dismissed: None,
+        }
+    }
+
+    /// The last time at which the client is known to have worked, once its hold is over.
+    pub(super) fn worked_until(&self) -> Option<Duration> {
+        self.stopped.or(self.dismissed)
+    }
+}
+
+/// An operator's successful request to take a lock away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Deletion {
+    pub(super) removed: Removed,
+    pub(super) called: Duration,
+    pub(super) returned: Duration,
+}
+
+/// The object that an operator deletes to take a lock away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removed {
+    Key,
+    Session,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Renewal {
+    pub(super) agent: usize,
+    pub(super) returned: Duration,
+}
+
 /// A time span in which no fault is injected or repaired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Period {
@@ -111,6 +243,8 @@ pub(super) struct Period {
     pub(super) ended: Duration,
     /// The agents that are running and can reach a quorum.
     pub(super) served: Vec<usize>,
+    /// The agents whose jobs must get their turn.
+    pub(super) served_jobs: Vec<usize>,
 }
 
 /// A history that many clients append to.
@@ -157,6 +291,34 @@ impl Recorder {
         operation.returned = Some(self.now());
         operation.action = action;
     }
+
+    /// Records that a holder has stopped working, unless the test has stopped it.
+    pub(super) fn stop_hold(&self, index: usize) {
+        let hold = &mut self.history().holds[index];
+        if hold.dismissed.is_none() {
+            hold.stopped = Some(self.now());
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Http => "an HTTP client",
+            Self::Command => "`thane lock`",
+            Self::Python => "the Python client",
+            Self::Go => "the Go client",
+        })
+    }
+}
+
+impl fmt::Display for Removed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Key => "key",
+            Self::Session => "session",
+        })
+    }
 }
 
 impl fmt::Display for Source {
@@ -199,6 +361,23 @@ impl fmt::Display for History {
                 .iter()
                 .map(|period| (period.began, "period", period as _)),
         );
+        for write in &self.writes {
+            lines.push((write.delivery.called, "write", write));
+        }
+        // The time of a landing is unknown, so it follows its write.
+        for landing in &self.landings {
+            let called = self.writes[landing.write].delivery.called;
+            lines.push((called, "landing", landing));
+        }
+        for tenure in &self.tenures {
+            lines.push((tenure.began, "tenure", tenure));
+        }
+        for hold in &self.holds {
+            lines.push((hold.acquired.unwrap_or_default(), "hold", hold));
+        }
+        for renewal in &self.renewals {
+            lines.push((renewal.returned, "renewal", renewal));
+        }
         lines.sort_by_key(|(time, ..)| *time);
         lines
             .iter()

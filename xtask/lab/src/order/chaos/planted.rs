@@ -7,7 +7,7 @@
 use super::{
     checks::Check,
     client::Entry,
-    history::Consistency,
+    history::{Consistency, History, Removed},
     workload::{Setup, Workload},
 };
 use crate::order::VOTERS;
@@ -18,6 +18,8 @@ use tokio::task::JoinSet;
 /// A shorter timeout than in the main run, because two of the bugs are detected only when it
 /// expires.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// A short lease, because one of the bugs is detected only when most of it has passed.
+const LEASE: Duration = Duration::from_secs(6);
 /// Maximum time for a check to catch its bug.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// An intermittent bug affects one read in this many.
@@ -32,6 +34,10 @@ pub(super) enum Bug {
     FailingWrites,
     LockPerAgent,
     TruncatedTokens,
+    OvertakenWrites,
+    LateReleases,
+    UnnoticedDeletions,
+    StuckRenewals,
 }
 
 impl Bug {
@@ -48,6 +54,19 @@ impl Bug {
             Check::Progress => (Self::FailingWrites, "writes fail although a quorum exists"),
             Check::Exclusion => (Self::LockPerAgent, "each agent has its own lock"),
             Check::Fencing => (Self::TruncatedTokens, "fencing tokens lose their high bits"),
+            Check::WriteOrder => (
+                Self::OvertakenWrites,
+                "a write overtakes one that timed out",
+            ),
+            Check::ReusedSessions => (Self::LateReleases, "a release lands after the next acquire"),
+            Check::HoldersStop => (
+                Self::UnnoticedDeletions,
+                "a renewal does not report a deleted lock",
+            ),
+            Check::HoldersKeep => (
+                Self::StuckRenewals,
+                "a holder's renewals wait for a replica",
+            ),
         }
     }
 }
@@ -99,6 +118,8 @@ pub(super) async fn prove_checks(setup: &Setup) -> Result<bool> {
         let setup = Setup {
             agents: vec![0, VOTERS],
             patience: PATIENCE,
+            round_pause: setup.pause,
+            lease: LEASE,
             bug: Some(bug),
             ..setup.clone()
         };
@@ -127,15 +148,35 @@ async fn first_violation(setup: Setup, check: Check) -> Result<Option<String>> {
         None
     };
     while workload.now() < DEADLINE {
-        workload
-            .observe("without faults".to_owned(), &agents, Duration::ZERO)
-            .await;
-        workload
-            .wait_for_watchers(workload.announce(&agents).await)
-            .await;
+        exercise(&workload, check, &agents).await?;
         if let Some(violation) = workload.violations(check).into_iter().next() {
             return Ok(Some(violation));
         }
     }
     Ok(None)
+}
+
+/// Lets the clients add to the history.
+async fn exercise(workload: &Workload, check: Check, agents: &[usize]) -> Result<()> {
+    let is_caught = |history: &History| !check.violations(history, PATIENCE).is_empty();
+    match check {
+        Check::HoldersStop | Check::HoldersKeep => {
+            let holders = workload.start_holders(agents[1]).await?;
+            if check == Check::HoldersStop {
+                holders.take_away(agents[0], Removed::Key).await?;
+            }
+            workload.wait_until(LEASE, is_caught).await;
+        }
+        Check::WriteOrder | Check::ReusedSessions => workload.wait_until(PATIENCE, is_caught).await,
+        _ => {
+            let label = "without faults".to_owned();
+            workload
+                .observe(label, agents, agents, Duration::ZERO)
+                .await;
+            workload
+                .wait_for_watchers(workload.announce(agents).await)
+                .await;
+        }
+    }
+    Ok(())
 }

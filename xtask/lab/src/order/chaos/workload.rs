@@ -6,17 +6,24 @@
 //! | poller | Consul's API, RPC | stale reads that go backward or miss a key |
 //! | watcher | Consul's API | blocking queries that miss a change |
 //! | job | `thane lock` | mutual exclusion, fencing tokens and progress |
+//! | [writer](super::writers) | Consul's API, RPC | writes in doubt that land too late |
+//! | [session user](super::sessions) | Consul's API | releases in doubt that free a later hold |
+//! | [holder](super::holders) | HTTP API, `thane lock`, Python, Go | what renewals report, during some faults |
 
 use super::{
     checks::{self, Check},
-    client::{Client, Entry},
+    client::{Client, Entry, create_everywhere},
+    cluster::Processes,
+    courier::{Courier, LARGE_BYTES, PATIENT},
     history::{
-        Action, Announcement, Consistency, Entrance, History, Observation, Period, Recorder,
+        Action, Announcement, Consistency, Entrance, History, Observation, Period, Recorder, Source,
     },
+    holders::{HolderSetup, Holders, Programs},
     jobs::{JobSetup, Jobs, Pin},
     planted::{Bug, Proxy},
+    sessions::{Release, SessionUser},
+    writers::{Auditor, Writer},
 };
-use crate::order::retry;
 use anyhow::{Context as _, Result};
 use std::{path::PathBuf, time::Duration};
 use thane_sim::SimRng;
@@ -33,6 +40,8 @@ const PINNED_TICKS: usize = 3;
 #[derive(Debug, Clone)]
 pub(super) struct Setup {
     pub(super) program: PathBuf,
+    pub(super) holders: Programs,
+    pub(super) processes: Processes,
     /// A directory for temporary files.
     pub(super) directory: PathBuf,
     /// The file for the messages of `thane lock`.
@@ -41,71 +50,166 @@ pub(super) struct Setup {
     pub(super) patience: Duration,
     /// The pause between two requests of a client.
     pub(super) pause: Duration,
+    /// The pause between two rounds of a writer or a session user.
+    pub(super) round_pause: Duration,
+    /// The lease of a holder.
+    pub(super) lease: Duration,
     pub(super) bug: Option<Bug>,
+}
+
+impl Setup {
+    /// The prefix of this workload's keys. Workloads with different bugs share a cluster.
+    fn prefix(&self) -> String {
+        self.bug
+            .map_or_else(|| "chaos".to_owned(), |bug| format!("{bug:?}"))
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.prefix())
+    }
 }
 
 /// Running clients, which stop when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Workload {
+    setup: Setup,
     recorder: Recorder,
-    patience: Duration,
-    watched_key: String,
-    jobs: Jobs,
-    _clients: JoinSet<()>,
+    jobs: Option<Jobs>,
+    clients: JoinSet<()>,
 }
 
 impl Workload {
+    /// Starts all clients but the holders. With a planted bug, starts only those that can reveal it.
     pub(super) async fn start(setup: Setup) -> Result<Self> {
-        let Setup {
-            program,
-            directory,
-            log,
-            agents,
-            patience,
-            pause,
-            bug,
-        } = setup;
-        // Workloads with different bugs share a cluster.
-        let prefix = bug.map_or_else(|| "chaos".to_owned(), |bug| format!("{bug:?}"));
-        let [register_key, polled_key, watched_key] =
-            ["register", "polled", "watched"].map(|name| format!("{prefix}/{name}"));
-        create_everywhere(&polled_key, &agents).await?;
-        create_everywhere(&watched_key, &agents).await?;
-
-        let recorder = Recorder::new(agents.clone());
-        let mut clients = JoinSet::new();
-        let actor = |agent, entrance, key: &str| Actor {
-            client: Client::new(agent, entrance),
-            key: key.to_owned(),
-            pause,
-            proxy: Proxy::new(bug),
-            recorder: recorder.clone(),
+        create_everywhere(&setup.key("polled"), &setup.agents).await?;
+        create_everywhere(&setup.key("watched"), &setup.agents).await?;
+        let mut workload = Self {
+            recorder: Recorder::new(setup.agents.clone()),
+            setup,
+            jobs: None,
+            clients: JoinSet::new(),
         };
-        for &agent in &agents {
+        match workload.setup.bug {
+            None => {
+                workload.start_actors_and_jobs()?;
+                workload.start_writers();
+                workload.start_session_users();
+            }
+            Some(Bug::OvertakenWrites) => workload.start_writers(),
+            Some(Bug::LateReleases) => workload.start_session_users(),
+            Some(Bug::UnnoticedDeletions | Bug::StuckRenewals) => {}
+            Some(_) => workload.start_actors_and_jobs()?,
+        }
+        Ok(workload)
+    }
+
+    fn start_actors_and_jobs(&mut self) -> Result<()> {
+        let setup = &self.setup;
+        let actor = |agent, entrance, key| Actor {
+            client: Client::new(agent, entrance),
+            key: setup.key(key),
+            pause: setup.pause,
+            proxy: Proxy::new(setup.bug),
+            recorder: self.recorder.clone(),
+        };
+        let clients = &mut self.clients;
+        for &agent in &setup.agents {
             for entrance in [Entrance::Consul, Entrance::Rpc] {
-                clients.spawn(actor(agent, entrance, &register_key).use_register());
-                clients.spawn(actor(agent, entrance, &polled_key).poll());
+                clients.spawn(actor(agent, entrance, "register").use_register());
+                clients.spawn(actor(agent, entrance, "polled").poll());
             }
             for consistency in [Consistency::Default, Consistency::Stale] {
-                clients.spawn(actor(agent, Entrance::Consul, &watched_key).watch(consistency));
+                clients.spawn(actor(agent, Entrance::Consul, "watched").watch(consistency));
             }
         }
-        clients.spawn(keep_changing(polled_key, agents, pause));
+        clients.spawn(keep_changing(
+            setup.key("polled"),
+            setup.agents.clone(),
+            setup.pause,
+        ));
+
         let jobs = JobSetup {
-            program: &program,
-            lock: &prefix,
-            directory: &directory,
-            log: &log,
-            bug,
+            program: &setup.program,
+            lock: &setup.prefix(),
+            directory: &setup.directory,
+            log: &setup.log,
+            bug: setup.bug,
         };
-        let jobs = Jobs::start(jobs, recorder.clone())?;
-        Ok(Self {
-            recorder,
-            patience,
-            watched_key,
-            jobs,
-            _clients: clients,
-        })
+        self.jobs = Some(Jobs::start(jobs, self.recorder.clone())?);
+        Ok(())
+    }
+
+    fn start_writers(&mut self) {
+        for &agent in &self.setup.agents {
+            for entrance in [Entrance::Consul, Entrance::Rpc] {
+                self.clients
+                    .spawn(self.writer(agent, entrance).write_new_keys());
+            }
+            let statuses = self.setup.key(&format!("status/{agent}"));
+            self.clients
+                .spawn(self.writer(agent, Entrance::Rpc).toggle_status(statuses));
+        }
+        self.clients.spawn(self.auditor().run());
+    }
+
+    fn writer(&self, agent: usize, entrance: Entrance) -> Writer {
+        Writer {
+            source: Source { agent, entrance },
+            prefix: self.auditor().prefix,
+            pause: self.setup.round_pause,
+            courier: self.courier(agent),
+            recorder: self.recorder.clone(),
+        }
+    }
+
+    fn start_session_users(&mut self) {
+        let agents = &self.setup.agents;
+        let rivals = agents.iter().cycle().skip(1);
+        for (&agent, &rival_agent) in agents.iter().zip(rivals) {
+            for release in [Release::Alone, Release::InTransaction] {
+                let user = SessionUser {
+                    agent,
+                    rival_agent,
+                    release,
+                    prefix: self.setup.key(&format!("reused/{agent}/{release:?}")),
+                    pause: self.setup.round_pause,
+                    courier: self.courier(agent),
+                    recorder: self.recorder.clone(),
+                };
+                self.clients.spawn(user.run());
+            }
+        }
+    }
+
+    /// Starts holders at this agent, which run until the result is dropped.
+    pub(super) async fn start_holders(&self, agent: usize) -> Result<Holders> {
+        let setup = HolderSetup {
+            programs: self.setup.holders.clone(),
+            lease: self.setup.lease,
+            log: self.setup.log.clone(),
+            bug: self.setup.bug,
+        };
+        Holders::start(&setup, agent, self.recorder.clone()).await
+    }
+
+    fn courier(&self, agent: usize) -> Courier {
+        let processes = self.setup.processes.clone();
+        let rng = SimRng::new(agent as u64, "courier", self.clients.len() as u64);
+        let mut courier = Courier::new(agent, processes, self.recorder.clone(), rng);
+        if matches!(
+            self.setup.bug,
+            Some(Bug::OvertakenWrites | Bug::LateReleases)
+        ) {
+            courier.plant_reordering();
+        }
+        courier
+    }
+
+    fn auditor(&self) -> Auditor {
+        Auditor {
+            prefix: self.setup.key("written/"),
+            recorder: self.recorder.clone(),
+        }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -121,6 +225,7 @@ impl Workload {
         &self,
         label: String,
         served: &[usize],
+        served_jobs: &[usize],
         hold: Duration,
     ) -> Duration {
         let began = self.now();
@@ -129,6 +234,7 @@ impl Workload {
             began,
             ended: began,
             served: served.to_vec(),
+            served_jobs: served_jobs.to_vec(),
         };
         sleep(hold).await;
         loop {
@@ -140,7 +246,7 @@ impl Workload {
             if requests
                 .iter()
                 .chain(&jobs)
-                .all(|client| client.has_succeeded || client.stall > self.patience)
+                .all(|client| client.has_succeeded || client.stall > self.setup.patience)
             {
                 history.periods.push(period);
                 return requests.iter().map(|it| it.stall).max().unwrap_or_default();
@@ -151,14 +257,12 @@ impl Workload {
     /// Writes the watched key through the first of these agents that works, and returns the new
     /// version.
     pub(super) async fn announce(&self, agents: &[usize]) -> Option<u64> {
+        let key = self.setup.key("watched");
         for &agent in agents {
             let mut client = Client::new(agent, Entrance::Rpc);
             let value = self.now().as_micros() as u64;
-            if client
-                .write(&self.watched_key, Some(value), None)
-                .await
-                .is_ok()
-                && let Ok(Some(entry)) = client.read(&self.watched_key, Consistency::Default).await
+            if client.write(&key, Some(value), None).await.is_ok()
+                && let Ok(Some(entry)) = client.read(&key, Consistency::Default).await
             {
                 return Some(entry.version);
             }
@@ -174,8 +278,9 @@ impl Workload {
             version,
             since: self.now(),
         };
-        self.wait_until(|history| {
-            checks::late_watchers(history, &announced, self.patience).is_empty()
+        let patience = self.setup.patience;
+        self.wait_until(patience, |history| {
+            checks::late_watchers(history, &announced, patience).is_empty()
         })
         .await;
         self.recorder.history().announcements.push(announced);
@@ -183,9 +288,9 @@ impl Workload {
 
     /// Waits until a job at this agent holds the lock, and keeps that job running.
     pub(super) async fn pin_job(&self, agent: usize) -> Result<Pin> {
-        let pin = self.jobs.pin(agent)?;
+        let pin = self.jobs.as_ref().context("no jobs run")?.pin(agent)?;
         let known = self.recorder.history().ticks.len();
-        self.wait_until(|history| {
+        self.wait_until(self.setup.patience, |history| {
             let last = history.ticks[known..].last_chunk::<PINNED_TICKS>();
             last.is_some_and(|ticks| {
                 ticks
@@ -197,44 +302,53 @@ impl Workload {
         Ok(pin)
     }
 
-    async fn wait_until(&self, condition: impl Fn(&History) -> bool) {
-        let deadline = self.now() + self.patience;
+    /// Waits until each writer at this agent has given up on a large write since this time, and a
+    /// later write of it has succeeded.
+    pub(super) async fn wait_for_doubt(&self, agent: usize, since: Duration) {
+        let has_resolved_doubt = |history: &History, source: Source| {
+            let mut writes = history
+                .writes
+                .iter()
+                .filter(|write| write.source == source && write.delivery.called >= since);
+            let has_given_up =
+                writes.any(|write| write.bytes == LARGE_BYTES && write.delivery.is_in_doubt());
+            has_given_up && writes.any(|write| write.delivery.has_succeeded)
+        };
+        let sources = [Entrance::Consul, Entrance::Rpc].map(|entrance| Source { agent, entrance });
+        self.wait_until(PATIENT, |history| {
+            sources
+                .iter()
+                .all(|source| has_resolved_doubt(history, *source))
+        })
+        .await;
+    }
+
+    /// Waits for the next successful renewal at this agent. A fault lasts that long, so that the
+    /// checks can tell a slow machine from an agent that renews nothing.
+    pub(super) async fn wait_for_renewal(&self, agent: usize) {
+        let known = self.recorder.history().renewals.len();
+        let is_renewed =
+            |history: &History| history.renewals[known..].iter().any(|it| it.agent == agent);
+        self.wait_until(self.setup.patience, is_renewed).await;
+    }
+
+    /// Waits until the history meets a condition, or until this time has passed.
+    pub(super) async fn wait_until(&self, limit: Duration, condition: impl Fn(&History) -> bool) {
+        let deadline = self.now() + limit;
         while !condition(&self.recorder.history()) && self.now() <= deadline {
             sleep(CHECK_INTERVAL).await;
         }
     }
 
     pub(super) fn violations(&self, check: Check) -> Vec<String> {
-        check.violations(&self.recorder.history(), self.patience)
+        check.violations(&self.recorder.history(), self.setup.patience)
     }
 
-    pub(super) fn finish(self) -> History {
+    pub(super) async fn finish(self) -> History {
+        // If this fails, the checks only miss the writes of the last second.
+        self.auditor().audit(self.setup.agents[0]).await.ok();
         self.recorder.history().clone()
     }
-}
-
-/// Creates a key, and waits until it is in the replica of each agent.
-async fn create_everywhere(key: &str, agents: &[usize]) -> Result<()> {
-    let create = || async {
-        Client::new(agents[0], Entrance::Rpc)
-            .write(key, Some(0), None)
-            .await
-    };
-    retry(create)
-        .await
-        .with_context(|| format!("cannot create {key}"))?;
-    for &agent in agents {
-        let read = || async {
-            Client::new(agent, Entrance::Rpc)
-                .read(key, Consistency::Stale)
-                .await?
-                .context("the key is missing")
-        };
-        retry(read)
-            .await
-            .with_context(|| format!("{key} did not reach agent {agent}"))?;
-    }
-    Ok(())
 }
 
 /// Gives a key a new version several times per second, through any agent that works.

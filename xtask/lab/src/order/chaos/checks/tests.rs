@@ -1,3 +1,6 @@
+mod holders;
+mod order;
+
 use super::*;
 use Action::{Delete, Put, Read, Rejected, Swap};
 
@@ -269,6 +272,7 @@ fn each_kind_of_request_must_keep_succeeding_where_a_quorum_is_reachable() {
             began: at(5),
             ended: at(30),
             served: vec![0],
+            served_jobs: vec![0],
         }],
         ..History::default()
     };
