@@ -39,7 +39,8 @@ const BALLAST_KEYS: usize = 4;
 const BALLAST_BYTES: usize = 500_000;
 const SLOW_LINK_MEGABITS: u32 = 16;
 
-const DISK_SIZE: &str = "size=128m";
+/// A voter uses about 70 MB, and twice that while it has set a replaced log aside.
+const DISK_SIZE: &str = "size=256m";
 /// Maximum time for the agents to find each other, or for one change of voters.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum time that an agent may take to shut down.
@@ -195,6 +196,14 @@ impl Cluster {
             }?;
         }
         Ok(())
+    }
+
+    /// Deletes the logs and replicas that agents have set aside, which would fill their small disks.
+    pub(super) fn delete_replaced(&self) {
+        for agent in 0..DISKS {
+            // Not every agent has this directory, and the next call gets whatever is left.
+            fs::remove_dir_all(self.folders.of(agent).join("replaced")).ok();
+        }
     }
 
     /// Runs `thane voters recover` on a voter that is not running.

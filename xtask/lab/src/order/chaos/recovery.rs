@@ -79,6 +79,7 @@ pub(super) async fn recover_from(
         cluster.restart(voter)?;
         cluster.add_voter(voter).await?;
     }
+    cluster.delete_replaced();
     Ok(())
 }
 
