@@ -1,8 +1,10 @@
-//! The identity of a cluster with voters, and the rule by which one identity replaces another.
+//! The identity of a cluster with voters, and the rules by which one identity replaces another.
 //!
 //! **A member exchanges data only with members of its own Raft log, and only an operator's command
 //! makes one log replace another.** No clock takes part: a drill is newer than production.
 
+pub(crate) mod meeting;
+pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
 
@@ -98,34 +100,6 @@ pub struct ClusterLog {
     pub replaces: Vec<LogId>,
 }
 
-/// What a member knows when it meets a peer with another log.
-#[derive(Debug, Clone, Copy, Default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is a separate piece of evidence"
-)]
-pub(crate) struct Encounter {
-    /// The voter from which the peer's log was recovered is still running on this side.
-    pub(crate) has_original: bool,
-    /// This member's own seeds or an operator's join have led it to the peer.
-    pub(crate) is_invited: bool,
-    pub(crate) has_quorum: bool,
-    /// The peer is the voter that its log was recovered from, and has a quorum.
-    pub(crate) is_recovered_voter: bool,
-    /// The peer has a later restore than this member, and this member has no live voter.
-    pub(crate) may_have_missed_restore: bool,
-    /// The peer has lost voters with the same names, or has the voters that are configured here.
-    pub(crate) is_expected: bool,
-}
-
-/// Why a member moves to another log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Succession {
-    Recovered,
-    Replaced,
-    Unused,
-}
-
 impl ClusterLog {
     /// Returns the log that a recovery makes of this one.
     #[must_use]
@@ -169,41 +143,6 @@ impl ClusterLog {
         // Without a tie break, an ID may stand for any recovery with that number.
         let rank = |id: LogId| (id.recoveries, id.tie_break != 0);
         self.id.origin == other.id.origin && rank(self.id) < rank(other.id)
-    }
-
-    /// Whether this log's recovered voter has gone back to an older copy of its disk. With any other
-    /// voter, both sides may be running, and a member that restarts would take the first it meets.
-    fn is_forked_by(&self, other: &Self) -> bool {
-        self.id.origin == other.id.origin
-            && other.id.tie_break != 0
-            && !other.is_copy
-            && !self.precedes(other)
-            && self.recovered_voter == other.recovered_voter
-    }
-
-    /// Decides whether a member of this log moves to the other one.
-    pub(crate) fn yields_to(&self, other: &Self, encounter: Encounter) -> Option<Succession> {
-        let is_listed = other.lists(self.id);
-        let is_presumed = other.lists(LogId::UNKNOWN) && encounter.may_have_missed_restore
-            || self.is_forked_by(other) && encounter.is_recovered_voter && !encounter.has_original;
-        if self.precedes(other)
-            && !encounter.has_original
-            && !other.is_copy
-            && !self.lists(other.id)
-        {
-            Some(Succession::Recovered)
-        } else if (is_listed || is_presumed) && encounter.is_invited && !encounter.has_quorum {
-            Some(Succession::Replaced)
-        } else if !self.is_used
-            && self.replaces.is_empty()
-            && self.id.recoveries == 0
-            && self.id.origin != other.id.origin
-            && encounter.is_expected
-        {
-            Some(Succession::Unused)
-        } else {
-            None
-        }
     }
 }
 

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::meeting::{Meeting, Side};
+use super::rules::Verdict;
 use super::*;
 use crate::util::rng::Rng;
 
@@ -64,26 +66,34 @@ impl History {
         }
     }
 
-    fn follows(&self, host: &Host, peer: &Host, is_invited: bool) -> bool {
-        let mut live = self
+    fn side(&self, host: &Host) -> Side {
+        let live = self
             .hosts
             .iter()
             .filter(|it| it.is_up && it.side == host.side && it.log.id == host.log.id);
-        let votes = live
-            .clone()
-            .filter(|it| it.votes_for == Some(host.log.id))
-            .count();
-        let encounter = Encounter {
-            has_original: live.any(|it| it.name == peer.log.recovered_voter),
-            is_invited: is_invited || self.bug == Bug::FollowsStrangers,
-            has_quorum: votes > usize::from(host.log.id.recoveries == 0),
-            ..Encounter::default()
+        let voters = match host.log.id.recoveries {
+            0 => NAMES[..VOTERS].iter().map(ToString::to_string).collect(),
+            _ => vec![host.log.recovered_voter.clone()],
         };
-        let is_newer = self.bug == Bug::NewerRestoreWins
-            && peer.log.id > host.log.id
-            && encounter.is_invited
-            && !encounter.has_quorum;
-        is_newer || host.log.yields_to(&peer.log, encounter).is_some()
+        Side {
+            name: host.name.into(),
+            log: host.log.clone(),
+            voters,
+            running: live.map(|it| it.name.into()).collect(),
+            ..Side::default()
+        }
+    }
+
+    fn follows(&self, host: &Host, peer: &Host, is_invited: bool) -> bool {
+        let meeting = Meeting {
+            own: self.side(host),
+            peer: self.side(peer),
+            is_sought: is_invited || self.bug == Bug::FollowsStrangers,
+            ..Meeting::default()
+        };
+        let is_newer =
+            self.bug == Bug::NewerRestoreWins && peer.log.id > host.log.id && meeting.is_stranded();
+        is_newer || matches!(meeting.verdict(), Verdict::Follow(_))
     }
 
     /// Every realm has production's voters as its seeds.

@@ -1,4 +1,4 @@
-//! Enforces the [rule of logs](crate::cluster_log).
+//! Enforces the [rules of succession](crate::cluster_log).
 //!
 //! Packets and streams with data name their sender's log, and are dropped if it differs. That leads
 //! to a *meeting*: a full state exchange, in which each side decides whether it moves to the other's
@@ -19,7 +19,9 @@ use crate::api::delegate::{Candidate, Veto};
 use crate::api::member::State;
 use crate::api::notice::{Level, Subsystem};
 use crate::api::output::StreamId;
-use crate::cluster_log::{ClusterLog, Encounter, LogCommand, LogId, LogRefusal, Succession};
+use crate::cluster_log::meeting::{Meeting, Side};
+use crate::cluster_log::rules::{Refusal, Succession, Verdict};
+use crate::cluster_log::{ClusterLog, LogCommand, LogId, LogRefusal};
 use crate::context::Context;
 use crate::context::log::{Introduction, LogMessage};
 use crate::context::packets::Receiver;
@@ -247,16 +249,15 @@ impl Node {
         };
         let addr = address_of(&self.cx, peer).filter(|_| !self.cx.is_from_another(&peer.name));
         let addr = addr.ok_or_else(|| Veto::new("the peer's name or address is invalid"))?;
-        if own.id == peer.log.id {
-            own.merge(&peer.log);
-            self.update_log(own);
-            self.cx.log.refusals.remove(&addr);
-            return Ok(());
-        }
 
-        let encounter = self.encounter(&own, (peer, voters), remote, dialed);
-        match own.yields_to(&peer.log, encounter) {
-            Some(why) if is_trusted || why == Succession::Unused => {
+        match self.meeting(&own, (peer, voters), remote, dialed).verdict() {
+            Verdict::Same => {
+                own.merge(&peer.log);
+                self.update_log(own);
+                self.cx.log.refusals.remove(&addr);
+                return Ok(());
+            }
+            Verdict::Follow(why) if is_trusted || why == Succession::Unused => {
                 self.move_to(&own, peer, why);
                 if let Some(addr) = dialed {
                     // The peer has not merged this node's state.
@@ -265,7 +266,7 @@ impl Node {
                 }
                 return Ok(());
             }
-            Some(_) => {
+            Verdict::Follow(_) => {
                 let voter =
                     live_in(&self.cx, remote).find(|it| voters.iter().any(|name| name == it.name));
                 if let Some(addr) = voter.map(|it| it.addr).filter(|addr| Some(*addr) != dialed) {
@@ -277,21 +278,17 @@ impl Node {
                     "only a voter can confirm that the Raft log was replaced; join a voter instead",
                 ));
             }
-            None => {}
-        }
-
-        if peer.log.precedes(&own)
-            && peer.name == own.recovered_voter
-            && trailer.data_origin.has_quorum
-        {
-            own.is_copy = true;
-            self.update_log(own.clone());
-        }
-        if peer.log.precedes(&own) && !own.is_copy {
-            return Err(Veto::new(format!(
-                "{} has not followed the recovery of the voters yet; if that lasts, run 'thane doctor' there",
-                peer.name
-            )));
+            Verdict::Refuse(Refusal::PeerIsBehind) => {
+                if peer.name != own.recovered_voter || !trailer.data_origin.has_quorum {
+                    return Err(Veto::new(format!(
+                        "{} has not followed the recovery of the voters yet; if that lasts, run 'thane doctor' there",
+                        peer.name
+                    )));
+                }
+                own.is_copy = true;
+                self.update_log(own.clone());
+            }
+            Verdict::Refuse(_) => {}
         }
         Err(self.refuse(&own, (peer, voters), addr))
     }
@@ -325,80 +322,66 @@ impl Node {
         Ok(())
     }
 
-    fn encounter(
+    fn meeting(
         &self,
         own: &ClusterLog,
         (peer, their_voters): (&Introduction, &[String]),
         remote: &PushPull,
         dialed: Option<SocketAddr>,
-    ) -> Encounter {
-        // A machine that both sides list has changed sides, and one of the lists is outdated.
-        let listed: Vec<_> = live_in(&self.cx, remote).collect();
-        let is_only_ours = |name: &String| {
-            let entry =
-                raft_log::live_entry(&self.cx, name).filter(|_| !self.cx.is_unreachable(name));
-            *name == self.cx.config.name
-                || entry.is_some_and(|entry| !listed.iter().any(|it| it.addr == entry.addr()))
-        };
-        let our_voters = self.anti_entropy.known_voters(&self.cx, &self.layers);
-        let our_votes = our_voters.iter().filter(|name| is_only_ours(name)).count();
-        let their_votes = listed
-            .iter()
-            .filter(|it| {
-                their_voters.iter().any(|name| name == it.name)
-                    && !seeds::is_member_at(&self.cx, it.addr)
-            })
-            .count();
+    ) -> Meeting {
+        let cx = &self.cx;
         let trailer = LogTrailer::of(remote);
-        let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
-        let is_member = raft_log::live_entry(&self.cx, &peer.name)
-            .is_some_and(|entry| Some(entry.reached_at()) == address_of(&self.cx, peer));
-        let is_voter = their_voters.contains(&peer.name);
-        // A sole voter always has a quorum, until its settings name the other side's voters instead.
-        let own_name = &self.cx.config.name;
-        let has_resigned = our_voters == std::slice::from_ref(own_name)
-            && self.cx.log.expected_voters == their_voters
-            && !their_voters.contains(own_name);
+        let listed: Vec<_> = live_in(cx, remote).collect();
 
-        let has_quorum = 2 * our_votes > our_voters.len() && !has_resigned;
-        // The peer names only its last recovery, but the first would have taken one of these voters.
-        let is_intact = has_quorum && our_votes == our_voters.len() && !peer.log.lists(own.id);
-        Encounter {
-            has_original: if peer.log.recovered_voter.is_empty() {
-                self.anti_entropy
-                    .raft_log(&self.cx, &self.layers)
-                    .zip(trailer.log)
-                    .is_some_and(|(ours, theirs)| {
-                        raft_log::are_rivals(&self.cx, &ours, &theirs, remote)
-                    })
-            } else {
-                is_intact || is_only_ours(&peer.log.recovered_voter)
-            },
-            is_invited: is_member && !is_voter
-                || dialed.is_some_and(|addr| {
-                    !has_seeds
-                        || self.cx.log.invited.contains(&addr)
-                        || self.seeds.resolved().any(|seed| seed == addr)
-                }),
-            has_quorum,
-            is_recovered_voter: trailer.data_origin.has_quorum
-                && peer.name == peer.log.recovered_voter,
-            may_have_missed_restore: our_votes == 0
-                && trailer.data_origin.restore
-                    > self
-                        .anti_entropy
-                        .data_origin(&self.cx, &self.layers)
-                        .restore,
-            is_expected: if is_member && peer.log.lists(own.id) {
-                true
-            } else if our_voters == their_voters {
-                their_votes == 0 && !is_voter && our_votes > 0
-            } else {
-                !our_voters.is_empty()
-                    && !their_voters.is_empty()
-                    && self.cx.log.expected_voters == their_voters
-            },
+        let our_voters = self.anti_entropy.known_voters(cx, &self.layers);
+        let candidates = our_voters.iter().chain([&peer.log.recovered_voter]);
+        let running_here = candidates.filter(|name| runs_only_here(cx, name, &listed));
+        let data_origin = self.anti_entropy.data_origin(cx, &self.layers);
+        let own = Side {
+            name: cx.config.name.clone(),
+            log: own.clone(),
+            running: running_here.cloned().collect(),
+            voters: our_voters,
+            lists_quorum: data_origin.has_quorum,
+            restore: data_origin.restore,
+        };
+
+        let running_there = their_voters.iter().filter(|name| {
+            let mut namesakes = listed.iter().filter(|it| it.name == **name);
+            namesakes.any(|it| !seeds::is_member_at(cx, it.addr))
+        });
+        let their_side = Side {
+            name: peer.name.clone(),
+            log: peer.log.clone(),
+            running: running_there.cloned().collect(),
+            voters: their_voters.to_vec(),
+            lists_quorum: trailer.data_origin.has_quorum,
+            restore: trailer.data_origin.restore,
+        };
+
+        let raft_logs = self
+            .anti_entropy
+            .raft_log(cx, &self.layers)
+            .zip(trailer.log);
+        Meeting {
+            own,
+            peer: their_side,
+            configured_voters: cx.log.expected_voters.clone(),
+            is_fellow_member: raft_log::live_entry(cx, &peer.name)
+                .is_some_and(|entry| Some(entry.reached_at()) == address_of(cx, peer)),
+            is_sought: dialed.is_some_and(|addr| self.seeks(addr)),
+            are_rivals: raft_logs
+                .is_some_and(|(ours, theirs)| raft_log::are_rivals(cx, &ours, &theirs, remote)),
         }
+    }
+
+    /// Whether an operator has pointed this node to an address. Without seeds, the addresses that it
+    /// remembers are all that it has.
+    fn seeks(&self, addr: SocketAddr) -> bool {
+        let has_seeds = self.cx.has_seeds || self.cx.misses_seeds();
+        !has_seeds
+            || self.cx.log.invited.contains(&addr)
+            || self.seeds.resolved().any(|seed| seed == addr)
     }
 
     fn move_to(&mut self, own: &ClusterLog, peer: &Introduction, why: Succession) {
@@ -563,6 +546,13 @@ fn meet(cx: &mut Context, addr: SocketAddr) {
     if cx.config.abilities.has(Capabilities::CHECKS_LOGS) && cx.may_meet(addr) {
         cx.dial(addr, Receiver::Anyone, cx.join_purpose(None));
     }
+}
+
+/// Whether a member runs in this node's cluster, and is not among the peer's live members.
+fn runs_only_here(cx: &Context, name: &str, listed: &[Candidate<'_>]) -> bool {
+    let entry = raft_log::live_entry(cx, name).filter(|_| !cx.is_unreachable(name));
+    name == cx.config.name
+        || entry.is_some_and(|entry| listed.iter().all(|it| it.addr != entry.addr()))
 }
 
 fn live_in<'a>(cx: &Context, remote: &'a PushPull) -> impl Iterator<Item = Candidate<'a>> {
